@@ -1,7 +1,7 @@
 # Two commands matter: `make demo` and `make test`. `make help` lists the others.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo run dev test e2e images lint unit docs bench drill picture lock clean
+.PHONY: help demo run dev test long virtual e2e again images lint unit docs bench drill picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -22,7 +22,7 @@ run: ## install what pgstead needs
 dev: ## install what the tests need
 	@scripts/setup.sh dev
 
-test: lint ## linters, types and all tests, with real servers
+test: lint ## linters, types and tests, with real servers
 	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 
 lint: dev ## ruff, mypy, shellcheck
@@ -34,8 +34,16 @@ lint: dev ## ruff, mypy, shellcheck
 	else echo "shellcheck is not installed: shell scripts are only parsed"; \
 	for file in $(SHELL_FILES); do bash -n "$$file" || exit 1; done; fi
 
-e2e: dev ## tests that boot virtual machines, emulated without KVM; skips what this machine cannot run
-	$(BIN)/pytest -m virtual --timeout 1800 --durations=10 tests/e2e/test_virtual_{systems,cluster}.py
+e2e: long virtual ## long tests: restores, OpenStack, virtual machines that boot; skips what cannot run here
+
+long: dev
+	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m long
+
+virtual: dev
+	$(BIN)/pytest -m virtual --timeout 1800 --durations=10 tests/e2e/test_virtual_{systems,cluster,etcd,backup}.py
+
+again: dev ## run the tests that failed last time, one after another
+	$(BIN)/pytest --last-failed --last-failed-no-failures none --timeout 1800 -m 'long or not long'
 
 images: dev ## tests that build images, and run servers from container images on virtual machines
 	$(BIN)/pytest -m virtual --timeout 1200 tests/e2e/test_image.py tests/e2e/test_container_images.py
@@ -52,7 +60,8 @@ bench: dev ## measure how fast pgstead is; also writes build/bench.json
 drill: dev ## measure outages with different failover timings; also writes a page for each to build/
 	$(BIN)/python bench/drill.py --rounds $(ROUNDS)
 
-picture: dev ## draw the README's picture of a terminal, from a real run
+picture: dev ## draw the README's pictures of the console and of a terminal, from real runs
+	$(BIN)/python scripts/picture.py --console
 	$(BIN)/python scripts/picture.py
 
 lock: ## update requirements.lock

@@ -6,7 +6,6 @@ same image with the same memory, by hand and by pgstead.
 
 from __future__ import annotations
 
-import argparse
 import json
 import shutil
 import sys
@@ -18,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from measures import ROOT, Measure, keep, note, ratio, seconds, show
+from measures import ROOT, Measure, note, ratio, seconds
 
 sys.path.append(str(ROOT / "tests"))
 from support import virtual
@@ -124,12 +123,3 @@ def in_turn(what: str, rounds: int, hand: Side, ours: Side) -> list[Measure]:
                 note(f"round {number} of {rounds}: {what}, {name} {found[name][-1]:.1f} s")
     yardstick, own = (Measure(f"{what}, {name}: SQL", tuple(took)) for name, took in found.items())
     return [yardstick, own, ratio(f"{what}, pgstead to by hand", own, yardstick, LIMIT)]
-
-
-def run(description: str | None, measure: Callable[[int], list[Measure]], rounds: int) -> None:
-    """Such a bench on its own: measure, print, keep; so many rounds unless told otherwise."""
-    parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--rounds", type=int, default=rounds)
-    measures = measure(parser.parse_args().rounds)
-    show(measures)
-    keep(measures)

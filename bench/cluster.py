@@ -12,8 +12,8 @@ import secrets
 import shutil
 from typing import Any
 
-from booting import Ground, in_turn, run
-from measures import Measure, note
+from booting import Ground, in_turn
+from measures import Measure, note, run
 
 from support.virtual import small_cluster
 

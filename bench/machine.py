@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from booting import Ground, in_turn, run
-from measures import Measure
+from booting import Ground, in_turn
+from measures import Measure, run
 
 WHAT = "one virtual machine"
 SECONDS = 900

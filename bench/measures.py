@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import datetime as dt
 import json
 import os
@@ -10,7 +11,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -91,3 +92,12 @@ def keep(measures: Iterable[Measure]) -> None:
 def note(text: str) -> None:
     """Say what goes on, on standard error."""
     print(text, file=sys.stderr, flush=True)
+
+
+def run(description: str | None, measure: Callable[[int], list[Measure]], rounds: int) -> None:
+    """A bench on its own: measure, print, keep; so many rounds unless told otherwise."""
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("--rounds", type=int, default=rounds)
+    measures = measure(parser.parse_args().rounds)
+    show(measures)
+    keep(measures)

@@ -6,7 +6,6 @@ database: that is what whoever brings up a stack waits for.
 
 from __future__ import annotations
 
-import argparse
 import json
 import secrets
 import shutil
@@ -17,7 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import yaml
-from measures import ROOT, Measure, keep, note, ratio, seconds, show
+from measures import ROOT, Measure, note, ratio, run, seconds
 
 PGSTEAD = Path(sys.executable).with_name("pgstead")
 HANDMADE = Path(__file__).with_name("handmade.py")
@@ -27,11 +26,15 @@ Times = tuple[float, float]
 
 
 @contextmanager
-def stack() -> Iterator[Path]:
-    """The quickstart's file under another name, in a folder of its own; destroyed afterwards."""
+def stack(**cluster: object) -> Iterator[Path]:
+    """The quickstart's file under another name, in a folder of its own; destroyed afterwards.
+
+    `cluster` are further settings of it.
+    """
     folder = Path(tempfile.mkdtemp(prefix="pgstead-bench-", dir=PARENT))
     folder.chmod(0o755)
     content = yaml.safe_load((ROOT / "examples" / "quickstart.yaml").read_text())
+    content["cluster"] = {**(content["cluster"] or {}), **cluster}
     file = folder / "stack.yaml"
     file.write_text(yaml.safe_dump({**content, "name": f"bench-{secrets.token_hex(3)}"}))
     try:
@@ -89,14 +92,5 @@ def measure(rounds: int = 3, idle_rounds: int = 5) -> list[Measure]:
     ]
 
 
-def main() -> None:
-    """Measure, print, keep."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
-    measures = measure(parser.parse_args().rounds)
-    show(measures)
-    keep(measures)
-
-
 if __name__ == "__main__":
-    main()
+    run(__doc__, measure, rounds=3)

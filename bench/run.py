@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import backup
 import cluster
 import domains
 import drill
+import hosts
 import machine
+import pooler
 import quickstart
 import scale
 import servers
 from measures import keep, show
 
 if __name__ == "__main__":
-    parts = (scale, domains, servers, machine, cluster, quickstart, drill)
+    parts = (scale, domains, servers, machine, cluster, quickstart, hosts, backup, pooler, drill)
     measures = [one for part in parts for one in part.measure()]
     show(measures)
     keep(measures)

@@ -1,4 +1,4 @@
-"""Print the Debian packages that tests with virtual machines and containers lack, one a line."""
+"""Print the Debian packages that tests lack beyond what `up` needs, one a line."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ OF_TESTS = {
     "/usr/sbin/sshd": "openssh-server",
     "ip": "iproute2",
     "cloud-init": "cloud-init",
+    "chromium": "chromium",
     "mkfs.xfs": "xfsprogs",
+    "pgbouncer": "pgbouncer",
     "podman": "podman",
     "/usr/lib/podman/netavark": "netavark",  # only recommended by podman
     "crun": "crun",

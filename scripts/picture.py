@@ -2,7 +2,8 @@
 
     picture.py [options] [--] 'pgstead up stack.yaml --yes' 'pgstead status stack.yaml'
 
-Each command runs under a pseudo-terminal, so that it shows what a person would see.
+Each command runs under a pseudo-terminal, so that it shows what a person would see. With --console
+it starts a cluster and takes pictures of its page in the browser: docs/console.png and others.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import shlex
 import struct
 import subprocess
 import sys
+import tempfile
 import termios
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,6 +26,7 @@ from rich.console import Console
 from rich.text import Text
 
 ROOT = Path(__file__).resolve().parent.parent
+sys.path.append(str(ROOT / "tests"))
 COMMANDS = (
     "pgstead up examples/quickstart.yaml --yes",
     "pgstead status examples/quickstart.yaml",
@@ -128,6 +131,83 @@ def draw(lines: list[str], *, title: str, width: int) -> str:
         return console.export_svg(title=title, unique_id="pgstead")
 
 
+STACK = """\
+name: shop
+platform: {kind: local}
+cluster:
+  postgres: {members: 3, synchronous: {strict: true, node_count: 1}}
+  etcd: {members: 3}
+  load_balancer: {members: 1}
+backup: {}
+"""
+BY_HAND = "ALTER SYSTEM SET work_mem = '64MB'"
+
+PAGES = {
+    "console.png": (1280, 1110, False),
+    "console-dark.png": (1280, 1110, True),
+    "console-phone.png": (390, 844, False),
+}
+"""The pictures of the console: width, height, and whether it is dark."""
+
+
+def draw_console(folder: Path) -> None:
+    """Take pictures of a cluster in the console: after a drill, a switchover and a change by hand.
+
+    The cluster is made for this, and removed at the end.
+    """
+    with tempfile.TemporaryDirectory() as name:
+        file = Path(name, "shop.yaml")
+        file.write_text(STACK, encoding="utf-8")
+        try:
+            _pgstead("up", file, "--yes")
+            _pgstead("drill", file, "--fault", "leader-dead", "--yes")
+            command = ["console", file.name, "--port", "0", "--allow-changes", "--measure-writes"]
+            with subprocess.Popen(
+                [sys.executable, "-m", "pgstead", *command], cwd=name, stdout=subprocess.PIPE
+            ) as console:
+                try:
+                    url = (console.stdout or sys.stdin.buffer).readline().decode().strip()
+                    _take_pictures(url, file, folder)
+                finally:
+                    console.terminate()
+        finally:
+            _pgstead("destroy", file, "--yes", "--delete-data", "--delete-backups")
+
+
+def _pgstead(*words: str | Path) -> None:
+    subprocess.run([sys.executable, "-m", "pgstead", *words], check=True)
+
+
+def _take_pictures(url: str, stack: Path, folder: Path) -> None:
+    from support.chromium import chromium  # noqa: PLC0415 - only the console needs a browser
+
+    with chromium() as browser:
+        pages = {
+            name: browser.page(width, height, dark=dark)
+            for name, (width, height, dark) in PAGES.items()
+        }
+        for page in pages.values():
+            page.open(url)
+        first = next(iter(pages.values()))
+        first.shows("#backups", "restored and checked", 300)
+        first.click("[data-ask=ask-switchover]")
+        first.click("[data-start=switchover]")
+        first.shows(".chip", "switchover done")
+        first.click("#log [data-close]")
+        first.click("[data-ask=ask-backup]")
+        first.click("[data-start=backup]")
+        first.shows(".chip", "backup done", 300)
+        first.click("#log [data-close]")
+        _pgstead("psql", stack, "--admin", "--", "-qc", BY_HAND)
+        for name, page in pages.items():
+            page.shows("h1", "Everything works")
+            page.shows("#picture", "changed by hand")
+            page.shows(".outages", "switchover")
+            page.ask("document.activeElement.blur(), scrollTo(0, 0)")
+            page.picture(folder / name)
+            print(folder / name)
+
+
 def main() -> None:
     """Run, draw, write."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
@@ -140,7 +220,11 @@ def main() -> None:
         "--replace", nargs=2, action="append", default=[], metavar=("TEXT", "BY"),
         help="what a reader should see instead, such as a shorter path",
     )  # fmt: skip
+    parser.add_argument("--console", action="store_true", help="draw the console instead")
     given = parser.parse_args()
+    if given.console:
+        draw_console(given.output.parent)
+        return
     try:
         lines = session(given.commands, folder=given.folder, width=given.width)
     except subprocess.CalledProcessError as error:

@@ -298,14 +298,23 @@ def sections() -> Iterator[Section]:
 
 
 def _settings() -> Iterator[Section]:
-    from pgstead.spec import backup, libvirt, openstack, settings  # noqa: PLC0415 - not for --help
+    from pgstead.spec import (  # noqa: PLC0415 - not for --help
+        alerts,
+        backup,
+        hosts,
+        libvirt,
+        openstack,
+        settings,
+    )
 
     chapter = "The stack"
     yield Section(
         chapter, "The top level", settings.StackSettings, "Besides `cluster` or `modules`."
     )
     yield Section(chapter, "backup", backup.Backup)
+    yield Section(chapter, "alerts", alerts.Alerts)
     yield Section(chapter, "platform: local", settings.LocalPlatform)
+    yield Section(chapter, "platform: hosts", hosts.HostsPlatform)
     yield Section(chapter, "platform: libvirt", libvirt.LibvirtPlatform)
     yield Section(chapter, "platform: openstack", openstack.OpenStackPlatform)
     yield Section(chapter, "platform: memory", settings.MemoryPlatform)
@@ -341,8 +350,8 @@ def _modules() -> Iterator[Section]:
 
     chapter = "Modules"
     common = (interfaces.Interfaces, cloud.CloudServer)
-    every = (*common, guest.Guest, guest.Furnished, certificates.Issuing)
-    data = (*every, guest.DataDisk, guest.DataGuest)
+    every = (*common, guest.MachineVariables, guest.SystemVariables, certificates.Issuing)
+    data = (*every, guest.DataDisk, guest.DataMachineVariables)
     terraform = {name: model for name, model in MODELS.items() if name.startswith(("kvm-", "open"))}
     for name, model in MODELS.items():
         if name not in terraform:
@@ -353,7 +362,7 @@ def _modules() -> Iterator[Section]:
                 [network interfaces](#network-interfaces){also}."""
             yield Section(chapter, name, model, words, data)
     chapter = "What modules have in common"
-    yield Section(chapter, "Keys of every module", guest.Guest, told=common)
+    yield Section(chapter, "Keys of every module", guest.MachineVariables, told=common)
     yield Section(chapter, "Data disk", guest.DataDisk)
     yield Section(chapter, "Network interfaces", interfaces.Interfaces, told=(cloud.CloudServer,))
     yield Section(chapter, "Servers of a cloud", cloud.CloudServer)

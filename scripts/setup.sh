@@ -170,6 +170,40 @@ install_bindings() {
     pip_install "${wanted[@]}" || say "they could not be built: tests that need them are skipped"
 }
 
+# Another major version of PostgreSQL than Debian 12 has, to upgrade to.
+install_newer_postgresql() {
+    [[ ! -x $venv/postgresql-17/bin/postgres ]] && has_program micromamba || return 0
+    say "installing PostgreSQL 17"
+    micromamba create --yes --quiet --prefix "$venv/postgresql-17" --override-channels \
+        --channel conda-forge postgresql=17 </dev/null >&2 ||
+        say "it could not be installed: tests of major upgrades are skipped"
+}
+
+# An S3 server for backups. Debian has none; conda-forge has SeaweedFS.
+install_s3() {
+    [[ ! -x $venv/bin/weed ]] && ! has_program weed || return 0
+    if ! has_program micromamba; then
+        say "missing: weed (SeaweedFS), which micromamba would install: the test with an S3 server is skipped"
+        return
+    fi
+    say "installing SeaweedFS"
+    micromamba create --yes --quiet --prefix "$venv/s3" --override-channels --channel conda-forge \
+        seaweedfs </dev/null >&2 && ln -sf ../s3/bin/weed "$venv/bin/weed" ||
+        say "it could not be installed: the test with an S3 server is skipped"
+}
+
+# Prometheus tests the alert rules. Debian's package would start a server, so it is only unpacked.
+install_prometheus() {
+    local archive
+    [[ ! -x $venv/bin/promtool ]] && ! has_program promtool || return 0
+    command -v apt-get >/dev/null && archive=$(mktemp -d) || return 0
+    say "unpacking Prometheus"
+    (cd "$archive" && apt-get -qq download prometheus </dev/null && dpkg -x prometheus_*.deb .) >&2 &&
+        mv "$archive"/usr/bin/{prometheus,promtool} "$venv/bin/" ||
+        say "it could not be unpacked: tests of alert rules are skipped"
+    rm -rf "$archive"
+}
+
 # OpenStack's services have an environment of their own, in the user's cache.
 install_openstack() {
     PYTHONPATH=$root/tests "$venv/bin/python" -m support.openstack install ||
@@ -188,6 +222,9 @@ main() {
     [[ $1 == dev ]] || return 0
     install_packages virtual || say "tests with virtual machines are skipped where they lack something"
     install_bindings
+    install_s3
+    install_prometheus
+    install_newer_postgresql
     install_openstack
 }
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from urllib.parse import quote, urlencode
@@ -14,6 +14,7 @@ class Target(StrEnum):
 
     PRIMARY = "primary"
     REPLICA = "replica"
+    POOLED = "pooled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,12 +55,22 @@ class Connection:
         role, database = quote(self.role, safe=""), quote(self.database, safe="")
         return f"postgresql://{role}{secret}@{hosts}/{database}?{query}"
 
+    def each_host(self) -> tuple[str, ...]:
+        """A URI for each host, for clients with timeouts of their own: they try one at a time."""
+        ends = (replace(self.endpoint, hosts=[host]) for host in self.endpoint.hosts)
+        return tuple(replace(self, endpoint=one).uri() for one in ends)
+
     def passfile_lines(self) -> str:
         """The lines of the password file (PostgreSQL manual, 34.16)."""
         return "".join(
-            f"{host}:{port}:*:{_escaped(self.role)}:{_escaped(self.password)}\n"
+            passfile_line(self.role, self.password, f"{host}:{port}")
             for host, port in self.endpoint.hosts
         )
+
+
+def passfile_line(role: str, password: str, place: str = "*:*") -> str:
+    """A line of the password file, by default for any host and port."""
+    return f"{place}:*:{_escaped(role)}:{_escaped(password)}\n"
 
 
 def _escaped(text: str) -> str:

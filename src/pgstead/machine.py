@@ -173,7 +173,9 @@ class Service:
     is to go on where it dies: it is found again. `port` is a TCP port that it serves others
     on without being waited for; one with `ready` serves that probe's. `afterwards` is run, as
     its user, once it has ended, whatever ended it: SERVICE_RESULT in its environment is
-    `success`, or systemd's word for what went wrong (systemd.exec(5)).
+    `success`, or systemd's word for what went wrong (systemd.exec(5)). `on_change` is what another
+    command needs; with `reload`, the machine's servers have nothing to do with the service, so that
+    it starts without waiting for the cluster.
     """
 
     name: str
@@ -334,7 +336,9 @@ class Machine:
     `name` is unique in the stack, `module` is the stack file's key it comes from,
     `after` names machines that must be ready before this one is made, and `membership`
     says what it is a part of. `postgresql` is the major version whose programs it runs; None
-    for whichever there is. `release` is that of its etcd or Patroni, where it is known beforehand.
+    for whichever there is, `next_postgresql` the one that its data is to be upgraded to, and
+    `locale` is that of its data. `release` is that of its etcd or Patroni, where it is known
+    beforehand.
     `refused` says, in words, why it cannot become what is asked for.
     """
 
@@ -347,5 +351,7 @@ class Machine:
     warnings: tuple[str, ...] = ()
     guest: Guest = field(default_factory=Guest)
     postgresql: str | None = None
+    next_postgresql: str | None = None
+    locale: str | None = None
     release: str | None = None
     refused: tuple[str, ...] = ()

@@ -17,6 +17,25 @@ READ_ONLY_PORT = 5433
 API_PORT = 4443
 """Of Patroni's API, also through a load balancer."""
 STATISTICS_PORT = 8404
+ETCD_PORT = 2379
+"""Of etcd's members, for clients."""
+METRICS_PORT = 8405
+"""Of a load balancer, for everything that Prometheus wants to know."""
+METRICS_USER = "prometheus"
+"""The only user there."""
+NUMBERS_PORT = 4445
+"""Of a PostgreSQL server, for its own part of that: only load balancers ask there."""
+
+POOLER_PORT = 6432
+"""Of a load balancer's connection pooler."""
+POOLER = "pgbouncer"
+"""The role by which a connection pooler looks up how clients' passwords are checked."""
+
+ROOT = "root"
+"""etcd's administrator; the name is fixed by etcd."""
+
+OPERATOR = "pgstead-operator"
+"""pgstead's own user in an etcd whose root has no password."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +76,15 @@ class EtcdAccess:
     operator_password: str | None = field(default=None, repr=False)
 
 
+def administrator(access: EtcdAccess | None) -> tuple[str, str] | None:
+    """The cluster's administrator, with its password; None if it logs in by certificate only."""
+    if access is not None and access.root_password is not None:
+        return ROOT, access.root_password
+    if access is not None and access.operator_password is not None:
+        return OPERATOR, access.operator_password
+    return None
+
+
 @dataclass(frozen=True, slots=True)
 class EtcdMember:
     """A member of an etcd cluster; `cluster` is its token. One member carries `access`.
@@ -68,7 +96,7 @@ class EtcdMember:
     name: str
     address: str
     operator: TlsClient
-    client_port: int = 2379
+    client_port: int = ETCD_PORT
     peer_port: int = 2380
     access: EtcdAccess | None = None
     control: str = "etcdctl"
@@ -76,29 +104,46 @@ class EtcdMember:
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """A PostgreSQL login role. `managed_by_patroni` ones are created by Patroni's bootstrap."""
+    """A PostgreSQL role. `managed_by_patroni` ones are created by Patroni's bootstrap.
+
+    What is None is left as it is on the server. One to `drop` must not be there.
+    """
 
     name: str
     password: str = field(repr=False)
     superuser: bool = False
     replication: bool = False
     managed_by_patroni: bool = False
+    login: bool = True
+    member_of: tuple[str, ...] | None = None
+    connection_limit: int | None = None
+    drop: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Database:
-    """A PostgreSQL database and the role that owns it."""
+    """A PostgreSQL database and the role that owns it; None is the server's own locale.
+
+    One to `drop` must not be there.
+    """
 
     name: str
     owner: str
+    locale: str | None = None
+    extensions: tuple[str, ...] = ()
+    drop: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class PostgresAccess:
-    """Roles and databases of a PostgreSQL server or cluster; the first role is its superuser."""
+    """Roles and databases of a PostgreSQL server or cluster; the first role is its superuser.
+
+    `pooled` is whether the role `POOLER` may look up passwords' verifiers in every database.
+    """
 
     roles: tuple[Role, ...]
     databases: tuple[Database, ...] = ()
+    pooled: bool = False
 
     @property
     def superuser(self) -> Role:
@@ -127,6 +172,7 @@ class PatroniMember:
     etcd_cluster: str | None = None
     api_port: int = API_PORT
     port: int = POSTGRES_PORT
+    numbers_port: int | None = None
     sync_path: str | None = None
     client: tuple[tuple[str, str], ...] = ()
 
@@ -148,7 +194,11 @@ class StandaloneServer:
 
 @dataclass(frozen=True, slots=True)
 class LoadBalancer:
-    """A load balancer in front of a Patroni cluster; a port that is None is not served."""
+    """A load balancer in front of a Patroni cluster; a port that is None is not served.
+
+    `virtual_ip` is an address that it shares with others: one of them holds it. `metrics_pages` are
+    paths such as `patroni/postgres-1`: what kind of server is asked, and which one.
+    """
 
     name: str
     address: str
@@ -158,6 +208,11 @@ class LoadBalancer:
     read_only_port: int | None = READ_ONLY_PORT
     api_port: int | None = API_PORT
     statistics_port: int | None = STATISTICS_PORT
+    metrics_port: int | None = None
+    metrics_pages: tuple[str, ...] = ()
+    virtual_ip: str | None = None
+    pooler_port: int | None = None
+    pooler_password: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,4 +222,9 @@ class Watcher:
     scope: str
 
 
-Membership = EtcdMember | PatroniMember | StandaloneServer | LoadBalancer | Watcher
+@dataclass(frozen=True, slots=True)
+class AlertSender:
+    """Looks at the whole stack, and tells somebody when something is wrong."""
+
+
+Membership = EtcdMember | PatroniMember | StandaloneServer | LoadBalancer | Watcher | AlertSender

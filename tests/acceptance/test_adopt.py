@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.real, pytest.mark.xdist_group("adopt")]
 
 PASSPHRASE = {"PGSTEAD_PASSPHRASE": "correct horse battery"}
 SERVERS = {"postgres-1": "postgres", "postgres-2": "postgres", "etcd-1": "etcd"}
+CLUSTER = {**SMALL, "load_balancer": {**SMALL["load_balancer"], "metrics": {}}}
+"""No machine has the password for metrics: load balancers know a digest of it."""
 
 
 def database(stack: Stack) -> Path:
@@ -58,7 +60,7 @@ def secrets(stack: Stack) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-adopt", environment=dict(PASSPHRASE)) as made:
-        made.write(SMALL)
+        made.write(CLUSTER)
         made.up()
         made.run("state", "export", str(made.file), "--output", str(export(made)))
         try:
@@ -103,7 +105,7 @@ def test_a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> No
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     with writing(stack.dsn()) as ledger:
         lose(stack)
-        stack.write(SMALL, **secrets(stack))
+        stack.write(CLUSTER, **secrets(stack))
         adopt(stack, "--yes")
         # Certificates alone were lost for good: others come, under the same authority. Only the
         # sentinel starts anew for its own, which serves nobody.
@@ -120,7 +122,7 @@ def test_a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> No
 @pytest.mark.timeout(400)
 def test_without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(stack: Stack) -> None:
     """The last one: its export opens nothing any more."""
-    stack.write(SMALL)
+    stack.write(CLUSTER)
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     superuser = stack.dsn("--admin", "--with-password")
     with writing(stack.dsn()) as ledger:
@@ -128,6 +130,7 @@ def test_without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(st
         told = adopt(stack, "--yes")
         assert f"certificate authority '{stack.name}'" in told
         assert "password 'application'" in told
+        assert "password 'metrics'" in told
         assert "password 'superuser'" not in told
         for _ in range(3):
             stack.up()

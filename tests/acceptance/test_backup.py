@@ -90,17 +90,33 @@ def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack) ->
     assert stack.plan() == {}
 
 
-def test_a_point_comes_back_and_one_that_is_not_there_changes_nothing(stack: Stack) -> None:
+def test_a_point_comes_back_and_one_that_is_not_there_stops_nothing(stack: Stack) -> None:
     run(stack, "CREATE TABLE pointed (id int)")
     stack.run("restore-point", str(stack.file), "before the release")
+    run(stack, "CREATE TABLE released (id int)")
+    admin(stack, "SELECT pg_create_restore_point('by hand')")
     run(stack, "DROP TABLE pointed", "CREATE TABLE later (id int)")
-    said = restore(stack, "--to-point", "nowhere", code=1)
+    with psycopg.connect(stack.dsn()) as session:
+        said = restore(stack, "--to-point", "before the relase", code=1)
+        assert "has no restore point before the relase; did you mean before the release?" in said
+        assert session.execute("SELECT count(*) FROM later").fetchone() == (0,)
+    restore(stack, "--to-point", "by hand")
+    assert {"pointed", "released"} <= tables(stack)
+    assert "later" not in tables(stack)
+    restore(stack, "--to-point", "before the release")
+    assert "pointed" in tables(stack)
+    assert "released" not in tables(stack)
+
+
+def test_where_the_goal_is_not_reached_all_serves_as_before(stack: Stack) -> None:
+    run(stack, "CREATE TABLE still (id int)")
+    stack.run("restore-point", str(stack.file), "noted")
+    (notes,) = stack.folder.rglob("restore-points.json")
+    notes.write_text(notes.read_text().replace("/noted", "/only noted"))
+    said = restore(stack, "--to-point", "only noted", code=1)
     assert "serves as before" in said
     assert "recovery ended before configured recovery target was reached" in said
-    assert "later" in tables(stack)
-    restore(stack, "--to-point", "before the release")
-    assert {"pointed"} <= tables(stack)
-    assert "later" not in tables(stack)
+    assert "still" in tables(stack)
 
 
 def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> None:
@@ -125,6 +141,8 @@ def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     process.kill()
     process.communicate()
     assert "a restore of" in stack.run("up", str(stack.file), "--yes", code=1).stderr
+    way_on = f"`pgstead restore {stack.file}` finishes it"
+    assert any(way_on in one for one in stack.status()["problems"])
     restore(stack)
     assert "kept" in tables(stack)
     assert stack.plan() == {}
@@ -150,6 +168,7 @@ def test_nothing_confirmed_is_missing_after_a_failover_without_the_repository(
     other = next(others)
     wait(lambda: stack.roles()[other] == "leader" or None, deadline=90, what="another leader")
     repository.chmod(mode)
+    stack.run("start", str(stack.file), leader)  # commits wait for a standby
     run(stack, "INSERT INTO confirmed VALUES (3)")
     restore(stack, "--latest")
     assert run(stack, "SELECT id FROM confirmed ORDER BY id") == [(0,), (1,), (2,), (3,)]
@@ -160,9 +179,10 @@ def admin(stack: Stack, statement: str) -> None:
 
 
 def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
-    (tried,) = stack.json("backup", str(stack.file), "--full")
+    before = time.time()
+    (tried,) = stack.json("backup", str(stack.file), "--full", "--verify")
     assert tried["taken"][-1]["kind"] == "full"
-    (tried,) = stack.json("backup", str(stack.file), "--verify")
+    assert tried["taken"][-1]["begin"] > before - 1
     assert tried["verified"]["ok"], tried
     label = tried["taken"][-1]["label"]
     (folder,) = (stack.root / "backups").glob(f"*/backup/*/{label}/pg_data/base")
@@ -179,6 +199,18 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
         damaged.write_bytes(whole)
     stack.run("backup", str(stack.file), "--verify")
     assert stack.status()["whole"]
+
+
+def test_a_new_member_is_made_from_the_newest_backup(stack: Stack) -> None:
+    stack.run("backup", str(stack.file))  # one from before a restore may not lead here
+    run(stack, "CREATE TABLE since AS SELECT 7 AS id")
+    stack.write({**SMALL, "postgres": {"members": 3}}, backup={"verify": False})
+    stack.up()
+    log = stack.run("logs", str(stack.file), "postgres-3", "patroni", "-n", "10000").stdout
+    assert "replica has been created using pgbackrest" in log
+    stack.becomes_whole()
+    stack.run("switchover", str(stack.file), "--to", "postgres-3", "--yes")
+    assert run(stack, "SELECT id FROM since") == [(7,)]
 
 
 def test_a_server_of_its_own_keeps_its_former_data(own_folder: Path) -> None:

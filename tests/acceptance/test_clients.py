@@ -305,7 +305,7 @@ def test_parameters_roll_through_standbys_first_lowered_ones_leader_first(stack:
     # Only then it is over, and there is nothing any more to go back to.
     *restarts, seen, forgotten = done[5:]
     assert set(restarts) == {f"restart PostgreSQL of {leader}"}
-    assert seen == "see that PostgreSQL runs with these settings"
+    assert seen == "check that PostgreSQL runs with these settings"
     assert forgotten == "forget the former settings"
     assert stack.wrong("patroni.lab") == {}
     for name in ("pg-1", "pg-2"):

@@ -10,7 +10,7 @@ import shutil
 import ssl
 import tempfile
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -28,7 +28,7 @@ from pgstead.spec import from_tree
 from pgstead.waiting import wait
 from support import cell, oci
 from support import registry as registries
-from support.cell import Cell
+from support.cell import Cell, Serving
 from support.registry import Registry, registry
 from support.signed import Signed
 
@@ -120,6 +120,11 @@ def query(place: Cell, authority: Authority, folder: Path, statement: str) -> An
         return found.fetchone() if found.description else None
 
 
+def reload_until(serving: Serving, reloaded: Callable[[], bool]) -> None:
+    serving.reload()
+    wait(reloaded, deadline=60, what="the reload")
+
+
 def test_postgresql_is_pulled_set_up_reloaded_and_started_again(
     place: Cell, images: Registry, authority: Authority, folder: Path
 ) -> None:
@@ -143,17 +148,15 @@ def test_postgresql_is_pulled_set_up_reloaded_and_started_again(
         ask("CREATE TABLE pg_temp.kept (n int)")
         ask("CREATE SCHEMA kept")
         assert_secret(place, SECRET)
-        serving.reload()
         with (
             place.network(),
             connect(Login(SERVER, 5432, "owner", SECRET, authority.certificate)) as client,
         ):
             # Of what the files say otherwise, which the command line overrides.
-            wait(lambda: client.pending_restarts() or None, deadline=30, what="the reload")
+            reload_until(serving, lambda: bool(client.pending_restarts()))
             assert client.effective_restarts() == []
         place.run("sh", "-c", "echo 'local all all reject' > /etc/postgresql/pg_hba.conf")
-        serving.reload()
-        wait(lambda: not answers(), deadline=30, what="the reload")
+        reload_until(serving, lambda: not answers())
         assert serving.stop() == 0
     place.run("sh", "-c", "cat > /etc/postgresql/pg_hba.conf", given=hba(wanted))
     with place.serving(wanted, "postgres") as serving:

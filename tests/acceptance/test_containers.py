@@ -32,6 +32,7 @@ from support.members import eventually, members, serials, session_of
 from support.stack import Stack, stack_in
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.xdist_group("containers"),
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
@@ -312,6 +313,26 @@ def test_a_sentinel_powers_off_a_leader_that_stands_still_and_starts_it_again(
         f"{leader} lost the leader's key",
     ]
     assert stack.leader() != leader
+
+
+def test_a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
+    stack.becomes_whole(REJOINED)
+    told, balancer = stack.folder / "told", "load-balancer-1"
+    edit(stack, lambda document: document.update(alerts={"command": f"cat >> '{told}'"}))
+    stack.up()  # which brings the machines what looks at slots
+    process = stack.start("sentinel", str(stack.file))
+    try:
+        with domain(daemon, balancer) as found:
+            found.destroy()
+        eventually(lambda: told.exists() and f"{balancer}: stopped" in told.read_text(), 120)
+    finally:
+        process.send_signal(signal.SIGINT)
+        _, log = process.communicate(timeout=20)
+    assert f"sent: {stack.name}: {balancer}: stopped" in log
+    assert "the last alert was sent on " in stack.status()["alerts"]
+    stack.run("start", str(stack.file))
+    edit(stack, lambda document: document.pop("alerts"))
+    stack.up()
 
 
 def happened(stack: Stack) -> list[str]:

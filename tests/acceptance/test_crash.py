@@ -17,7 +17,7 @@ from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(900)]
 
 DEADLINE = 600.0
 """Seconds for a command that is begun some dozens of times, where others get four minutes."""
@@ -118,7 +118,7 @@ def test_up_and_destroy(own_folder: Path) -> None:
         killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {
-                "machine.etcd-1: lay down the files of etcd-1",
+                "machine.etcd-1: write the files of etcd-1",
                 "machine.load-balancer-1: start load-balancer-1",
                 "machine.postgres-2: wait until postgres-2 is ready",
                 f"etcd.{stack.name}: users and authentication of etcd cluster {stack.name}",

@@ -6,7 +6,6 @@ import pty
 import re
 import secrets
 import select
-import shutil
 import signal
 import socket
 import subprocess
@@ -19,6 +18,7 @@ from typing import Any
 import psutil
 import pytest
 
+from support.namespaces import holding
 from support.stack import COMMAND, SMALL, UNCHECKED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.xdist_group("errors"), pytest.mark.timeout(180)]
@@ -170,21 +170,6 @@ def network() -> Iterator[tuple[str, ...]]:
         yield ("nsenter", "--net", f"--target={pid}")
 
 
-@contextmanager
-def holding(words: list[str]) -> Iterator[int]:
-    """A process that holds a namespace, which is made by the time it says so."""
-    if shutil.which("unshare") is None or shutil.which("nsenter") is None:
-        pytest.skip("there are no tools for namespaces")
-    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as holder:
-        assert holder.stdout
-        try:
-            if holder.stdout.readline() != "there\n":
-                pytest.skip("this user may not make namespaces, or what they hold")
-            yield holder.pid
-        finally:
-            holder.kill()
-
-
 def test_a_wildcard_listener_is_named(own_folder: Path, network: tuple[str, ...]) -> None:
     with stack_in(own_folder, "t-errors", prefix=network) as stack:
         stack.write(**standalone())
@@ -256,7 +241,7 @@ def test_all_mistakes_of_a_cluster_are_told_at_once(stack: Stack) -> None:
     [
         (["frobnicate"], "No such command 'frobnicate'"),
         (["up", "--yse"], "No such option: --yse"),
-        (["logs"], "Missing argument|Missing parameter"),
+        (["render"], "Missing option '--output'"),
         (["plan", "nowhere.yaml"], "nowhere.yaml: there is no such file"),
         (["plan", "--format", "xml"], "xml"),
     ],

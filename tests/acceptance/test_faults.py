@@ -121,6 +121,7 @@ def test_what_cannot_be_done_here_is_refused_with_the_reason(cluster: DrilledClu
         "clock-ahead",
         "clock-back",
         "disk-full",
+        "restore",
     }
     assert "has no file system of its own" in refused["disk-full"]
 

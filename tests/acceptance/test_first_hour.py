@@ -17,7 +17,7 @@ import yaml
 from pgstead.platforms.local.interpreter import COPIES
 from support.stack import SMALL, stack_in
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.prefix) / "bin"
@@ -62,6 +62,8 @@ def pasted(lines: Sequence[str], folder: Path, path: str = "") -> None:
     for line in lines:
         if "switchover" in line:  # a standby has to be there
             paste(line.replace("switchover", "status --wait 60"), folder, path)
+        if line == "pgstead console":  # it serves until Ctrl-C
+            line = f"timeout --preserve-status --signal=INT 30 {line}"  # noqa: PLW2901
         paste(line, folder, path)
 
 

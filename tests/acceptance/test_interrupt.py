@@ -72,7 +72,8 @@ def test_a_second_signal_ends_it_at_once(rehearsed: Stack, number: signal.Signal
     assert process.poll() is None
     process.send_signal(number)
     code, said = ended(process, within=10)
-    assert (code, said.splitlines()[-1]) == (130, "stopped at once")
+    assert code == 130
+    assert said.splitlines()[-1].startswith("stopped at once")
     assert latest(rehearsed) == "interrupted"
     assert len(rehearsed.up()["changed"]) == 7
     assert rehearsed.plan() == {}

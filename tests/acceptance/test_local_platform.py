@@ -138,7 +138,7 @@ class LocalCase:
         return self.platform._services(self.platform._known_card(name))
 
     def main(self, name: str = "one", service: str = "server") -> processes.Process:
-        (main,) = self.services(name).mains(service)
+        (main,) = self.services(name).main_processes(service)
         return main
 
     def log(self, name: str = "one", service: str = "server") -> list[str]:
@@ -217,7 +217,7 @@ def test_create_converges_after_a_stop_between_any_two_steps(case: LocalCase) ->
     finish(case.fresh().create(resource, {}))
     assert case.differences(resource) == {}
     assert case.platform.reach("one").read("/noted") == "made\n"
-    assert len(case.services().mains("server")) == 1
+    assert len(case.services().main_processes("server")) == 1
 
 
 def test_a_change_reloads_or_restarts_only_as_it_must(case: LocalCase) -> None:
@@ -251,7 +251,7 @@ def test_a_service_is_added_and_removed_without_touching_the_others(case: LocalC
     assert set(case.differences(fewer)) == {"service:sleeper", "running:sleeper"}
     case.repair(fewer)
     assert case.differences(fewer) == {}
-    assert {one.service for one in case.services().mine()} == {"server"}
+    assert {one.service for one in case.services().processes()} == {"server"}
     assert case.main().pid == before
 
 
@@ -279,7 +279,9 @@ def test_a_service_that_dies_is_started_again_by_itself(case: LocalCase) -> None
     wait(_runs_for(before, 1.2), deadline=5, what="supervisor to trust it")
     os.kill(before.pid, signal.SIGKILL)
     wait(
-        lambda: any(one.pid != before.pid for one in case.services().mains("server")) or None,
+        lambda: (
+            any(one.pid != before.pid for one in case.services().main_processes("server")) or None
+        ),
         deadline=10,
         what="the new one",
     )
@@ -313,7 +315,7 @@ def test_what_outlives_its_supervisor_is_seen_and_taken_over(case: LocalCase) ->
     assert not case.platform.trouble()
     # The supervisor's own waits for the lock; the orphan still serves, alone.
     assert case.differences(resource) == {"running:server": "unsupervised"}
-    assert [one.pid for one in case.services().mains("server")] == [orphan.pid]
+    assert [one.pid for one in case.services().main_processes("server")] == [orphan.pid]
     case.repair(resource)
     assert case.differences(resource) == {}
     assert not processes.alive(orphan)
@@ -328,7 +330,7 @@ def test_what_outlives_its_supervisor_is_stopped_with_its_machine(case: LocalCas
     resource = case.create(case.machine())
     kill_supervisor(case)
     case.platform.stop("one")
-    assert case.services().mine() == []
+    assert case.services().processes() == []
     assert case.differences(resource) == {"running:server": "stopped"}
 
 
@@ -419,7 +421,7 @@ def test_a_machine_that_is_powered_off_stays_off(case: LocalCase) -> None:
 def test_stop_and_start_and_restart(case: LocalCase) -> None:
     resource = case.create(case.machine())
     case.platform.stop("one")
-    assert case.services().mine() == []
+    assert case.services().processes() == []
     assert case.differences(resource) == {"running:server": "stopped"}
     case.platform.start("one")
     before = case.main().pid
@@ -673,7 +675,7 @@ def test_postgresql_lives_on_while_its_patroni_is_taken_over(case: LocalCase) ->
     assert postmaster(case) == before
     case.repair(store)
     # Every process of PostgreSQL is known for one of the machine's, their titles notwithstanding.
-    names = [one.name for one in case.services("pg").mine()]
+    names = [one.name for one in case.services("pg").processes()]
     assert names.count("postgres") > 4
     os.kill(case.main("pg", "patroni").pid, signal.SIGKILL)
     case.platform.power_off("pg", case.platform.power("pg").boot)
@@ -711,7 +713,7 @@ listen one
     file = File("/etc/haproxy/haproxy.cfg", text, service="haproxy", on_change=OnChange.RELOAD)
     resource = case.create(real("lb", address, file, service, "/var/lib/haproxy"))
     master = case.main("lb", "haproxy")
-    workers = [one.pid for one in case.services("lb").mine() if one.pid != master.pid]
+    workers = [one.pid for one in case.services("lb").processes() if one.pid != master.pid]
     case.services("lb").reload("haproxy")
     wait(lambda: not any(map(processes.find, workers)) or None, deadline=10, what="the new worker")
     assert case.main("lb", "haproxy").identity == master.identity

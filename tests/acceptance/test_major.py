@@ -93,7 +93,7 @@ def test_asked_for_it_is_refused_and_all_goes_on(restored: Stack) -> None:
     done = stack.run("up", str(stack.file), "--yes", code=None)
     assert done.returncode
     assert f"which PostgreSQL {THERE} made" in done.stderr
-    assert "pg_dumpall" in done.stderr
+    assert "`pgstead upgrade` upgrades it" in done.stderr
     stack.becomes_whole()
     with psycopg.connect(stack.dsn()) as connection:
         assert connection.execute("SELECT number FROM kept").fetchone() == (42,)

@@ -7,9 +7,15 @@ from typing import Any
 import pytest
 
 from support.etcd_root import etcdctl, keep
+from support.members import mains
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("openstack_etcd"), pytest.mark.timeout(180)]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.real,
+    pytest.mark.xdist_group("openstack_etcd"),
+    pytest.mark.timeout(180),
+]
 
 MEMBERS = ("etcd-1", "etcd-2")
 
@@ -65,4 +71,17 @@ def test_members_come_and_go_although_root_has_no_password(stack: Stack) -> None
     members = etcdctl(stack, "member", "list").stdout
     assert "etcd-3-dev" not in members
     assert "etcd-2-dev" in members
+    assert stack.plan() == {}
+
+
+def test_a_deleted_key_comes_back_although_root_has_no_password(stack: Stack) -> None:
+    before = {name: mains(stack, f"{name}-dev", "etcd") for name in MEMBERS}
+    stack.write(**modules(*MEMBERS), backup={})
+    stack.up()
+    assert {name: mains(stack, f"{name}-dev", "etcd") for name in MEMBERS} == before
+    assert etcdctl(stack, "put", "/kept", "here").returncode == 0
+    stack.run("backup", str(stack.file))
+    assert etcdctl(stack, "del", "/kept").returncode == 0
+    stack.run("etcd", "restore", str(stack.file), "--latest", "--yes")
+    assert etcdctl(stack, "get", "/kept").stdout.split() == ["/kept", "here"]
     assert stack.plan() == {}

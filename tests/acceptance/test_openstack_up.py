@@ -20,7 +20,7 @@ from support.openstack.services import PASSWORD
 from support.stack import Stack, stack_in
 
 pytest.importorskip("openstack")
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]  # the lab starts in it
+pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]  # the lab starts in it
 
 PLATFORM = {
     "kind": "openstack",

@@ -14,7 +14,7 @@ from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("rebuild")]
+pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.xdist_group("rebuild")]
 
 CLUSTER: dict[str, Any] = {
     "postgres": {"members": 2, "synchronous": False},
@@ -49,7 +49,7 @@ def test_up_copies_a_damaged_standby_anew_though_killed_at_every_step(stack: Sta
     stack.run("stop", str(stack.file), standby, "--yes")
     control_file(stack, standby).write_text("")
     killed = killed_at_every_step(stack, "up")
-    assert any(f"copy {standby} anew from" in point for point in killed)
+    assert any(f"copy {standby} again from" in point for point in killed)
     stack.becomes_whole()
     assert stack.plan() == {}
     assert kept(stack) == []

@@ -138,6 +138,11 @@ def test_two_become_one_which_led_not(alone: Stack) -> None:
 def test_an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
     with psycopg.connect(alone.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE kept AS SELECT 1 AS id")
+    client = members(alone).etcd
+    for number in range(1500):
+        client.put("/filler", str(number))
+    alone.run("stop", str(alone.file), "postgres-1", "--yes")
+    alone.run("start", str(alone.file), "postgres-1")  # its login now names a late index
     lose(alone, "etcd-1")
     refused = alone.run("up", str(alone.file), "--yes", code=None)
     assert refused.returncode not in (0, 70)

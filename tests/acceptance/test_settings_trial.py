@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from importlib import resources
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 from pgstead.caches import cache_folder
 from pgstead.clusters.trial import Settings, try_out
 from pgstead.errors import SpecError
+from pgstead.machine import replace_tokens
 from pgstead.operations import plan
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local import LocalPlatform
@@ -139,12 +141,17 @@ def test_an_interrupted_trial_leaves_nothing_behind(open_folder: Path, stop: int
     assert str(open_folder) not in subprocess.check_output(["ps", "-eo", "args"], text=True)
 
 
+def usual(_: str, name: str) -> str:
+    """Where things are on a machine of their own."""
+    return name
+
+
 @pytest.mark.skipif(cell.why_not() is not None, reason=str(cell.why_not()))
 def test_a_guest_is_asked_as_its_user_postgres(open_folder: Path) -> None:
     folder = Binaries({}, cache_folder(), "postgres").folder("postgresql")
     settings = Settings(("archive_mode = 'on'", "shared_preload_libraries = 'no_such'"))
     with cell.cell(open_folder) as place:
-        guest = GuestReach(CellTransport(place))
+        guest = GuestReach(CellTransport(place), partial(replace_tokens, place=usual))
 
         (complaint,) = try_out(guest, str(folder), settings)
 

@@ -137,6 +137,27 @@ def test_stop_and_start_keep_its_data(stack: Stack) -> None:
     assert ask(stack.dsn(), "SELECT id FROM kept") == "42"
 
 
+def test_it_has_declared_roles_databases_and_rules(stack: Stack) -> None:
+    declared = {
+        "roles": {"reader": {"member_of": "pg_read_all_data"}, "outsider": None},
+        "databases": {"shop": {"extensions": "pg_trgm"}, "reader": None},
+        "access": [{"roles": ["reader"], "databases": ["shop", "reader"]}],
+    }
+    stack.write(**server(**declared))
+    stack.up()
+    assert stack.plan() == {}
+    reader = stack.dsn("--role", "reader", "--database", "shop")
+    assert ask(reader, "SELECT count(*) FROM kept") == "1"
+    assert ask(reader, "SELECT similarity('word', 'word')") == "1.0"
+    assert ask(stack.dsn("--role", "reader"), "SELECT current_database()") == "reader"
+    with pytest.raises(psycopg.OperationalError, match="rejects connection"):
+        ask(stack.dsn("--role", "outsider", "--database", "shop"), "SELECT 1")
+    stack.write(**server())
+    assert "role reader is no longer" in stack.run("plan", str(stack.file), code=None).stderr
+    stack.up()
+    assert "role reader" not in stack.run("plan", str(stack.file)).stderr, "it is said once"
+
+
 def test_its_data_is_never_replaced_unasked(stack: Stack) -> None:
     file, machine = str(stack.file), stack.machine("db")
     stack.run("stop", file, "--yes")

@@ -23,10 +23,14 @@ from pgstead.machine import Software as MachineSoftware
 from pgstead.membership import EtcdMember, TlsClient
 from pgstead.platforms.base import Platform
 from pgstead.platforms.breaking import Breakage
+from pgstead.platforms.hosts.platform import HostsPlatform
 from pgstead.platforms.local import LocalPlatform
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.platforms.software import plain_digest
+from pgstead.spec.hosts import HostsPlatform as HostsSettings
 from pgstead.waiting import wait
+from support.hosts.fixtures import hosts
+from support.hosts.lab import Host, Lab
 
 pytestmark = [pytest.mark.timeout(400)]  # of which OpenStack's lab may take most, once
 
@@ -62,6 +66,7 @@ class PlatformCase:
 
     addresses: dict[str, str] = field(default_factory=dict)
     records: dict[str, Recorded] = field(default_factory=dict)
+    python: str = sys.executable
 
     def machine(self, name: str = "one", text: str = "first", **changes: object) -> Machine:
         if name not in self.addresses:
@@ -69,7 +74,7 @@ class PlatformCase:
         address = self.addresses[name]
         server = Service(
             "server",
-            (sys.executable, path("/opt/server.py"), address, str(PORT)),
+            (self.python, path("/opt/server.py"), address, str(PORT)),
             ready=Probe(PORT, deadline=20),
             stop_seconds=10,
         )
@@ -126,12 +131,22 @@ def wrong(resource: Resource, seen: Observed) -> set[str]:
     return {key for key in keys if seen.values.get(key) != resource.values.get(key)}
 
 
-REAL = ("local", "openstack")
+CASES = [
+    "memory",
+    pytest.param("local", marks=pytest.mark.real),
+    pytest.param("openstack", marks=[pytest.mark.long, pytest.mark.real]),
+    pytest.param("hosts", marks=[pytest.mark.long, pytest.mark.real]),
+]
 
 
-@pytest.fixture(params=["memory", *(pytest.param(kind, marks=pytest.mark.real) for kind in REAL)])
+@pytest.fixture(params=CASES)
 def case(request: pytest.FixtureRequest) -> Iterator[PlatformCase]:
-    cases = {"memory": in_memory, "local": on_this_machine, "openstack": in_a_cloud}
+    cases = {
+        "memory": in_memory,
+        "local": on_this_machine,
+        "openstack": in_a_cloud,
+        "hosts": on_a_host,
+    }
     with tempfile.TemporaryDirectory(prefix="pgs", dir="/tmp") as name:
         folder = Path(name)
         folder.chmod(0o755)
@@ -180,6 +195,45 @@ def in_a_cloud(folder: Path, request: pytest.FixtureRequest) -> Iterator[Platfor
     finally:
         stack.destroy()
         assert project.left() == {}
+
+
+@pytest.fixture(scope="module")
+def one_host() -> Iterator[Lab]:
+    with hosts({"db1": "bookworm"}) as lab:
+        yield lab
+
+
+@contextmanager
+def on_a_host(folder: Path, request: pytest.FixtureRequest) -> Iterator[PlatformCase]:
+    lab: Lab = request.getfixturevalue("one_host")
+    host = lab.hosts["db1"]
+    settings = HostsSettings.model_validate({"kind": "hosts", "hosts": {"db1": host.address}})
+    records: dict[str, Recorded] = {}
+    before = host.snapshot()
+    with lab.inside():
+        platform = HostsPlatform(settings, STACK, "a1", kinds={}, recorded=lambda: records)
+        yield PlatformCase(
+            "hosts",
+            folder,
+            platform,
+            lambda: unplugged(host),
+            records=records,
+            python="/usr/bin/python3",
+        )
+        for one in platform.found():
+            known = Recorded(f"machine.{one.machine}", "machine", {}, place=one.place)
+            finish(platform.delete(known, data=Data.DELETE))
+        platform.dispose(data=Data.DELETE)
+    assert host.snapshot() == before
+
+
+@contextmanager
+def unplugged(host: Host) -> Iterator[None]:
+    host.unplug()
+    try:
+        yield
+    finally:
+        host.plug_in()
 
 
 def words(process: psutil.Process) -> list[str]:
@@ -376,6 +430,8 @@ def test_what_was_not_broken_is_brought_back_without_harm(case: PlatformCase) ->
 
 
 def test_addresses_are_given_once_and_lie_in_one_network(case: PlatformCase) -> None:
+    if case.kind == "hosts":
+        pytest.skip("a machine has the address of its host")
     names = [f"m{number}" for number in range(12)]
     first = dict(case.platform.allocate(names[:7], {}))
     more = dict(case.platform.allocate(names[7:], first))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pgstead.machine import Guest, Machine
-from pgstead.modules.base import Context, Facts
+from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import Stack, load
@@ -23,7 +23,8 @@ INSTALLED = {"postgresql": "15.18", "etcd": "3.4.23", "haproxy": "2.6.12", "patr
 def _context(stack: Stack) -> Context:
     if stack.platform.kind == "local":
         return Context(Facts("local", INSTALLED), FakeMaterials("127.40.7.1"))
-    return Context(Facts(stack.platform.kind), FakeMaterials())
+    backups = Backups(stack.backup, f"/backups/{stack.name}") if stack.backup else None
+    return Context(Facts(stack.platform.kind), FakeMaterials(), backups=backups)
 
 
 def _rendered(case: Path) -> dict[str, str]:

@@ -168,6 +168,15 @@ cluster:
   load_balancer: {members: 1, read_only: {enabled: true, fallback: primary}}
 """
 
+SHARED = """
+name: parts
+platform: {kind: memory}
+cluster:
+  postgres: {members: 1}
+  etcd: {members: 1}
+  load_balancer: {members: 2, port: 5000, virtual_ip: 10.0.0.100}
+"""
+
 BY_NAME = """
 name: parts
 platform: {kind: local}
@@ -212,9 +221,16 @@ def _checked(laid: Laid) -> str:
 CFG = "/etc/haproxy/haproxy.cfg"
 
 
-@pytest.mark.parametrize(("text", "name"), [(CLUSTER, "load-balancer-1"), (BY_NAME, "balancer")])
-def test_haproxy_takes_its_configuration(text: str, name: str, ground: Path) -> None:
-    laid = Laid(_build(text, ground)[name], ground)
+@pytest.mark.parametrize(
+    ("text", "name", "platform"),
+    [
+        (CLUSTER, "load-balancer-1", "local"),
+        (BY_NAME, "balancer", "local"),
+        (SHARED, "load-balancer-2", "memory"),
+    ],
+)
+def test_haproxy_takes_its_configuration(text: str, name: str, platform: str, ground: Path) -> None:
+    laid = Laid(_build(text, ground, platform)[name], ground)
     assert "warning" not in _checked(laid).lower()
 
 

@@ -125,8 +125,11 @@ class Cell:
     def serving(self, machine: Machine, service: str) -> Iterator[Serving]:
         """A machine's service, started as systemd would start it; stopped in the end."""
         (found,) = [one for one in conventional(machine).software.services if one.name == service]
-        assert found.user == "root"
-        process = subprocess.Popen([*self.enter, *found.command], stdin=subprocess.DEVNULL)
+        user = f"--reuid={found.user}", f"--regid={found.user}", "--init-groups"
+        become = [] if found.user == "root" else ["setpriv", *user, "--"]
+        # systemd leaves no signal ignored; whoever started the tests may (nohup).
+        words = [*self.enter, *become, "env", "--default-signal=HUP", *found.command]
+        process = subprocess.Popen(words, stdin=subprocess.DEVNULL)
         serving = Serving(process, found)
         try:
             yield serving
@@ -173,10 +176,12 @@ class Serving:
     def cut_off(self) -> None:
         """Kill what it is and what it started, as systemd does once a stop took too long."""
         first = psutil.Process(child_of(self.process.pid))
-        for one in (first, *first.children(recursive=True)):
+        all_of_it = (first, *first.children(recursive=True))
+        for one in all_of_it:
             with suppress(psutil.NoSuchProcess):
                 one.kill()
         self.process.wait(self.service.stop_seconds)
+        psutil.wait_procs(all_of_it, self.service.stop_seconds)  # until then, it may still listen
 
     def _signal(self, name: str) -> None:
         os.kill(child_of(self.process.pid), signal.Signals[f"SIG{name}"])

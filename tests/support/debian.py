@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import fcntl
 import os
+import platform
 import shutil
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -29,31 +31,56 @@ def programs(suite: str, packages: Mapping[str, str], folder: Path) -> dict[str,
     """
     target = folder / suite
     target.mkdir(mode=0o755, exist_ok=True)
-    try:
+    with _or_skipped(suite):
         root = _unpacked(suite, tuple(packages))
         for name in packages.values():
             shutil.copy(root / "usr/bin" / name, target / name)
             _run([str(target / name), "--help"], target)
+    return {name: str(target / name) for name in packages.values()}
+
+
+def program(name: str, package: str) -> list[str]:
+    """The words that run a server's program: the installed one, or one of this system's release.
+
+    The test is skipped, with the reason, where it cannot be had.
+    """
+    if (installed := shutil.which(name, path="/usr/sbin:/usr/bin")) is not None:
+        return [installed]
+    suite = platform.freedesktop_os_release().get("VERSION_CODENAME", "")
+    with _or_skipped(suite):
+        root = _unpacked(suite, (package,), lacking=True)
+        libraries = ":".join(str(one) for one in root.glob("**/lib/*-linux-gnu"))
+        words = ["env", f"LD_LIBRARY_PATH={libraries}", str(root / "usr/sbin" / name)]
+        _run([*words, "--help"], root)
+        return words
+
+
+@contextmanager
+def _or_skipped(suite: str) -> Iterator[None]:
+    try:
+        yield
     except subprocess.CalledProcessError as error:
         said = (error.stderr or b"").decode(errors="replace").strip().splitlines()
         pytest.skip(f"programs of Debian's suite {suite} cannot be had: {said[-1:]}")
     except (OSError, subprocess.TimeoutExpired) as error:
         pytest.skip(f"programs of Debian's suite {suite} cannot be had: {error}")
-    return {name: str(target / name) for name in packages.values()}
 
 
-def _unpacked(suite: str, packages: Sequence[str]) -> Path:
-    """Where the packages are unpacked: downloaded once, by whichever test comes first."""
+def _unpacked(suite: str, packages: Sequence[str], *, lacking: bool = False) -> Path:
+    """Where the packages are unpacked: downloaded once, by whichever test comes first.
+
+    With `lacking`, so are the libraries that they need and this system does not have.
+    """
     base = cache_folder() / "debian" / suite / "-".join(packages)
     base.mkdir(parents=True, exist_ok=True)
     with (base / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (base / "root").exists():
-            _download(suite, packages, base)
+            _download(suite, packages, base, lacking=lacking)
     return base / "root"
 
 
-def _download(suite: str, packages: Sequence[str], base: Path) -> None:
+def _download(suite: str, packages: Sequence[str], base: Path, *, lacking: bool) -> None:
     lists, downloads = base / "lists", base / "downloads"
     shutil.rmtree(downloads, ignore_errors=True)
     for each in (lists / "partial", downloads):
@@ -72,6 +99,10 @@ def _download(suite: str, packages: Sequence[str], base: Path) -> None:
     }
     apt = ["apt-get", *(f"--option={key}={value}" for key, value in options.items())]
     _run([*apt, "update"], downloads)
+    if lacking:
+        planned = [*apt, "install", "--simulate", "--no-install-recommends", *packages]
+        lines = _run(planned, downloads).splitlines()
+        packages = [line.split()[1] for line in lines if line.startswith("Inst ")]
     _run([*apt, "download", *(f"{package}/{suite}" for package in packages)], downloads)
     for archive in downloads.glob("*.deb"):
         _run(["dpkg-deb", "--extract", str(archive), "unpacked"], downloads)

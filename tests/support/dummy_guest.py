@@ -103,7 +103,14 @@ class DummyGuest:
         found = self.files.get(path)
         return found[1] if found else None
 
-    def logs(self, service: str, *, follow: bool = False, lines: int = 100) -> Iterator[str]:
+    def logs(
+        self,
+        service: str,
+        *,
+        follow: bool = False,
+        lines: int = 100,
+        since: float | None = None,
+    ) -> Iterator[str]:
         yield from ()
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:

@@ -27,6 +27,8 @@ from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
 from pgstead.engine.state import State
+from pgstead.operations import major_upgrade, recording
+from pgstead.operations.session import Session
 from pgstead.platforms.local import LocalPlatform
 
 MOST_RUNS = 300
@@ -51,6 +53,21 @@ class Killer:
             self._point(f"after {name}")
 
         ORIGINAL(change, replace(step, run=watched), run)
+
+    def last(self, step: Step) -> Step:
+        """The step, with a point at which to die when it is done, and nobody knows it yet."""
+
+        def watched() -> None:
+            step.run()
+            self._point(f"after {step.title}")
+
+        return replace(step, run=watched)
+
+    def upgrading(
+        self, session: Session, command: str, resource: str, steps: Any, **more: Any
+    ) -> None:
+        """`run_steps` of an upgrade."""
+        RUN_STEPS(session, command, resource, map(self.last, steps), **more)
 
     def around(self, owner: type, method: str) -> None:
         """Two points around every call of a method."""
@@ -79,6 +96,7 @@ AROUND: dict[type, tuple[str, ...]] = {
     LocalPlatform: ("dispose",),
     State: ("wipe",),
 }
+RUN_STEPS = recording.run_steps
 ORIGINAL: Callable[[Change, Step, apply.Run], None] = apply._step
 
 
@@ -88,6 +106,7 @@ def run_once(points: Path) -> int:
     if child == 0:
         killer = Killer(points)
         apply._step = killer.step
+        major_upgrade.run_steps = killer.upgrading  # type: ignore[attr-defined]
         for owner, methods in AROUND.items():
             for method in methods:
                 killer.around(owner, method)

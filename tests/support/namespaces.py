@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import ctypes
+import shutil
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 UNSHARE = (
     *("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child=KILL", "--mount-proc"),
@@ -57,3 +61,18 @@ def join_network(thread: int) -> None:
 def _enter_network(network: int) -> None:
     if ctypes.CDLL(None, use_errno=True).setns(network, _NETWORK) != 0:
         raise OSError(ctypes.get_errno(), "setns")
+
+
+@contextmanager
+def holding(words: list[str]) -> Iterator[int]:
+    """A process that holds a namespace, which is made by the time it says so."""
+    if shutil.which("unshare") is None or shutil.which("nsenter") is None:
+        pytest.skip("there are no tools for namespaces")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as holder:
+        assert holder.stdout
+        try:
+            if holder.stdout.readline() != "there\n":
+                pytest.skip("this user may not make namespaces, or what they hold")
+            yield holder.pid
+        finally:
+            holder.kill()

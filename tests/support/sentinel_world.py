@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from pgstead.errors import PlatformError, Refused
+from pgstead.platforms.base import SilentHost
 from pgstead.sentinel.observation import (
     Dcs,
     LeaderKey,
@@ -19,7 +20,16 @@ from pgstead.sentinel.observation import (
     Seen,
     Sync,
 )
-from pgstead.sentinel.steps import Forget, Intervention, Note, PowerOff, Start, TakeKey
+from pgstead.sentinel.steps import (
+    Forget,
+    Intervention,
+    Note,
+    PowerOff,
+    Start,
+    SwitchHostOff,
+    SwitchHostOn,
+    TakeKey,
+)
 
 TTL = 20
 RECEIVER_SECONDS = 5  # longer than by default: so is it seen to be waited for
@@ -51,6 +61,8 @@ class Server:
     unseen: bool = False  # its platform cannot tell of it
     deaf: bool = False  # its API does not answer, although it lives
     paced: bool = True  # its Patroni renews the lease in time
+    unplugged: bool = False  # its host: neither etcd nor the others nor we reach it
+    host_off: bool = False
 
     @property
     def boot(self) -> str:
@@ -64,6 +76,10 @@ class Server:
     def writes(self) -> bool:
         return self.lives and self.primary
 
+    @property
+    def connected(self) -> bool:
+        return self.lives and not self.unplugged
+
 
 @dataclass
 class World:
@@ -71,6 +87,7 @@ class World:
 
     `told` is the leader's position when it last told of it, `confirmed` what clients were told to
     be safe: one of those who vote has it besides the leader. Who wins without it is in `lost`.
+    `spared` and `can_start` are what the platform says of silent hosts.
     """
 
     now: int = 100
@@ -95,6 +112,9 @@ class World:
     confirmed: int = 100
     sync: Sync = field(default_factory=lambda: Sync("a", ("b", "c"), 1))
     lost: list[str] = field(default_factory=list)
+    spared: str = ""
+    can_start: bool = True
+    quorum_without: bool = True
 
     def __post_init__(self) -> None:
         self._acquire(self.servers["a"])
@@ -113,7 +133,7 @@ class World:
     def settle(self) -> None:
         """Patroni's loops run: the leader renews, one without the key demotes, another wins."""
         for server in self.servers.values():
-            if server.lives and self.quorum and not server.cut_off:
+            if server.connected and self.quorum and not server.cut_off:
                 self._loop(server)
 
     def _loop(self, server: Server) -> None:
@@ -133,7 +153,7 @@ class World:
 
         A leader that goes on in failsafe mode keeps the others from racing.
         """
-        others = [one for one in self.servers.values() if one is not server and one.lives]
+        others = [one for one in self.servers.values() if one is not server and one.connected]
         answering = [one for one in others if not one.deaf]
         if self.failsafe() or any(one.primary for one in answering):
             return False
@@ -148,13 +168,13 @@ class World:
 
     def _choose_voters(self, leader: Server) -> None:
         """Commits wait for any of those that are there, once these have all that was confirmed."""
-        there = [one for one in self.servers.values() if one.lives and one is not leader]
+        there = [one for one in self.servers.values() if one.connected and one is not leader]
         if all(one.position >= self.confirmed for one in there):
             names = tuple(one.name for one in there)
             self.sync = Sync(leader.name, names, max(len(names) - 1, 0))
 
     def failsafe(self) -> bool:
-        return any(one.cut_off and one.writes for one in self.servers.values())
+        return any(one.cut_off and one.writes and one.connected for one in self.servers.values())
 
     def _acquire(self, server: Server) -> None:
         self.sessions += 1
@@ -172,25 +192,25 @@ class World:
         """The lease ends. A leader that may not go on has demoted before: Patroni sees to it."""
         assert self.leader is not None
         old = self.servers[self.leader.member]
-        if not (old.cut_off and old.writes):
+        if not (old.cut_off and old.writes and old.connected):
             old.primary = False  # also when frozen: its watchdog, or its first thought when thawed
         self.leader = None
 
     def _stream(self) -> None:
-        source = next((one for one in self.servers.values() if one.writes), None)
+        source = next((one for one in self.servers.values() if one.writes and one.connected), None)
         if source is None:
             return
         sent = source.position - (LOAD if self.loaded else 0)
         source.position += LOAD if self.loaded else 0
         for server in self.servers.values():
-            if server is not source and server.lives:
+            if server is not source and server.connected:
                 server.heard = self.now
                 if server.timeline != source.timeline:  # it rewinds first, if it has to
                     server.timeline = source.timeline
                     server.position = min(server.position, self.forked)
                 server.position = server.position if server.slow else max(server.position, sent)
         voting = [one for one in self.servers.values() if one.name in self.sync.standbys]
-        has = [one.position for one in voting if one.lives and one is not source]
+        has = [one.position for one in voting if one.connected and one is not source]
         self.confirmed = max(self.confirmed, *has, 0)
 
     # -- what is done to it ----------------------------------------------------------------
@@ -199,6 +219,12 @@ class World:
         self.servers[name].frozen = False
         self._stream()
 
+    def unplug(self, name: str) -> None:
+        """Cut its host off. A leader in failsafe mode demotes before the others stop waiting."""
+        server = self.servers[name]
+        server.unplugged = True
+        server.primary = server.primary and self.leader is not None and self.leader.member == name
+
     def power_off(self, name: str) -> None:
         server = self.servers[name]
         server.on = server.frozen = server.primary = server.deaf = False
@@ -206,7 +232,7 @@ class World:
 
     def start(self, name: str) -> None:
         server = self.servers[name]
-        if not server.on:
+        if not server.on and not server.host_off:
             server.on, server.session, server.primary = True, 0, False
             server.boots += 1
 
@@ -236,13 +262,16 @@ class World:
     def _machine(self, server: Server) -> Machine:
         if server.unseen:
             return Machine(None, reason="its host does not answer")
+        if server.unplugged or server.host_off:
+            host = SilentHost(f"host-{server.name}", self.spared, self.can_start)
+            return Machine(not server.host_off, host=host)
         return Machine(server.on, server.boot if server.on else "")
 
     def members(self) -> dict[str, Member]:
         return {name: self._member(one) for name, one in self.servers.items()}
 
     def _member(self, server: Server) -> Member:
-        if not server.lives or server.deaf:
+        if not server.connected or server.deaf:
             return Member(server.name, answers=False)
         fresh = self.now - server.heard < RECEIVER_SECONDS
         return Member(
@@ -266,6 +295,7 @@ class World:
             members=self.members() if dcs else None,
             machine_of={name: name for name in NAMES},
             held=self.held,
+            quorum_without=self.quorum_without,
         )
 
     def look(self, closely: bool) -> Seen:  # noqa: FBT001 - `decision.Look`
@@ -279,6 +309,8 @@ class World:
         """As `fencing.Fencer`, with etcd's guards: raises what those raise."""
         if isinstance(step, PowerOff):
             self._power_off_boot(step.machine, step.boot)
+        elif isinstance(step, SwitchHostOff | SwitchHostOn):
+            self._switch(step)
         elif isinstance(step, Start):
             self.start(step.machine)
         else:
@@ -291,6 +323,17 @@ class World:
         if server.on and server.boot != boot:
             raise Refused(f"{name} is not at boot {boot}")
         self.power_off(name)
+
+    def _switch(self, step: SwitchHostOff | SwitchHostOn) -> None:
+        server = self.servers[step.machine]
+        if isinstance(step, SwitchHostOff):
+            if not server.unplugged:
+                raise Refused(f"host {step.host} answers again")
+            self.power_off(step.machine)
+            server.host_off = True
+        else:
+            server.host_off = False
+            self.start(step.machine)
 
     def _in_etcd(self, step: Note | TakeKey | Forget, me: str) -> None:
         if not self.quorum or self.active_sentinel != me:

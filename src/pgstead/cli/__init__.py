@@ -8,6 +8,8 @@ from __future__ import annotations
 import gc
 import sys
 
+ASK_BECOME_PASS = "--ask-become-pass"  # noqa: S105 - an option
+
 YOUNG = 200_000
 """Allocations between two garbage collections: a command ends before many would pay off."""
 
@@ -20,4 +22,13 @@ def main() -> None:
     from pgstead.cli.signals import install  # noqa: PLC0415
 
     install()
-    sys.exit(guarded(lambda: app(standalone_mode=False)))
+    code = guarded(lambda: app(args=_in_front(sys.argv[1:]), standalone_mode=False))
+    gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
+    sys.exit(code)
+
+
+def _in_front(words: list[str]) -> list[str]:
+    """The arguments, with options of `pgstead` itself before the command, wherever they stand."""
+    end = words.index("--") if "--" in words else len(words)
+    own = [word for word in words[:end] if word == ASK_BECOME_PASS]
+    return [*own[:1], *(word for word in words[:end] if word not in own), *words[end:]]

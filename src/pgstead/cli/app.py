@@ -9,10 +9,13 @@ from typing import Annotated
 import typer
 
 from pgstead.cli import (
+    ASK_BECOME_PASS,
     adopt,
+    alerts,
     backup,
     change,
     connect,
+    console_command,
     describe,
     drill,
     etcd,
@@ -20,6 +23,7 @@ from pgstead.cli import (
     init,
     keep,
     machines,
+    metrics,
     observe,
     sentinel,
     timings,
@@ -42,12 +46,15 @@ for theme in (
     timings,
     change,
     observe,
+    console_command,
     connect,
     machines,
+    metrics,
     backup,
     etcd,
     drill,
     sentinel,
+    alerts,
     keep,
     adopt,
     image,
@@ -70,11 +77,21 @@ def options(
     debug: Annotated[
         bool, typer.Option("--debug", help="If a command fails, write a traceback to a log file.")
     ] = False,
+    ask_become_pass: Annotated[
+        bool,
+        typer.Option(
+            ASK_BECOME_PASS, help="Ask for the password that sudo wants on the hosts of a stack."
+        ),
+    ] = False,
     version: Annotated[  # noqa: ARG001 - handled by its callback
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version.")
     ] = False,
 ) -> None:
     """Handle the options that stand before any command."""
+    if ask_become_pass:
+        from pgstead.reach.host import PASSWORD  # noqa: PLC0415 - start-up time
+
+        os.environ[PASSWORD] = typer.prompt("Password for sudo", hide_input=True, err=True)
     if debug:
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         os.environ[DEBUG] = os.path.abspath(f"pgstead-debug-{stamp}.log")  # noqa: PTH100 - no I/O

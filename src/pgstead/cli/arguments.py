@@ -7,6 +7,8 @@ import re
 import shlex
 import shutil
 import sys
+import time
+from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -134,3 +136,39 @@ def at_most(words: list[str], expected: str) -> list[str | None]:
             hint="run the command with --help",
         )
     return [*words, *[None] * (len(names) - len(words))]
+
+
+def moment_of(text: str) -> float:
+    """Seconds since 1970; a time without a zone is this machine's, also as pgstead prints it."""
+    plain = text.strip().removesuffix(f" {datetime.now().astimezone().tzname()}")
+    try:
+        return datetime.fromisoformat(re.sub(r" ?(UTC|GMT)$", "Z", plain)).astimezone().timestamp()
+    except ValueError:
+        raise SpecError(
+            f"{text!r} is no time", hint="write e.g. '2026-12-18 14:03:07' or '2026-12-18T13:03Z'"
+        ) from None
+
+
+_CLOCK = re.compile(r"([01]?\d|2[0-3]):[0-5]\d(:[0-5]\d)?")
+_AGE = re.compile(r"(\d{1,6}) ?(s|m|min|h|d)")
+_SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
+
+
+def moment_or_age(text: str) -> float:
+    """As `moment_of`, or a time of today, or how long ago it was: `10m`.
+
+    Raises `SpecError` for what is still ahead.
+    """
+    now, text = time.time(), text.strip()
+    if _CLOCK.fullmatch(text):
+        text = f"{datetime.now().astimezone().date()} {text:0>{5 if text.count(':') == 1 else 8}}"
+    if age := _AGE.fullmatch(text.strip()):
+        return now - int(age[1]) * _SECONDS[age[2]]
+    try:
+        moment = moment_of(text)
+    except SpecError as error:
+        hint = "write how long ago, e.g. 10m or 2h, or a time, e.g. '2026-12-18 14:03:07'"
+        raise SpecError(error.message, hint=hint) from None
+    if moment > now:
+        raise SpecError(f"{text!r} is in the future", hint="name a time that is over")
+    return moment

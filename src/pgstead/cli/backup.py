@@ -2,23 +2,36 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import asdict
-from datetime import datetime
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, at_most, split_file
-from pgstead.cli.console import Format, confirm, err, out, print_json, stopping
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    PassphraseFile,
+    StackFile,
+    Yes,
+    at_most,
+    moment_of,
+    split_file,
+)
+from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping, warn
+from pgstead.cli.etcd import show_snapshots
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from rich.console import Console
 
     from pgstead.operations.backup import Backups
-    from pgstead.operations.restore import Restoring
+    from pgstead.operations.etcd_backup import Snapshots
+    from pgstead.operations.restore import Restored, Restoring, Wanted
+    from pgstead.operations.restore_elsewhere import Talk
 
 Server = Annotated[
     str | None,
@@ -41,7 +54,9 @@ def backup(
     verify: Annotated[
         bool,
         typer.Option(
-            "--verify", help="Take none: restore the newest one beside the data, check it."
+            "--verify",
+            help="Restore the newest one beside the data and check it; take one first only with"
+            " --full.",
         ),
     ] = False,
     server: Server = None,
@@ -54,22 +69,16 @@ def backup(
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations import backup as operation  # noqa: PLC0415
 
-    console = err()
-
-    def say(title: str) -> None:
-        console.print(title, markup=False)
-
     with telling():
-        if verify:
-            found = operation.verify(file, server, say=say, tell=stopping)
-        else:
-            found = operation.backup(file, server, full=full, say=say, tell=stopping)
-    _tell(found, form)
-    return 1 if verify and not all(one.verified and one.verified.ok for one in found) else 0
+        takes = full or not verify
+        taken = operation.backup(file, server, full=full, say=say, tell=stopping) if takes else ()
+        tried = operation.verify(file, server, say=say, tell=stopping) if verify else ()
+    _tell(tried or taken, form)
+    return 0 if all(one.verified and one.verified.ok for one in tried) else 1
 
 
 def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
-    """List backups, and from when on any moment can be restored."""
+    """List backups, and which moments can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backup import backups as run  # noqa: PLC0415
 
@@ -78,18 +87,23 @@ def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     _tell(found, form)
 
 
-def _tell(found: Sequence[Backups], form: Format) -> None:
+def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
+    from pgstead.operations.backup import Backups  # noqa: PLC0415 - start-up time
+
     if form is Format.JSON:
         print_json([asdict(one) for one in found])
         return
     for one in found:
-        _show(one, out())
+        if isinstance(one, Backups):
+            _show(one, out())
+        else:
+            show_snapshots(one, out())
 
 
 def _show(found: Backups, console: Console) -> None:
     from rich.table import Table  # noqa: PLC0415 - start-up time
 
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415
+    from pgstead.clusters.recovery import shown, window  # noqa: PLC0415
 
     console.print(f"{found.target}:", style="bold")
     if not found.taken:
@@ -104,7 +118,8 @@ def _show(found: Backups, console: Console) -> None:
             sizes = (_size(one.size), _size(one.stored))
             table.add_row(one.label, one.kind, shown(one.begin), shown(one.end), *sizes)
         console.print(table)
-        console.print(f"  any moment since {shown(found.taken[0].end)} can be restored")
+        style = "yellow" if found.holes else None
+        console.print(f"  {window(found.taken, found.holes)}", style=style)
     if found.waiting > 1:
         console.print(f"  {found.waiting} files of WAL wait for the repository", style="yellow")
     if found.failed:
@@ -138,6 +153,25 @@ def restore(
         str | None, typer.Option("--to-point", metavar="NAME", help="A restore point.")
     ] = None,
     latest: Annotated[bool, typer.Option("--latest", help="Everything that was archived.")] = False,
+    preview: Annotated[
+        bool, typer.Option("--preview", help="First open a copy for reading, then ask.")
+    ] = False,
+    copy: Annotated[
+        str | None,
+        typer.Option(
+            "--as", metavar="NAME", help="Leave the stack alone: restore into a new one, beside it."
+        ),
+    ] = None,
+    lost: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="REPOSITORY",
+            help="Bring back a stack whose machines and state are lost, from the folder of its"
+            " backups, or s3://BUCKET.",
+        ),
+    ] = None,
+    passphrase_file: PassphraseFile = None,
     overwrite: Annotated[
         bool,
         typer.Option("--overwrite", help="Let go of the data that is there: no room is needed."),
@@ -153,19 +187,38 @@ def restore(
     interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415
     from pgstead.operations.restore import Wanted  # noqa: PLC0415
-    from pgstead.operations.restore import restore as run  # noqa: PLC0415
 
     if sum((to is not None, point is not None, latest)) > 1:
         raise SpecError("give one of --to, --to-point and --latest")
+    if sum((preview, copy is not None, lost is not None)) > 1:
+        raise SpecError("give one of --preview, --as and --from")
     given = to is not None or point is not None or latest
-    moment = _moment(to) if to else None
-    wanted = Wanted(moment, point, server, overwrite) if given else None
-    console = err()
+    wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite)
+    with telling():
+        if copy is not None:
+            done = _copy(file, wanted, copy, given=given, yes=yes)
+        elif lost is not None:
+            done = _bring_back(file, wanted, lost, passphrase_file, given=given, yes=yes)
+        elif preview and not _look(file, wanted, given=given, yes=yes):
+            done = ()
+        else:
+            done = _in_place(file, wanted if given else None, latest=latest, yes=yes or preview)
+    _show_restored(done, form)
+
+
+def _in_place(
+    file: Path, wanted: Wanted | None, *, latest: bool, yes: bool
+) -> tuple[Restored, ...]:
+    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+    from pgstead.operations import restore_elsewhere  # noqa: PLC0415
+    from pgstead.operations.restore import restore as run  # noqa: PLC0415
+
+    if wanted is None and restore_elsewhere.is_filling(file):
+        return restore_elsewhere.finish(file, _talk())
 
     def accept(planned: Restoring) -> bool:
-        console.print(
+        err().print(
             f"Restore {planned.target} to {planned.goal}: PostgreSQL stops, {_size(planned.size)}"
             f" are restored from the backup of {shown(planned.backup_end)}, then WAL is replayed.",
             markup=False,
@@ -174,34 +227,96 @@ def restore(
         kept = " The former data is kept beside it." if planned.keep else ""
         return confirm(f"{lost}{kept} Go on?", yes=yes)
 
-    with telling():
-        done = run(
-            file,
-            wanted,
-            accept=accept,
-            say=lambda title: console.print(title, markup=False),
-            tell=stopping,
+    done = run(file, wanted, accept=accept, say=say, tell=stopping)
+    return (done,) if done else ()
+
+
+def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
+    """Show the data as it was; whether the user wants it back."""
+    from pgstead.operations.preview import preview  # noqa: PLC0415 - start-up time
+
+    if yes or not given:
+        why = "--preview asks before it restores: leave out --yes" if yes else "say what to look at"
+        raise SpecError(why, hint="--to TIME, --to-point NAME or --latest")
+
+    def look(planned: Restoring, uri: str) -> bool:
+        err().print(f"{planned.target} at {planned.goal} can be read here:", markup=False)
+        out().print(f"psql '{uri}'", markup=False, soft_wrap=True)
+        sys.stdout.flush()
+        if sys.stdin.isatty():
+            return confirm(f"Take {planned.target} back to this moment?", yes=False)
+        err().print("It is removed once standard input ends.")
+        sys.stdin.read()
+        return False
+
+    return preview(file, wanted, look, say=say)
+
+
+def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> tuple[Restored, ...]:
+    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+    from pgstead.operations import restore_elsewhere  # noqa: PLC0415
+
+    if not given:
+        raise SpecError("say what to copy", hint="--to TIME, --to-point NAME or --latest")
+
+    def accept(planned: Restoring, new: Path) -> bool:
+        err().print(
+            f"Make a new stack, {new}, with the data of {planned.target} at {planned.goal}:"
+            f" {_size(planned.size)} from the backup of {shown(planned.backup_end)}, then WAL.",
+            markup=False,
         )
+        return confirm(f"{planned.target} goes on as it is. Go on?", yes=yes)
+
+    done = restore_elsewhere.copy(file, wanted, name, accept, _talk())
+    if done:
+        new = file.with_name(f"{name}.yaml")
+        err().print(
+            f"Connect with `pgstead psql {new}`. Subscriptions and scheduled jobs are switched off"
+            f" there.\nOnce you no longer need it: `pgstead destroy {new} --delete-data`",
+            markup=False,
+        )
+    return done
+
+
+def _bring_back(
+    file: Path, wanted: Wanted, place: str, passphrase_file: Path | None, *, given: bool, yes: bool
+) -> tuple[Restored, ...]:
+    from pgstead.operations import restore_elsewhere  # noqa: PLC0415 - start-up time
+
+    def accept(stored: Mapping[str, Any]) -> bool:
+        machines = [one["address"] for one in stored["resources"] if one["kind"] == "machine"]
+        since = stored["applies"][-1]["ended"] if stored["applies"] else "an unknown time"
+        err().print(
+            f"The state of {stored['stack']} as of {since} has {len(machines)} machines. They are"
+            " made anew, with their keys and passwords, and get their data from the backups.",
+            markup=False,
+        )
+        return confirm("Go on?", yes=yes)
+
+    return restore_elsewhere.bring_back(
+        file, place, wanted, accept, _talk(), given=given, passphrase_file=passphrase_file
+    )
+
+
+def _talk() -> Talk:
+    from pgstead.cli.progress import progress  # noqa: PLC0415 - start-up time
+    from pgstead.operations.asking import Asking  # noqa: PLC0415
+    from pgstead.operations.restore_elsewhere import Talk  # noqa: PLC0415
+
+    asking = Asking(lambda _: True, watching=lambda: progress(err()), warn=warn)
+    return Talk(asking, say, stopping)
+
+
+def _show_restored(done: Sequence[Restored], form: Format) -> None:
     if form is Format.JSON:
-        print_json(asdict(done) if done else {})
-    elif done is None:
+        print_json(asdict(done[0]) if done else {})
+        return
+    if not done:
         out().print("Nothing was changed.")
-    else:
-        out().print(
-            f"{done.target} is back at {done.goal}, after {done.seconds:.1f} s", markup=False
-        )
-        if done.kept:
-            out().print(f"Old data kept: {done.kept}; delete it when you no longer need it")
-
-
-def _moment(text: str) -> float:
-    """Seconds since 1970; a time without a zone is this machine's."""
-    try:
-        return datetime.fromisoformat(text.strip()).astimezone().timestamp()
-    except ValueError:
-        raise SpecError(
-            f"{text!r} is no time", hint="write e.g. '2026-12-18 14:03:07' or '2026-12-18T13:03Z'"
-        ) from None
+    for one in done:
+        out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s", markup=False)
+        if one.kept:
+            out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
 
 
 def restore_point(

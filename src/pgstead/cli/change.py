@@ -45,8 +45,10 @@ def plan(
     This includes drift: whatever was changed without pgstead.
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
+    from pgstead.cli.status_view import show_versions  # noqa: PLC0415
     from pgstead.operations.plan import make, requests, save  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.status import older_versions  # noqa: PLC0415
 
     with open_session(file) as session:
         made = make(session, recreate=recreate or ())
@@ -54,10 +56,12 @@ def plan(
         if plan_file:
             save(session, made, plan_file, recreate=recreate or ())
         sent = requests(session)
+        versions = older_versions(session)
     if form is Format.JSON:
-        print_json(plan_view.as_json(made, sent))
+        print_json({**plan_view.as_json(made, sent), "versions": list(versions)})
     else:
         plan_view.show(made, out())
+        show_versions(versions, out())
     if made.refused:
         return 1
     return PENDING if detailed_exitcode and (made.pending or made.unknown or made.left_out) else 0

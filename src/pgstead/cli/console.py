@@ -40,6 +40,11 @@ def err() -> Console:
     return Console(stderr=True, highlight=False, width=None if sys.stderr.isatty() else WIDE)
 
 
+def say(title: str) -> None:
+    """What is being done, on standard error: a title may hold users' text."""
+    err().print(title, markup=False)
+
+
 def print_json(document: Any) -> None:
     """One JSON document on standard output."""
     json.dump(document, sys.stdout, indent=2, ensure_ascii=False, default=str)

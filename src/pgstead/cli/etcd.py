@@ -1,16 +1,22 @@
-"""The command `etcd defrag`."""
+"""Commands for etcd: defrag, restore; and how its snapshots are listed."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
-from pgstead.cli.console import Format, err, out, print_json, stopping
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, moment_of
+from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping
+from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
+    from rich.console import Console
+
+    from pgstead.operations.etcd_backup import Snapshots
     from pgstead.operations.etcd_defrag import Defragmented
+    from pgstead.operations.etcd_restore import Restoring
 
 
 def add(app: typer.Typer) -> None:
@@ -18,6 +24,7 @@ def add(app: typer.Typer) -> None:
     etcd = typer.Typer(name="etcd", help="Maintain a stack's etcd.", no_args_is_help=True)
     etcd.callback()(_etcd)
     etcd.command()(defrag)
+    etcd.command()(restore)
     app.add_typer(etcd)
 
 
@@ -34,9 +41,8 @@ def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.etcd_defrag import defrag as run  # noqa: PLC0415
 
-    console = err()
     with telling():
-        done = run(file, say=lambda title: console.print(title, markup=False), tell=stopping)
+        done = run(file, say=say, tell=stopping)
     if form is Format.JSON:
         print_json({"clusters": [_json(one) for one in done]})
         return
@@ -64,3 +70,101 @@ def _json(done: Defragmented) -> dict[str, Any]:
             for one in done.members
         ],
     }
+
+
+def restore(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    to: Annotated[
+        str | None,
+        typer.Option(
+            "--to", metavar="TIME", help="The last snapshot before, e.g. '2026-12-18 14:03:07'."
+        ),
+    ] = None,
+    latest: Annotated[bool, typer.Option("--latest", help="The newest snapshot.")] = False,
+    server: Annotated[
+        str | None,
+        typer.Option("--server", metavar="NAME", help="Which etcd cluster, where there are more."),
+    ] = None,
+    yes: Yes = False,
+    form: Output = Format.TEXT,
+) -> None:
+    """Take an etcd cluster that serves others back to a snapshot.
+
+    All its members restart with the keys and users of that time. The former data is kept. Without
+    a goal it finishes a restore that was interrupted.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.recovery import shown  # noqa: PLC0415
+    from pgstead.operations.etcd_restore import Wanted  # noqa: PLC0415
+    from pgstead.operations.etcd_restore import restore as run  # noqa: PLC0415
+
+    if to is not None and latest:
+        raise SpecError("give one of --to and --latest")
+    moment = moment_of(to) if to is not None else None
+    wanted = Wanted(moment, server) if to is not None or latest else None
+    console = err()
+
+    def accept(planned: Restoring) -> bool:
+        number = "" if planned.lost is None else f" (number of changes: {planned.lost})"
+        console.print(
+            f"Restore etcd cluster {planned.target} to its snapshot of {shown(planned.taken)},"
+            f" revision {planned.revision}: what came later is lost{number}, and etcd does not"
+            " answer for some seconds.",
+            markup=False,
+        )
+        if not planned.raises:
+            console.print(WATCHERS, style="yellow")
+        return confirm("The former data is kept beside the new. Go on?", yes=yes)
+
+    with telling():
+        done = run(
+            file,
+            wanted,
+            accept=accept,
+            say=say,
+            tell=stopping,
+        )
+    if form is Format.JSON:
+        print_json(asdict(done) if done else {})
+    elif done is None:
+        out().print("Nothing was changed.")
+    else:
+        words = f"{done.target} is back at {shown(done.taken)}, after {done.seconds:.1f} s"
+        out().print(words, markup=False)
+        if not done.raised:
+            out().print(WATCHERS, style="yellow")
+        machines = ", ".join(done.machines)
+        out().print(
+            f"Old data kept on {machines}: {done.kept}; delete it when you no longer need it",
+            markup=False,
+        )
+
+
+WATCHERS = (
+    "This etcd cannot tell clients that keys went back (3.4.27, 3.5.10 and newer can): restart"
+    " clients that watch keys or cache them."
+)
+
+
+def show_snapshots(found: Snapshots, console: Console) -> None:
+    """A cluster's snapshots, for people."""
+    from rich.table import Table  # noqa: PLC0415 - start-up time
+
+    from pgstead.clusters.recovery import shown  # noqa: PLC0415
+
+    console.print(f"{found.target} (etcd):", style="bold")
+    if found.taken:
+        table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
+        for column in ("snapshot", "taken"):
+            table.add_column(column, no_wrap=True)
+        for column in ("revision", "stored"):
+            table.add_column(column, justify="right", no_wrap=True)
+        for one in found.taken:
+            table.add_row(one.label, shown(one.end), str(one.revision), _mebibytes(one.stored))
+        console.print(table)
+        console.print("  `pgstead etcd restore --to TIME` goes back to one of them")
+    else:
+        console.print("  no snapshot yet")
+    if found.failed:
+        console.print(f"  the last snapshot failed: {found.failed}", style="red", markup=False)

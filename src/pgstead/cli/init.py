@@ -16,6 +16,7 @@ class Kind(StrEnum):
     """Where the machines are."""
 
     LOCAL = "local"
+    HOSTS = "hosts"
     LIBVIRT = "libvirt"
     OPENSTACK = "openstack"
 

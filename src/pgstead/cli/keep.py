@@ -16,6 +16,7 @@ def add(app: typer.Typer) -> None:
     state = typer.Typer(name="state", help="Back up, restore or unlock a stack's state.")
     state.command("export")(export)
     state.command("import")(restore)
+    state.command()(passphrase)
     state.command()(rekey)
     state.command()(unlock)
     state.command()(moved)
@@ -48,6 +49,16 @@ def restore(
 
     run(file, source, passphrase_file, force=force)
     out().print(f"Imported from {source}.")
+
+
+def passphrase(file: StackFile = DEFAULT_FILE) -> None:
+    """Print the passphrase of the state that is stored beside the backups.
+
+    `pgstead restore --from` asks for it. Keep it where it survives the loss of all machines.
+    """
+    from pgstead.operations.stored_state import passphrase as run  # noqa: PLC0415 - start-up time
+
+    typer.echo(run(file))
 
 
 def rekey(file: StackFile = DEFAULT_FILE) -> None:

@@ -1,4 +1,4 @@
-"""Commands for machines: stop, start, rebuild, doctor."""
+"""Commands for machines: stop, start, maintenance, rebuild, upgrade, doctor."""
 
 from __future__ import annotations
 
@@ -9,14 +9,24 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pgstead.cli.arguments import Output, Yes, at_most, split_file
-from pgstead.cli.console import Format, confirm, err, out, print_json, stopping
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    StackFile,
+    Yes,
+    as_called,
+    at_most,
+    split_file,
+)
+from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping
+from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from rich.console import Console
 
+    from pgstead.operations.major_upgrade import Checked
     from pgstead.platforms.finding import Finding
 
 Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
@@ -35,7 +45,10 @@ def add(app: typer.Typer) -> None:
     """Add these commands."""
     app.command()(stop)
     app.command()(start)
+    app.command()(maintenance)
     app.command()(rebuild)
+    app.command()(reindex)
+    app.command()(upgrade)
     app.command()(doctor)
 
 
@@ -66,6 +79,70 @@ def start(words: Words = None) -> None:
     out().print(f"Started {', '.join(started)}.")
 
 
+def maintenance(
+    words: Annotated[list[str] | None, typer.Argument(metavar="[FILE] HOST", hidden=True)] = None,
+    *,
+    finish: Annotated[
+        bool, typer.Option("--end", help="Take the host back: start its machines.")
+    ] = False,
+    reboot: Annotated[
+        bool, typer.Option("--reboot", help="Reboot the host and take it back, in one go.")
+    ] = False,
+    yes: Yes = False,
+) -> None:
+    """Take a host out of service, so that you can reboot it or work on it.
+
+    If the leader is there, another member takes over first. The host's machines then stay stopped,
+    also when it reboots, until you run the command again with --end.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.maintenance import Resting, begin, end  # noqa: PLC0415
+
+    def accept(planned: Resting) -> bool:
+        what = f"Stop {', '.join(planned.machines)}" + (f" and reboot {host}?" if reboot else "?")
+        if planned.leads:
+            leads = ", ".join(planned.leads)
+            what += f" {leads} leads: another member takes over, which interrupts writes briefly."
+        return confirm(what, yes=yes)
+
+    file, rest = split_file(words)
+    host = str(at_most(rest, "HOST")[0])
+    if finish and reboot:
+        raise SpecError("--end and --reboot exclude each other", hint="--reboot includes --end")
+    with telling():
+        if finish:
+            machines = end(file, host, say=say, tell=stopping)
+            out().print(f"{host} is back: {', '.join(machines)} run again.")
+            return
+        done = begin(file, host, reboot=reboot, accept=accept, say=say, tell=stopping)
+    if done is None:
+        out().print("Nothing was changed.")
+    elif reboot:
+        out().print(f"{host} was rebooted: {', '.join(done.machines)} run again.")
+    else:
+        out().print(f"{host} can be rebooted or worked on now. When it is done, take it back:")
+        out().print(f"  {as_called('maintenance', file, host, '--end')}", markup=False)
+
+
+def reindex(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
+    """Rebuild indexes that a system upgrade has put into the wrong order.
+
+    `status` names them. They can be used meanwhile.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.reindex import reindex as run  # noqa: PLC0415
+
+    def accept(count: int) -> bool:
+        return confirm(f"Rebuild {count} indexes, one by one?", yes=yes)
+
+    with telling():
+        done = run(file, accept=accept, say=say)
+    if done is None:
+        out().print("Nothing was changed.")
+    else:
+        out().print(f"Indexes rebuilt: {done}" if done else "All indexes are in order.")
+
+
 def rebuild(
     words: Annotated[list[str] | None, typer.Argument(metavar="[FILE] MEMBER", hidden=True)] = None,
     *,
@@ -93,13 +170,12 @@ def rebuild(
 
     file, rest = split_file(words)
     (member,) = at_most(rest, "MEMBER")
-    console = err()
     with telling():
         done = run(
             file,
             member or "",
             accept=accept,
-            say=lambda title: console.print(title, markup=False),
+            say=say,
             tell=stopping,
         )
     if form is Format.JSON:
@@ -112,6 +188,127 @@ def rebuild(
         )
         if done.kept:
             out().print(f"Old data kept in {done.kept}; delete it when you no longer need it")
+
+
+def upgrade(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    packages: Annotated[
+        bool,
+        typer.Option("--packages", help="Newer minor versions of the servers' packages instead."),
+    ] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Only tell whether it would work, and what it takes.")
+    ] = False,
+    back: Annotated[bool, typer.Option("--back", help="Take an interrupted upgrade back.")] = False,
+    yes: Yes = False,
+    form: Output = Format.TEXT,
+) -> int:
+    """Upgrade PostgreSQL to the major version in the stack file, all servers at once.
+
+    Writes stop for some seconds. If anything fails until the new version leads, the old one serves
+    again. With `--packages`, bring in security patches of PostgreSQL, Patroni, etcd and HAProxy:
+    one server at a time, and only while all others are healthy.
+    """
+    if packages + check + back > 1:
+        raise SpecError(
+            "--packages, --check and --back exclude each other", hint="name one of them"
+        )
+    if packages:
+        _upgrade_packages(file, yes=yes, form=form)
+        return 0
+    if back:
+        return _take_back(file)
+    if check:
+        return _check_upgrade(file, form)
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations import major_upgrade  # noqa: PLC0415
+
+    def accept(checked: Checked) -> bool:
+        for line in _told(checked):
+            err().print(line, markup=False)
+        return confirm("Upgrade now?", yes=yes)
+
+    with telling():
+        done = major_upgrade.upgrade(file, accept=accept, say=say, tell=stopping)
+    if form is Format.JSON:
+        print_json([asdict(one) for one in done or ()])
+        return 0
+    if not done:
+        out().print("Nothing was changed." if done is None else UP_TO_DATE)
+    for one in done or ():
+        stood = "" if one.seconds is None else f"; writes stopped for {one.seconds:.1f} s"
+        out().print(f"{one.name} runs PostgreSQL {one.new}{stood}", markup=False)
+    return 0
+
+
+def _take_back(file: Path) -> int:
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations import major_upgrade  # noqa: PLC0415
+
+    with telling():
+        name = major_upgrade.back(file, say=say)
+    out().print(f"{name} serves as before the upgrade", markup=False)
+    return 0
+
+
+def _check_upgrade(file: Path, form: Format) -> int:
+    """Tell what an upgrade would take; 1 if one is not possible."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations import major_upgrade  # noqa: PLC0415
+
+    with telling():
+        found = major_upgrade.check(file, say=say)
+    if form is Format.JSON:
+        print_json([asdict(one) for one in found])
+    else:
+        lines = [line for one in found for line in _told(one)]
+        for line in lines or [UP_TO_DATE]:
+            out().print(line, markup=False)
+    return 1 if any(one.problems for one in found) else 0
+
+
+UP_TO_DATE = (
+    "PostgreSQL has the major version that the stack file asks for: raise `version` there for"
+    " another one. `pgstead upgrade --packages` brings in minor versions."
+)
+
+
+def _told(checked: Checked) -> Iterator[str]:
+    """What an upgrade would do, in sentences."""
+    title = f"{checked.name}: PostgreSQL {checked.old} to {checked.new}"
+    if checked.problems:
+        yield f"{title} is not possible yet:"
+        yield from (f"  {one}" for one in checked.problems)
+        return
+    yield f"{title} is possible: writes will stop for about {checked.seconds:.0f} s"
+    yield from (f"  {one}" for one in checked.notes)
+
+
+def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.upgrade import upgrade_packages  # noqa: PLC0415
+
+    def accept(older: tuple[str, ...]) -> bool:
+        for sentence in older:
+            err().print(sentence, markup=False)
+        question = "Upgrade these, one server at a time? The leader's role moves once."
+        return confirm(question, yes=yes)
+
+    with telling():
+        done = upgrade_packages(file, accept=accept, say=say, tell=stopping)
+    if form is Format.JSON:
+        print_json(asdict(done) if done else {})
+        return
+    if done is None:
+        out().print("Nothing was changed.")
+        return
+    if done.machines:
+        out().print(f"Upgraded {', '.join(done.machines)} in {done.seconds:.0f} s.")
+    elif not done.left:
+        out().print("All servers run the newest versions that can be had.")
+    for sentence in done.left:
+        out().print(sentence, markup=False)
 
 
 def doctor(

@@ -7,8 +7,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, at_most, split_file
-from pgstead.cli.console import Format, out, print_json
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    StackFile,
+    at_most,
+    moment_or_age,
+    split_file,
+)
+from pgstead.cli.console import Format, out, print_json, say
+from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -42,6 +50,9 @@ def status(
             show_default=False,
         ),
     ] = 0.0,
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", help="Keep showing it, as it changes, until Ctrl-C.")
+    ] = False,
     form: Output = Format.TEXT,
 ) -> int:
     """Show each machine's role, state and replication lag.
@@ -49,12 +60,21 @@ def status(
     TL is the timeline, cert the days until the first certificate expires. Exits with 1 if
     anything is wrong.
     """
+    if watch:
+        if seconds:
+            raise SpecError("give one of --wait and --watch")
+        from pgstead.cli.status_watch import show_changes  # noqa: PLC0415 - start-up time
+
+        with suppress(KeyboardInterrupt):
+            show_changes(file, form)
+        return 0
     from pgstead.cli import status_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.clients.http import keeping_connections  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import status_once_whole  # noqa: PLC0415
 
-    with telling(), open_session(file) as session:
+    with telling(), keeping_connections(), open_session(file) as session:
         seen = status_once_whole(session, seconds)
     if form is Format.JSON:
         print_json(status_view.as_json(seen))
@@ -64,26 +84,48 @@ def status(
 
 
 def logs(
-    words: Annotated[list[str], typer.Argument(metavar="[FILE] MACHINE [SERVICE]", hidden=True)],
+    words: Annotated[
+        list[str] | None, typer.Argument(metavar="[FILE] [MACHINE] [SERVICE]", hidden=True)
+    ] = None,
     *,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Keep printing new lines.")
     ] = False,
     lines: Annotated[
-        int, typer.Option("--lines", "-n", help="How many lines, from the end.")
-    ] = 100,
+        int | None,
+        typer.Option(
+            "--lines",
+            "-n",
+            min=0,
+            help="How many lines, from the end: 100, or with --since all.",
+            show_default=False,
+        ),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help="Only lines since then: a time, or how long ago, e.g. 10m or 2h."
+        ),
+    ] = None,
+    grep: Annotated[
+        str | None,
+        typer.Option(metavar="PATTERN", help="Only lines that match this regular expression."),
+    ] = None,
 ) -> None:
-    """Print a machine's logs.
+    """Print logs: of the whole stack, a machine or one of its services.
 
-    Without SERVICE, prints the logs of all its services.
+    Logs of several services are merged by time.
     """
-    from pgstead.operations.logs import logs as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.logs import Wanted, searched  # noqa: PLC0415 - start-up time
+    from pgstead.operations.logs import logs as run  # noqa: PLC0415
 
     file, rest = split_file(words)
-    machine, service = at_most(rest, "MACHINE [SERVICE]")
+    machine, service = at_most(rest, "[MACHINE] [SERVICE]")
+    begin = None if since is None else moment_or_age(since)
+    wanted = Wanted(lines, begin, None if grep is None else searched(grep))
     # Ctrl-C is how following ends.
     with suppress(KeyboardInterrupt) if follow else nullcontext():
-        for line in run(file, machine or "", service, follow=follow, lines=lines):
+        for line in run(file, machine, service, follow=follow, wanted=wanted, tell=say):
             typer.echo(line)
 
 

@@ -44,7 +44,8 @@ def words(wait: Wait) -> str:
     """What the wait is for, the last error, and how long it may still take."""
     said = [line.strip() for line in redact(wait.reason).splitlines() if line.strip()]
     why = f": {said[-1]}" if said else ""
-    most = "" if wait.left > DAY else f" (times out in {_in_words(wait.left)})"
+    # What is asked last may answer after the limit.
+    most = "" if wait.left > DAY or wait.left < 1 else f" (times out in {_in_words(wait.left)})"
     return f"waiting for {wait.what}{why}{most}"
 
 

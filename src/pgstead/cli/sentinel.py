@@ -37,9 +37,9 @@ def sentinel(
     """Watch a cluster, to fail over faster when its leader dies or freezes.
 
     Powers the leader's machine off, verifies that it is off, and only then removes the leader's
-    key from etcd, so that a standby takes over without waiting for the lease to expire. Runs
-    until Ctrl-C or SIGTERM. On the local platform, `up` starts one for you. You can run several:
-    only one of them acts.
+    key from etcd, so that a standby takes over without waiting for the lease to expire. Also sends
+    the stack's alerts. Runs until Ctrl-C or SIGTERM. On the local platform, `up` starts one for
+    you. You can run several: only one of them acts.
     """
     from pgstead.operations import sentinel as operation  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415

@@ -22,6 +22,9 @@ def install() -> None:
             signal.signal(number, stopping)
 
 
+SAID = b"stopped at once: servers may be down; `pgstead status` says what to do\n"
+
+
 class Stopping:
     """A signal handler. Exiting at once is as safe as being killed: a rerun continues."""
 
@@ -33,7 +36,7 @@ class Stopping:
         del number, frame
         if self._again:
             with suppress(OSError):
-                os.write(2, (SHOW_CURSOR if sys.stderr.isatty() else b"") + b"stopped at once\n")
+                os.write(2, (SHOW_CURSOR if sys.stderr.isatty() else b"") + SAID)
             os._exit(INTERRUPTED)
         self._again = True
         raise KeyboardInterrupt

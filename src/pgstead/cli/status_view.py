@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any
 
-from rich.console import Console
+from rich.console import Console, Group
 from rich.table import Table
 from rich.text import Text
 
@@ -19,28 +20,49 @@ SOON = 30
 
 def show(status: Status, console: Console) -> None:
     """Print the table, then all problems."""
-    console.print(Text(f"{status.name} on {status.platform}", style="bold"))
-    table = Table(box=None, padding=(0, 1, 0, 0), header_style="dim")
+    console.print(table(status))
+
+
+def table(status: Status) -> Group:
+    """The table, then all problems."""
+    found = Table(box=None, padding=(0, 1, 0, 0), header_style="dim")
     for column in ("machine", "role", "state", "address"):
         # Fits 80 columns: long names and states take two lines.
-        table.add_column(column, overflow="fold", no_wrap=column in ("role", "address"))
+        found.add_column(column, overflow="fold", no_wrap=column in ("role", "address"))
     for column in ("lag", "TL", "cert"):
-        table.add_column(column, justify="right", no_wrap=True)
+        found.add_column(column, justify="right", no_wrap=True)
     for member in status.members:
-        table.add_row(*_row(member))
-    console.print(table)
+        found.add_row(*_row(member))
+    return Group(Text(f"{status.name} on {status.platform}", style="bold"), found, *_below(status))
+
+
+def _below(status: Status) -> Iterator[Text]:
     for problem in status.problems:
-        console.print(Text.assemble(("! ", "bold red"), problem))
+        yield Text.assemble(("! ", "bold red"), problem)
     for member in status.members:
         for place in member.condition.kept if member.condition else ():
             words = f"{member.machine}: old data in {place}; delete it when you no longer need it"
-            console.print(Text(words, style="dim"))
-    for sentence in status.backups:
-        console.print(Text(sentence, style="dim"))
+            yield Text(words, style="dim")
+    for sentence in filter(None, (*status.backups, status.alerts)):
+        yield Text(sentence, style="dim")
+    yield from _versions(status.versions)
     for event in status.events:
-        console.print(Text(f"sentinel {event.at} {event.kind}: {event.text}", style="dim"))
+        yield Text(f"sentinel {event.at} {event.kind}: {event.text}", style="dim")
     if status.whole:
-        console.print(Text("All members are healthy.", style="green"))
+        yield Text("All members are healthy.", style="green")
+
+
+def show_versions(sentences: Sequence[str], console: Console) -> None:
+    """Print which servers run older versions, and what to do."""
+    for line in _versions(sentences):
+        console.print(line)
+
+
+def _versions(sentences: Sequence[str]) -> Iterator[Text]:
+    for sentence in sentences:
+        yield Text(sentence, style="yellow")
+    if sentences:
+        yield Text("`pgstead upgrade --packages` brings in newer versions", style="dim")
 
 
 def _row(member: MemberStatus) -> list[Text]:
@@ -73,6 +95,8 @@ def as_json(status: Status) -> dict[str, Any]:
         "members": [_json(member) for member in status.members],
         "events": [asdict(event) for event in status.events],
         "backups": list(status.backups),
+        "alerts": status.alerts,
+        "versions": list(status.versions),
     }
 
 

@@ -31,6 +31,8 @@ def show(reports: Sequence[Report], console: Console) -> None:
         console.print(_settings(report, short=width < WIDTH), width=width)
         console.print(Text("\nHow long writes stop at most", style="bold"))
         console.print(_faults(report), width=width)
+        if report.sentinel:
+            console.print(Text(f"\n{report.sentinel}"), width=width)
 
 
 def _settings(report: Report, *, short: bool) -> Table:
@@ -97,6 +99,7 @@ def _json(report: Report) -> dict[str, Any]:
         "target": report.target,
         "settings": [_setting(line) for line in report.settings],
         "worst_cases": [_fault(fault, bound) for fault, bound in report.faults.items()],
+        "sentinel": report.sentinel or None,
     }
 
 

@@ -263,6 +263,10 @@ class EtcdClient:
         answer = self.call("/v3/kv/range", body)
         return tuple(KeyValue.parse(item) for item in answer.get("kvs", ()))
 
+    def put(self, key: str, value: str) -> None:
+        """Write that key."""
+        self.call("/v3/kv/put", {"key": encoded(key), "value": encoded(value)})
+
     def delete_prefix(self, prefix: str) -> int:
         """Delete all keys that begin with `prefix`; gives how many there were."""
         body = {"key": encoded(prefix), "range_end": encoded(prefix_end(prefix))}

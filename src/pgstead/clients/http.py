@@ -11,9 +11,11 @@ import json
 import socket
 import ssl
 import sys
-from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pgstead.clients.tls import client_context, expired_or_untrusted
@@ -22,6 +24,13 @@ from pgstead.membership import TlsClient
 
 TIMEOUT = 3.0
 """Seconds to connect, and to wait for each part of an answer."""
+
+KEPT_SECONDS = 60.0
+"""A connection that stays open is used so long: then certificates are checked again."""
+
+HURRIED, ASKED_AGAIN = 0.3, 10.0
+"""Seconds for a server that was silent a moment ago, so that it does not delay each look, and until
+it gets all of its time again."""
 
 SHOWN = 300
 """Characters of a server's answer that an error shows at most."""
@@ -79,6 +88,8 @@ class Https:
 
         Raises `Unreachable` if there is none.
         """
+        if _idle is not None and timeout in (None, self.timeout):
+            return _idle.ask(self, method, path, body, headers)
         asked = f"{method} https://{self.host}:{self.port}{path}"
         data = None if body is None else json.dumps(body)
         sent = {"Content-Type": "application/json", **(headers or {})}
@@ -139,6 +150,84 @@ class KeptHttps:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+@dataclass(slots=True)
+class _Idle:
+    """Open connections that nobody uses now, each with the time when it was opened."""
+
+    _free: dict[Https, list[tuple[float, KeptHttps]]] = field(default_factory=dict)
+    _silent: dict[Https, float] = field(default_factory=dict)
+    """When servers that did not answer in time were last given all of their time."""
+    _guard: threading.Lock = field(default_factory=threading.Lock)
+
+    def ask(
+        self,
+        server: Https,
+        method: str,
+        path: str,
+        body: object,
+        headers: Mapping[str, str] | None,
+    ) -> Answer:
+        """As `Https.ask`, over a connection that is open already, if there is one."""
+        began = time.monotonic()
+        if began - self._silent.get(server, -ASKED_AGAIN) < ASKED_AGAIN:
+            hurried = KeptHttps(replace(server, timeout=HURRIED))
+            try:
+                answer = hurried.ask(method, path, body, headers=headers)
+            finally:
+                hurried.close()
+            self._silent.pop(server, None)
+            return answer
+        opened, kept = self._take(server)
+        try:
+            answer = kept.ask(method, path, body, headers=headers)
+        except Unreachable:
+            if time.monotonic() - began >= server.timeout:
+                self._silent[server] = time.monotonic()
+            raise
+        self._silent.pop(server, None)
+        with self._guard:
+            self._free.setdefault(server, []).append((opened, kept))
+        return answer
+
+    def _take(self, server: Https) -> tuple[float, KeptHttps]:
+        now = time.monotonic()
+        with self._guard:
+            free = self._free.get(server, [])
+            while free:
+                opened, kept = free.pop()
+                if now - opened < KEPT_SECONDS:
+                    return opened, kept
+                kept.close()
+        return now, KeptHttps(server)
+
+    def close(self) -> None:
+        """Close them all."""
+        with self._guard:
+            for _, kept in (one for free in self._free.values() for one in free):
+                kept.close()
+            self._free.clear()
+
+
+_idle: _Idle | None = None
+
+
+@contextmanager
+def keeping_connections() -> Iterator[None]:
+    """Keep connections open between requests: a new one costs each look 3 ms of a processor.
+
+    Only for processes that look and change nothing, since a request is sent again where the server
+    has closed the connection meanwhile.
+    """
+    global _idle  # noqa: PLW0603 - for all clients of this process, in all its threads
+    before, _idle = _idle, _Idle()
+    mine = _idle
+    try:
+        yield
+    finally:
+        _idle = before
+        mine.close()
 
 
 _CLOSED = (ConnectionError, ssl.SSLError, http.client.HTTPException)

@@ -83,6 +83,7 @@ class RoleSeen:
     """A role as the server knows it; `verifier` None means that it has no SCRAM password.
 
     `bounds` says in words until when it may log in, and how often at once; empty for any.
+    `connection_limit` is that number, or -1, and `member_of` are the roles whose rights it has.
     """
 
     name: str
@@ -91,6 +92,16 @@ class RoleSeen:
     replication: bool
     verifier: scram.Verifier | None = field(default=None, repr=False)
     bounds: str = ""
+    connection_limit: int = -1
+    member_of: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseSeen:
+    """A database as the server knows it; `locale` as a stack file names it."""
+
+    owner: str
+    locale: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +156,35 @@ class Configuration:
 
 
 @dataclass(frozen=True, slots=True)
+class AccessLine:
+    """A line of pg_hba.conf, as the server read it."""
+
+    number: int
+    kind: str
+    databases: tuple[str, ...]
+    roles: tuple[str, ...]
+    address: str | None
+    netmask: str | None
+    method: str
+
+    def __str__(self) -> str:
+        """As it would stand in the file."""
+        words = [self.kind, ",".join(self.databases), ",".join(self.roles)]
+        words += [one for one in (self.address, self.netmask) if one is not None]
+        return " ".join([*words, self.method])
+
+
+@dataclass(frozen=True, slots=True)
+class LogicalSlot:
+    """A subscriber's slot; the server keeps `retained` bytes of WAL for it."""
+
+    name: str
+    database: str
+    active: bool
+    retained: int
+
+
+@dataclass(frozen=True, slots=True)
 class Slot:
     """A replication slot."""
 
@@ -185,6 +225,11 @@ class PostgresClient:
                 yield
         except psycopg.Error as error:
             raise self._error(error) from None
+
+    @property
+    def version(self) -> int:
+        """The server's version as a number: 15.18 is 150018."""
+        return self._connection.info.server_version
 
     def in_recovery(self) -> bool:
         """Whether this server is a standby."""
@@ -227,12 +272,23 @@ class PostgresClient:
             "select rolname, rolcanlogin, rolsuper, rolreplication, rolpassword,"
             " pg_catalog.concat_ws(', ',"
             " 'until ' || nullif(rolvaliduntil, 'infinity')::pg_catalog.text,"
-            " 'at most ' || nullif(rolconnlimit, -1) || ' at once')"
+            " 'at most ' || nullif(rolconnlimit, -1) || ' at once'), rolconnlimit,"
+            " array(select pg_catalog.pg_get_userbyid(roleid)::pg_catalog.text"
+            " from pg_catalog.pg_auth_members where member = pg_authid.oid order by 1)"
             " from pg_catalog.pg_authid where rolname !~ '^pg_'"
         )
         return {
-            row[0]: RoleSeen(row[0], row[1], row[2], row[3], scram.parse(row[4] or ""), row[5])
-            for row in rows
+            name: RoleSeen(
+                name,
+                login,
+                superuser,
+                replication,
+                scram.parse(password or ""),
+                bounds,
+                limit,
+                tuple(dict.fromkeys(groups)),  # since PostgreSQL 16, several may have granted one
+            )
+            for name, login, superuser, replication, password, bounds, limit, groups in rows
         }
 
     def may(self, role: str, database: str, functions: Collection[str]) -> bool:
@@ -248,18 +304,65 @@ class PostgresClient:
         )
         return bool(rows[0][0])
 
-    def databases(self) -> dict[str, str]:
-        """The databases and their owners."""
+    def databases(self) -> dict[str, DatabaseSeen]:
+        """The databases, without templates."""
         rows = self.rows(
-            "select datname, pg_catalog.pg_get_userbyid(datdba) from pg_catalog.pg_database"
-            " where not datistemplate"
+            "select datname, pg_catalog.pg_get_userbyid(datdba), pg_catalog.to_jsonb(database)"
+            " from pg_catalog.pg_database as database where not datistemplate"
         )
-        return dict(rows)
+        return {name: DatabaseSeen(owner, _locale(columns)) for name, owner, columns in rows}
+
+    def extensions(self) -> dict[str, tuple[str, str]]:
+        """The extensions of this database: the version of each, and the newest one there is."""
+        rows = self.rows(
+            "select extname, extversion, coalesce(default_version, extversion)"
+            " from pg_catalog.pg_extension"
+            " left join pg_catalog.pg_available_extensions on name = extname"
+        )
+        return {name: (version, newest) for name, version, newest in rows}
+
+    def create_extension(self, name: str) -> None:
+        """Create an extension in this database, with those that it needs."""
+        self._execute("create extension if not exists {} cascade", name)
+
+    def update_extension(self, name: str) -> None:
+        """Bring an extension to the newest version that is installed."""
+        self._execute("alter extension {} update", name)
+
+    def access_lines(self) -> list[AccessLine]:
+        """The lines of pg_hba.conf that are in effect, in their order."""
+        rows = self.rows(
+            "select line_number, type, database, user_name, address, netmask, auth_method"
+            " from pg_catalog.pg_hba_file_rules where error is null order by 1"
+        )
+        return [
+            AccessLine(number, kind, tuple(databases), tuple(roles), address, netmask, method)
+            for number, kind, databases, roles, address, netmask, method in rows
+        ]
+
+    def groups(self, role: str) -> tuple[str, ...]:
+        """The roles whose member a role is, directly or not, and itself. Raises `ClientError`."""
+        rows = self.rows(
+            "select rolname from pg_catalog.pg_roles"
+            " where pg_catalog.pg_has_role(%s, oid, 'member')",
+            role,
+        )
+        return tuple(row[0] for row in rows)
 
     def slots(self) -> tuple[Slot, ...]:
         """The replication slots."""
         rows = self.rows("select slot_name, active from pg_catalog.pg_replication_slots")
         return tuple(Slot(*row) for row in rows)
+
+    def logical_slots(self) -> tuple[LogicalSlot, ...]:
+        """The slots of subscribers, on a primary."""
+        rows = self.rows(
+            "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("
+            " pg_catalog.pg_current_wal_lsn(), restart_lsn), 0)::pg_catalog.int8"
+            " from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary"
+            " order by 1"
+        )
+        return tuple(LogicalSlot(*row) for row in rows)
 
     def streaming(self) -> tuple[str, ...]:
         """The application names of the standbys that stream from here."""
@@ -272,6 +375,18 @@ class PostgresClient:
     def commit_locally(self) -> None:
         """Do not wait for standbys from now on: commits may be lost with this server."""
         self.rows("set synchronous_commit to local")
+
+    def unhurried(self) -> None:
+        """Let statements take as long as they need from now on."""
+        self.rows("set statement_timeout to 0")
+
+    def reindex(self, schema: str, index: str) -> None:
+        """Rebuild an index while it is used."""
+        self._execute("reindex index concurrently {}.{}", schema, index)
+
+    def refresh_collation(self, database: str) -> None:
+        """Note the version of the rules that the database is sorted by."""
+        self._execute("alter database {} refresh collation version", database)
 
     def create_role(self, name: str) -> None:
         """Create a role without rights, unless it is there."""
@@ -296,6 +411,22 @@ class PostgresClient:
         ]
         self._execute("alter role {} " + " ".join(words), name)
 
+    def limit_connections(self, name: str, limit: int) -> None:
+        """Set how many connections a role may have at once."""
+        self._execute(f"alter role {{}} connection limit {int(limit)}", name)
+
+    def grant_role(self, group: str, name: str) -> None:
+        """Give a role the rights of another."""
+        self._execute("grant {} to {}", group, name)
+
+    def revoke_role(self, group: str, name: str) -> None:
+        """Take the rights of another role from a role."""
+        self._execute("revoke {} from {}", group, name)
+
+    def drop_role(self, name: str) -> None:
+        """Remove a role, unless it owns something or has rights somewhere."""
+        self._execute("drop role if exists {}", name)
+
     def set_password(self, name: str, password: str) -> None:
         """Set a role's password; only a verifier of it leaves this process."""
         import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
@@ -314,10 +445,31 @@ class PostgresClient:
         except psycopg.Error as error:
             raise self._error(error) from None
 
-    def create_database(self, name: str, owner: str) -> None:
-        """Create a database, unless it exists."""
+    def create_database(
+        self, name: str, owner: str, options: Mapping[str, str] | None = None
+    ) -> None:
+        """Create a database, unless it exists. `options` are those of its locale."""
+        import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
+
+        statement = psycopg.sql.SQL("create database {} owner {}").format(
+            psycopg.sql.Identifier(name), psycopg.sql.Identifier(owner)
+        )
+        if options:
+            words = [
+                psycopg.sql.SQL("{} {}").format(
+                    psycopg.sql.Identifier(key), psycopg.sql.Literal(value)
+                )
+                for key, value in options.items()
+            ]
+            # Only the empty template may have another locale.
+            template = psycopg.sql.SQL("template template0")
+            statement = psycopg.sql.SQL(" ").join([statement, template, *words])
         with suppress(_Duplicate):
-            self._execute("create database {} owner {}", name, owner)
+            self._run(statement)
+
+    def drop_database(self, name: str) -> None:
+        """Remove a database with all its data, unless somebody is connected to it."""
+        self._execute("drop database if exists {}", name)
 
     def alter_database_owner(self, name: str, owner: str) -> None:
         """Change a database's owner."""
@@ -367,8 +519,13 @@ class PostgresClient:
         import psycopg.sql  # noqa: PLC0415 - heavy, and loaded by now
 
         identifiers = [psycopg.sql.Identifier(*_parts(statement, name)) for name in names]
+        self._run(psycopg.sql.SQL(statement).format(*identifiers))
+
+    def _run(self, statement: psycopg.sql.Composed) -> None:
+        import psycopg  # noqa: PLC0415 - heavy, and loaded by now
+
         try:
-            self._connection.execute(psycopg.sql.SQL(statement).format(*identifiers))
+            self._connection.execute(statement)
         except psycopg.Error as error:
             raise self._error(error) from None
 
@@ -379,6 +536,17 @@ class PostgresClient:
 
 class _Duplicate(ClientError):
     """What should be created exists."""
+
+
+def _locale(columns: Mapping[str, Any]) -> str:
+    """A database's locale, from its columns in the catalogue, which differ between versions."""
+    provider = columns.get("datlocprovider", "c")
+    if provider == "i":
+        return f"icu:{columns.get('datlocale') or columns.get('daticulocale')}"
+    if provider == "b":
+        return str(columns["datlocale"])
+    collate, letters = str(columns["datcollate"]), str(columns["datctype"])
+    return (letters if collate == "C" else collate).replace(".utf8", ".UTF-8")
 
 
 def _configuration(rows: Collection[tuple[Any, ...]]) -> Configuration:
@@ -431,6 +599,21 @@ def answers(login: Login) -> bool:
         return False
 
 
+def verified(login: Login, ca: str, seconds: int) -> dict[str, Any]:
+    """Libpq's parameters for a login over TLS, verified in full; `ca` is a file."""
+    return {
+        "host": login.host,
+        "port": login.port,
+        "user": login.user,
+        "password": login.password,
+        "dbname": login.database,
+        "sslmode": "verify-full",
+        "sslrootcert": ca,
+        "sslcert": "/nonexistent",  # never a certificate that lies in the home folder
+        "connect_timeout": seconds,
+    }
+
+
 def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
     """A connection; a server that is still starting up is asked again, within the same time."""
     import psycopg  # noqa: PLC0415 - heavy: a tenth of a second
@@ -440,15 +623,7 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
     def attempt() -> psycopg.Connection[Any] | None:
         try:
             return psycopg.connect(
-                host=login.host,
-                port=login.port,
-                user=login.user,
-                password=login.password,
-                dbname=login.database,
-                sslmode="verify-full",
-                sslrootcert=ca,
-                sslcert="/nonexistent",  # never a certificate that lies in the home folder
-                connect_timeout=seconds,
+                **verified(login, ca, seconds),
                 application_name="pgstead",
                 options=f"-c statement_timeout={STATEMENT_SECONDS}s",
                 autocommit=True,

@@ -50,6 +50,9 @@ def client_context(client: TlsClient) -> ssl.SSLContext:
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
+        # Python's servers, such as Patroni's, take this curve only, and let clients that begin with
+        # another one begin again. Every TLS 1.3 server has it (RFC 8446, 9.1).
+        context.set_ecdh_curve("prime256v1")
         context.load_verify_locations(cadata=client.ca)
         with pem_file(f"{client.certificate}\n{client.key}") as path:
             context.load_cert_chain(path)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.clusters import server_log
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.engine.resource import Step, Steps
@@ -74,14 +74,16 @@ class Attempts:
         self.next = time.monotonic() + LOOKS
 
 
-def corrected(platform: Platform, groups: Groups, scope: PatroniScope, previous: Previous) -> Steps:
+def correct_settings(
+    platform: Platform, groups: Groups, scope: PatroniScope, previous: Previous
+) -> Steps:
     """Steps that give the current settings to a cluster that no member has initialized yet."""
     machines = {name: groups.machines[name] for name in scope.members}
-    if any(together(partial(_differs, platform), machines).values()) and _unmade(
+    if any(together(partial(_differs, platform), machines).values()) and _is_uninitialized(
         groups, scope, previous
     ):
-        title = f"have Patroni cluster {scope.name} begin anew with the corrected settings"
-        yield Step(title, partial(_begin_anew, platform, groups, scope, previous))
+        title = f"start Patroni cluster {scope.name} over with the corrected settings"
+        yield Step(title, partial(_start_over, platform, groups, scope, previous))
 
 
 def _file(machine: Machine) -> File:
@@ -95,7 +97,7 @@ def _differs(platform: Platform, machine: Machine) -> bool:
     return False
 
 
-def _unmade(groups: Groups, scope: PatroniScope, previous: Previous) -> bool:
+def _is_uninitialized(groups: Groups, scope: PatroniScope, previous: Previous) -> bool:
     """Whether etcd says that no member has initialized the cluster; False where it cannot tell.
 
     The key is empty while a member tries (Patroni's dcs/__init__.py, `initialize`).
@@ -110,14 +112,14 @@ def _unmade(groups: Groups, scope: PatroniScope, previous: Previous) -> bool:
     return False
 
 
-def _begin_anew(
+def _start_over(
     platform: Platform, groups: Groups, scope: PatroniScope, previous: Previous
 ) -> None:
     """Start over. No member runs, so none can have initialized the cluster since the last look."""
     names = {name: name for name in scope.members}
     together(platform.stop, names)
     try:
-        if _unmade(groups, scope, previous):
+        if _is_uninitialized(groups, scope, previous):
             cluster = groups.etcd[scope.first.etcd_cluster or ""]
             as_root(cluster, previous).delete_key(f"{scope.prefix}initialize")
             for name in scope.members:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
@@ -32,6 +32,9 @@ LONGEST_LINE = 300
 LEAST_FREE, LEAST_SHARE = 2**30, 0.05
 """A disk is nearly full with less free than this many bytes and than this share of it."""
 
+FILLING = 0.1
+"""With a smaller share free, a disk is filling up: time to make room, but no problem yet."""
+
 WAL_FILE = 16 * 2**20
 """With less, PostgreSQL may stop at any moment: to a server, the disk is full."""
 
@@ -50,12 +53,34 @@ ROUTINE = (
     "pg_hba.conf rejects",
     "connection ",
     "sorry, too many clients",
+    "archive command failed",
     "remaining connection slots",
     "unsupported frontend protocol",
     'role "',
     'database "',
 )
 """How FATAL lines begin that end one session and not the server."""
+
+
+class Problem(str):
+    """What is wrong, in words. `about` stays the same while the figures in them change.
+
+    It begins with the name of the machine or cluster, if there is one.
+    """
+
+    __slots__ = ("about",)
+    about: str
+
+    def __new__(cls, words: str, about: str) -> Self:
+        """The words of a problem, and what it is about."""
+        made = super().__new__(cls, words)
+        made.about = about
+        return made
+
+
+def about(problem: str) -> str:
+    """What a problem is about; one that does not say so, about its words."""
+    return problem.about if isinstance(problem, Problem) else problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +91,14 @@ class Disk:
     size: int
     free: int
     inodes: int | None = None
+
+    @property
+    def filling(self) -> str:
+        """A warning while there is still space, in words; empty if there is more than enough."""
+        if self.free >= FILLING * self.size:
+            return ""
+        free = f"{in_words(self.free)} of {in_words(self.size)}"
+        return f"the disk at {self.mount} is filling up: {free} are free"
 
     @property
     def trouble(self) -> str:
@@ -127,17 +160,26 @@ class Condition:
 
     def troubles(self, *, healthy: bool) -> Iterator[str]:
         """What is wrong, in words; `healthy` tells whether its server serves."""
-        yield from (disk.trouble for disk in self.disks if disk.trouble)
+        for disk in self.disks:
+            if disk.trouble:
+                yield Problem(disk.trouble, f"disk {disk.mount}")
         if self.memory and self.memory.trouble:
-            yield self.memory.trouble
+            yield Problem(self.memory.trouble, "memory")
         crashes = [line for line in self.log if line.level == "PANIC"]
         ends = [line for line in self.log if line.ends_server]
         if crashes:
             often = f" {len(crashes)} times" if len(crashes) > 1 else ""
             minutes = RECENT.total_seconds() / 60
-            yield f"PostgreSQL crashed{often} within {minutes:.0f} minutes: {crashes[-1].text}"
+            words = f"PostgreSQL crashed{often} within {minutes:.0f} minutes: {crashes[-1].text}"
+            yield Problem(words, "crash")
         elif ends and not healthy:
-            yield f"PostgreSQL does not start: {ends[-1].text}"
+            yield Problem(f"PostgreSQL does not start: {ends[-1].text}", "start")
+
+    def warnings(self) -> Iterator[str]:
+        """What will be wrong before long, in words."""
+        for disk in self.disks:
+            if disk.filling:
+                yield Problem(disk.filling, f"disk {disk.mount} filling")
 
 
 def in_words(size: float) -> str:
@@ -162,7 +204,9 @@ for one in "$there" "$there"/pg_wal/ "$there"/pg_tblspc/*/; do
   printf 'disk %s %s\\n' "$(stat -f -c '%a %b %S %d %c' -- "$one")" "$(stat -c %m -- "$one")"
 done
 sed -n 's/^\\(MemTotal\\|MemAvailable\\): *\\([0-9]*\\) kB$/\\1 \\2/p' /proc/meminfo
-for one in "$folder".kept-*; do [ ! -d "$one" ] || printf 'kept %s\\n' "$one"; done
+for one in "$folder".kept-* "$folder"/member.kept-*; do
+  [ ! -d "$one" ] || printf 'kept %s\\n' "$one"
+done
 log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)
 case $log in '') exit 0;; /*) ;; *) log=$folder/$log;; esac
 tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):' | sed 's/^/log /'

@@ -8,9 +8,9 @@ from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, Permission
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_view import Previous, RootDenied, as_root, serving, user_key
-from pgstead.clusters.groups import ROOT, EtcdCluster, administrator
+from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Attribute,
@@ -25,7 +25,14 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError
 from pgstead.machine import File, OnChange, path
-from pgstead.membership import EtcdAccess, EtcdMember, EtcdUser, TlsClient
+from pgstead.membership import (
+    ROOT,
+    EtcdAccess,
+    EtcdMember,
+    EtcdUser,
+    TlsClient,
+    administrator,
+)
 from pgstead.platforms.base import Digest, Platform
 from pgstead.reach.base import Reach
 from pgstead.waiting import wait
@@ -47,8 +54,8 @@ _ROOT_FOLDER = "/run/pgstead-etcd-root"
 def resource_of(cluster: EtcdCluster, digest: Digest) -> Resource | None:
     """The cluster's resource; None if no member says anything about authentication.
 
-    Where nobody there has root's role and a password, just the authentication itself is
-    compared: the gateway refuses certificates of users.
+    Users and permissions are only compared if the administrator has a password: pgstead reads them
+    through etcd's gateway, which does not accept certificates of users.
     """
     access = cluster.access
     if access is None:
@@ -200,7 +207,7 @@ class EtcdProvider(ClusterProvider):
 
 
 def _denied(admin: str, access: EtcdAccess, why: str) -> Iterator[tuple[str, Value | Unknown]]:
-    """What is seen where no login works: users' permissions are not."""
+    """What is known while no login works; users' permissions cannot be read then."""
     yield ADMINISTRATOR, DENIED
     yield user_key(admin), OTHER
     for user in access.users:
@@ -316,9 +323,8 @@ def reset_administrator_password(
 ) -> None:
     """Give etcd's administrator the password that it should have, when nobody knows the old one.
 
-    etcd keeps passwords as hashes, and only root sets another one. But it also takes whoever shows
-    a certificate with root's name for root, if it trusts the authority and is not asked through
-    its gateway: so etcdctl does it, on a member's machine.
+    Only root can do that. Besides a password, etcd accepts a certificate with the common name root,
+    but not through its gateway: so etcdctl sets the password, on a member's machine.
 
     Raises `ClientError` if etcd refuses, and `PlatformError` if no machine can be entered.
     """

@@ -7,14 +7,15 @@ at a time, while all others are healthy, and the leader last.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, alarms, compact, defragment, disarm
 from pgstead.clients.etcd_answers import NO_SPACE
-from pgstead.clusters.deciding import patiently, settled, together
+from pgstead.clusters.asking import together
+from pgstead.clusters.deciding import decided, wait_until_decided
 from pgstead.clusters.etcd_view import Previous, as_root
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.engine.resource import Step, Steps
@@ -96,7 +97,7 @@ def observe(cluster: EtcdCluster) -> tuple[Holder, ...]:
     """The members as each describes itself, in the machines' order; asked side by side."""
     client = cluster.client()
     client.timeout = min(client.timeout, 3.0)
-    places = _places(cluster)
+    places = cluster.places
     seen = together(lambda one: _holder(client, one, places[one]), {one: one for one in places})
     return tuple(seen.values())
 
@@ -109,10 +110,6 @@ def _holder(client: EtcdClient, machine: str, place: tuple[str, int]) -> Holder:
         return Holder(machine)
     sizes = said.database_bytes, said.used_bytes
     return Holder(machine, said.member, said.leader, *sizes, said.revision)
-
-
-def _places(cluster: EtcdCluster) -> Mapping[str, tuple[str, int]]:
-    return {name: (one.address, one.client_port) for name, one in cluster.members.items()}
 
 
 def free_space(cluster: EtcdCluster, previous: Previous) -> Steps:
@@ -135,14 +132,14 @@ def free_space(cluster: EtcdCluster, previous: Previous) -> Steps:
 def _await_all(cluster: EtcdCluster) -> Steps:
     """Wait for all members before anything begins."""
     what = f"etcd cluster {cluster.name}"
-    yield from settled(lambda: next_member(observe(cluster), ()), what=what, hint=HINT)
+    yield from decided(lambda: next_member(observe(cluster), ()), what=what, hint=HINT)
 
 
 def _defragment_each(cluster: EtcdCluster, previous: Previous) -> Steps:
     done: list[str] = []
     while True:
         what = f"defragmenting etcd cluster {cluster.name}"
-        following = yield from settled(
+        following = yield from decided(
             lambda: next_member(observe(cluster), done), what=what, hint=HINT
         )
         if following.do is Do.DONE:
@@ -162,7 +159,7 @@ def _role(holders: Iterable[Holder], machine: str) -> str:
 def _compact(cluster: EtcdCluster, previous: Previous) -> None:
     """Compact on the leader, which has every change; the others follow, and are waited for."""
     leader = order(observe(cluster))[-1]
-    place = _places(cluster)[leader.machine]
+    place = cluster.places[leader.machine]
     compact(as_root(cluster, previous, endpoints=[place]), *place, leader.revision)
     _await_compaction(cluster)
 
@@ -189,9 +186,9 @@ def _defragment(cluster: EtcdCluster, previous: Previous, machine: str) -> None:
     following = next_member(observe(cluster), set(cluster.members) - {machine})
     if following.do is not Do.DEFRAGMENT:
         raise NotReady(f"{machine} is not defragmented: {following.reason}", hint=HINT)
-    place = _places(cluster)[machine]
+    place = cluster.places[machine]
     defragment(as_root(cluster, previous, endpoints=[place]), *place)
-    patiently(partial(_well, cluster), what=f"{machine} to be well again")
+    wait_until_decided(partial(_well, cluster), what=f"{machine} to be healthy again")
 
 
 def _well(cluster: EtcdCluster) -> Next:

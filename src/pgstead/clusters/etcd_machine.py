@@ -9,7 +9,7 @@ from functools import partial
 from pgstead.clients.etcd import EtcdError
 from pgstead.clusters import etcd_membership as membership
 from pgstead.clusters import recorded_members
-from pgstead.clusters.deciding import patiently, settled
+from pgstead.clusters.deciding import decided, wait_until_decided
 from pgstead.clusters.etcd_membership import Do, Next, View
 from pgstead.clusters.etcd_view import Previous, as_root, glance, look, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups
@@ -65,7 +65,7 @@ class EtcdMachines:
         while True:
             decide = partial(self._join, machine, member, running=running)
             what = f"etcd member {member.name} joining {member.cluster}"
-            following = yield from settled(decide, what=what, hint=HINT, deadline=JOIN_SECONDS)
+            following = yield from decided(decide, what=what, hint=HINT, deadline=JOIN_SECONDS)
             if following.do is Do.DONE:
                 return
             if following.do in (Do.BOOTSTRAP, Do.START):
@@ -209,26 +209,29 @@ class EtcdMachines:
         def decide() -> Next:
             return _well(look(others), {peer_url(m) for m in others.members.values()})
 
-        patiently(decide, what=f"etcd cluster {others.name}")
+        wait_until_decided(decide, what=f"etcd cluster {others.name}")
 
     def leave(self, place: RecordedMember) -> Steps:
         """Steps until the cluster does not list a former member any more."""
-        url = f"https://{place.address}:{place.port}"
-        yield from self._let_go(self.clusters[place.group], place.name, url)
+        yield from self._let_go(self.clusters[place.group], place.name, _peer_url(place))
 
-    def part(self, machine: str, member: EtcdMember) -> Steps:
-        """The same for a member whose data goes with its machine, which is about to be replaced.
+    def leave_before_replacement(self, machine: Machine, recorded: Recorded) -> Steps:
+        """Steps that remove a member whose machine is about to be replaced, with its data.
 
         It leaves while it still serves: of two members, the other one alone could not remove
-        it.
+        it. The new machine may have another address.
         """
-        others = self.clusters[member.cluster].without(machine)
-        if others.members and self.platform.keeps_data(machine) is False:
-            yield from self._let_go(others, member.name, peer_url(member), returns=True)
+        member = machine.membership
+        assert isinstance(member, EtcdMember)  # noqa: S101 - the caller looked
+        others = self.clusters[member.cluster].without(machine.name)
+        if others.members and self.platform.keeps_data(machine.name) is False:
+            place = recorded_members.read(recorded.place)
+            url = _peer_url(place) if place else peer_url(member)
+            yield from self._let_go(others, member.name, url, returns=True)
 
     def _let_go(self, others: EtcdCluster, name: str, url: str, *, returns: bool = False) -> Steps:
         what = f"etcd member {name} leaving {others.name}"
-        following = yield from settled(
+        following = yield from decided(
             lambda: membership.leave(look(others), url, returns=returns), what=what, hint=HINT
         )
         if following.do is Do.REMOVE:
@@ -239,15 +242,19 @@ class EtcdMachines:
         """Restart a member only while all others are healthy; wait until it is healthy again."""
         cluster = self.clusters[member.cluster]
         url = peer_url(member)
-        decided = yield from settled(
+        following = yield from decided(
             lambda: membership.restart(glance(cluster), url),
             what=f"stopping etcd member {member.name}",
             hint=HINT,
         )
         yield from steps
-        if not decided.reason:
+        if not following.reason:
             wait_step = partial(_wait_healthy, cluster, member)
             yield Step(f"wait until {member.name} serves again", wait_step)
+
+
+def _peer_url(place: RecordedMember) -> str:
+    return f"https://{place.address}:{place.port}"
 
 
 def _insist(attempt: Callable[[list[str]], bool], deadline: float, what: str) -> None:

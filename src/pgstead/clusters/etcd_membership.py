@@ -122,7 +122,7 @@ def join(
         fresh = not (established or has_data or running)
         return Next(Do.BOOTSTRAP) if fresh else Next(Do.WAIT, _lost(view))
     if seat is None:
-        return _unlisted(view, has_data=has_data)
+        return _unlisted(view, name, has_data=has_data)
     return _listed(view, seat, has_data=has_data)
 
 
@@ -142,9 +142,12 @@ def _alone(name: str, *, has_data: bool, running: bool, established: bool) -> Ne
     return Next(Do.BOOTSTRAP)
 
 
-def _unlisted(view: View, *, has_data: bool) -> Next:
+def _unlisted(view: View, name: str, *, has_data: bool) -> Next:
     if has_data:
         return Next(Do.WIPE, "its data belongs to a member that was removed")
+    former = next((seat for seat in view.seats if seat.name == name), None)
+    if former:
+        return _replace(view, former, f"{name} has another address now")
     learner = next((seat for seat in view.seats if seat.learner), None)
     if learner:
         return Next(Do.WAIT, f"{learner.name or learner.peer_url} is still joining")
@@ -164,7 +167,7 @@ def _added(view: View, voters: int) -> Next:
     if reason is None:
         return Next(Do.ADD)
     if voters < quorum(voters + 1):
-        return Next(Do.REFUSE, f"{reason}, and a voter that only begins would stop the only one")
+        return Next(Do.REFUSE, f"{reason}, and a new voting member would block the only one")
     return Next(Do.ADD_VOTER, reason)
 
 
@@ -182,12 +185,12 @@ def _given_up(view: View, seat: Seat, reason: str) -> Next:
     return added if added.do is Do.REFUSE else Next(Do.REMOVE, reason, seat.id)
 
 
-def _replace(view: View, seat: Seat) -> Next:
+def _replace(view: View, seat: Seat, reason: str = "its data folder is gone") -> Next:
     """Remove the member of the same name that lost its data, whatever listens at its address."""
     rest = tuple(other for other in view.voters if other.id != seat.id)
     if not seat.learner and _healthy(rest) < quorum(len(rest)):
         return Next(Do.WAIT, _lost(view))
-    return Next(Do.REMOVE, "its data folder is gone", seat.id)
+    return Next(Do.REMOVE, reason, seat.id)
 
 
 def _promotion(view: View, seat: Seat) -> Next:
@@ -240,6 +243,16 @@ def restart(view: View | None, peer_url: str) -> Next:
     others = tuple(other for other in view.seats if other.id != seat.id)
     unhealthy = _unhealthy(others)
     return Next(Do.WAIT, unhealthy) if unhealthy else Next(Do.GO)
+
+
+def rest(view: View | None, peer_url: str) -> Next:
+    """Whether that member may be stopped for as long as it takes: the others keep a quorum."""
+    seat = view.seat(peer_url) if view else None
+    if view is None or seat is None or not seat.healthy:
+        return Next(Do.GO, "it does not serve, so this interrupts nothing")
+    if len(view.voters) - 1 < quorum(len(view.voters)) and not seat.learner:
+        return Next(Do.REFUSE, f"etcd would lose its quorum: it has {len(view.voters)} members")
+    return restart(view, peer_url)
 
 
 def promotion_refused(version: str) -> str | None:

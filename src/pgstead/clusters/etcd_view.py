@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from pgstead.clients.etcd import WRONG_PASSWORD, EtcdClient, EtcdError, Health, Member
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, Previous, user_key
 from pgstead.errors import ClientError
@@ -48,19 +48,20 @@ def look(cluster: EtcdCluster) -> View | None:
     if not cluster.members:
         return None
     client = cluster.client()
-    asked = {name: (m.address, m.client_port) for name, m in cluster.members.items()}
-    health = together(lambda at: client.health(*at), asked)
-    for name in sorted(asked, key=lambda name: not health[name].serves):
+    places = cluster.places
+    health = _health(client, places)
+    for name in sorted(places, key=lambda name: not health[name].serves):
         try:
-            members = client.at(*asked[name]).members()
+            members = client.at(*places[name]).members()
         except ClientError as error:
             if isinstance(error, EtcdError) and WRONG_PASSWORD in error.reason:
                 raise _denied(cluster, client) from error
             continue
-        known = {asked[name]: health[name] for name in asked}
+        known = {places[name]: health[name] for name in places}
         full = any(one.no_space for one in health.values())
-        places = {name: asked[name] for name in asked if health[name].serves} or {name: asked[name]}
-        return View(_seats(client, members, known), _oldest(client, places), no_space=full)
+        healthy = {one: places[one] for one in places if health[one].serves}
+        version = _oldest(client, healthy or {name: places[name]})
+        return View(_seats(client, members, known), version, no_space=full)
     return None
 
 
@@ -74,14 +75,18 @@ def glance(cluster: EtcdCluster) -> View | None:
         return look(cluster)
     except RootDenied:
         client = cluster.client()
-        asked = {name: (m.address, m.client_port) for name, m in cluster.members.items()}
-        health = together(lambda at: client.health(*at), asked)
+        health = _health(client, cluster.places)
         seats = (
             Seat(number, m.name, peer_url(m), started=True, healthy=health[name].serves)
             for number, (name, m) in enumerate(cluster.members.items())
         )
         full = any(one.no_space for one in health.values())
         return View(tuple(seats), no_space=full)
+
+
+def _health(client: EtcdClient, places: Mapping[str, tuple[str, int]]) -> dict[str, Health]:
+    """The health of the member at each place."""
+    return together(lambda place: client.health(*place), places)
 
 
 def _oldest(client: EtcdClient, places: Mapping[str, tuple[str, int]]) -> str:
@@ -100,7 +105,7 @@ def _seats(
 ) -> tuple[Seat, ...]:
     places = {str(member.id): _place(member) for member in members}
     others = {k: at for k, at in places.items() if at is not None and at not in known}
-    found = together(lambda at: client.health(*at), others)
+    found = _health(client, others)
 
     def healthy(member: Member) -> bool:
         at = places[str(member.id)]
@@ -129,11 +134,11 @@ def serving(cluster: EtcdCluster) -> EtcdClient:
     Raises `Unreachable` if there is none.
     """
     client = cluster.client()
-    asked = {name: (m.address, m.client_port) for name, m in cluster.members.items()}
-    health = together(lambda at: client.health(*at), asked)
-    client.endpoints = [asked[name] for name in asked if health[name].serves]
+    places = cluster.places
+    health = _health(client, places)
+    client.endpoints = [places[name] for name in places if health[name].serves]
     if not client.endpoints:
-        reasons = "; ".join(f"{name}: {health[name].reason}" for name in asked)
+        reasons = "; ".join(f"{name}: {health[name].reason}" for name in places)
         raise Unreachable(f"no member of etcd cluster {cluster.name} serves: {reasons}")
     return client
 

@@ -12,6 +12,7 @@ from pgstead.engine.resource import Recorded
 from pgstead.errors import ClientError
 from pgstead.machine import Machine
 from pgstead.membership import (
+    AlertSender,
     EtcdAccess,
     EtcdMember,
     LoadBalancer,
@@ -19,13 +20,8 @@ from pgstead.membership import (
     PostgresAccess,
     StandaloneServer,
     Watcher,
+    administrator,
 )
-
-ROOT = "root"
-"""etcd's administrator; the name is fixed by etcd."""
-
-OPERATOR = "pgstead-operator"
-"""pgstead's own user in an etcd whose root has no password."""
 
 Previous = Callable[[str], tuple[str, ...]]
 """Passwords that servers may still have, newest first, by `<resource address>/<attribute key>`."""
@@ -36,7 +32,7 @@ def never(_: str) -> tuple[str, ...]:
     return ()
 
 
-ORDER = (EtcdMember, PatroniMember | StandaloneServer, LoadBalancer, Watcher)
+ORDER = (EtcdMember, PatroniMember | StandaloneServer, LoadBalancer, Watcher | AlertSender)
 """The order in which machines start; they stop in the reverse order."""
 
 
@@ -65,6 +61,11 @@ class EtcdCluster:
         """Its authentication settings, if a member has any."""
         return next((m.access for m in self.members.values() if m.access), self.others_access)
 
+    @property
+    def places(self) -> Mapping[str, tuple[str, int]]:
+        """Address and port for clients of each member, by machine."""
+        return {name: (m.address, m.client_port) for name, m in self.members.items()}
+
     def without(self, machine: str) -> EtcdCluster:
         """The cluster without one of its members."""
         left = {k: m for k, m in self.members.items() if k != machine}
@@ -75,10 +76,9 @@ class EtcdCluster:
         first = next(iter(self.members.values()))
         user, password = administrator(self.access) or (None, None)
         password = (root_password or password) if user else None
-        endpoints = [(m.address, m.client_port) for m in self.members.values()]
         key = f"{self.address}/{user_key(user or '')}"
         return EtcdClient(
-            endpoints,
+            list(self.places.values()),
             first.operator,
             user,
             password,
@@ -90,15 +90,6 @@ class EtcdCluster:
 def user_key(user: str) -> str:
     """The attribute that stands for the password of an etcd user."""
     return f"user:{user}"
-
-
-def administrator(access: EtcdAccess | None) -> tuple[str, str] | None:
-    """The cluster's administrator, with its password; None if it logs in by certificate only."""
-    if access is not None and access.root_password is not None:
-        return ROOT, access.root_password
-    if access is not None and access.operator_password is not None:
-        return OPERATOR, access.operator_password
-    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +158,7 @@ def api(member: PatroniMember) -> PatroniClient:
     return PatroniClient(member.address, member.api_port, member.operator)
 
 
-def told(member: PatroniMember) -> NodeStatus | None:
+def status_of(member: PatroniMember) -> NodeStatus | None:
     """A member's status; None if it does not answer."""
     with suppress(ClientError):
         return api(member).status()

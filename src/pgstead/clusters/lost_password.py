@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from pgstead.clients import scram
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import File, Machine, directory_of, path
 from pgstead.membership import Role
@@ -71,8 +71,8 @@ def regain(platform: Platform, machines: Mapping[str, Machine], role: Role) -> N
 
     Raises `NotReady` with what the servers said.
     """
-    name, verifier = _literal(role.name), str(scram.make(role.password, os.urandom(16)))
-    sql = SQL.format(name=name, role=_quoted(role.name), verifier=_literal(verifier))
+    name, verifier = literal(role.name), str(scram.make(role.password, os.urandom(16)))
+    sql = SQL.format(name=name, role=_quoted(role.name), verifier=literal(verifier))
     failed = together(partial(_ask, platform, role, sql), machines)
     if all(failed.values()):
         said = "; ".join(f"{name}: {words}" for name, words in failed.items())
@@ -92,7 +92,7 @@ def let_patroni_in(platform: Platform, machine: Machine, role: Role) -> None:
 
 
 def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
-    """Ask until the server says "done"; gives what went wrong. It accepts the owner of its data."""
+    """Run `sql` as the owner of the data until the server answers "done"; gives what went wrong."""
     text = render(
         "pgstead.clusters",
         "regain.j2",
@@ -121,6 +121,6 @@ def _quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _literal(text: str) -> str:
+def literal(text: str) -> str:
     """A string as SQL writes it; a backslash is a plain character (standard_conforming_strings)."""
     return "'" + text.replace("'", "''") + "'"

@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from pgstead.clusters import etcd_machine, patroni_machine, postgres, recorded_members
-from pgstead.clusters.deciding import patiently
+from pgstead.clusters import (
+    etcd_machine,
+    full_wal,
+    patroni_machine,
+    postgres,
+    recorded_members,
+)
+from pgstead.clusters.deciding import wait_until_decided
 from pgstead.clusters.groups import Groups, Previous, group, never
 from pgstead.clusters.health import of_groups
 from pgstead.clusters.rolling import Do, Next
@@ -60,21 +66,24 @@ class MachineProvider:
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Apply changes; a step that stops a service waits until its cluster allows it."""
         steps = self.platform.update(resource, changed)
+        name = resource.address.removeprefix(PREFIX)
+        if name in self.groups.standalone and any(key.startswith(RUNNING) for key in changed):
+            yield from full_wal.alone(self.platform, name)
         if _disturbs(changed):
-            yield from self._disturbed(resource, steps, adopted=_taken_over(changed))
+            yield from self.disturbed(name, steps, adopted=_taken_over(changed))
             return
         machine = self._machine(resource.address)
         if machine is not None and isinstance(machine.membership, PatroniMember):
             steps = self.patroni.reloaded(machine, changed, steps)
         yield from steps
         if machine is not None and actions(machine.software, changed).reload:
-            yield from self._taken(machine)
+            yield from self._check_files(machine)
 
-    def _taken(self, machine: Machine) -> Steps:
+    def _check_files(self, machine: Machine) -> Steps:
         """Check that PostgreSQL accepted its files: it ignores lines that it refuses."""
         target = postgres.of_machine(self.groups, machine.name)
         if target is not None and machine.guest.running:
-            title = f"see that PostgreSQL of {machine.name} has taken its files"
+            title = f"check that PostgreSQL of {machine.name} accepts its files"
             yield Step(title, partial(postgres.read_back, target, self.platform, self.previous))
 
     def replace(self, resource: Resource, recorded: Recorded) -> Steps:
@@ -83,11 +92,11 @@ class MachineProvider:
 
         def steps() -> Steps:
             if machine is not None and isinstance(machine.membership, EtcdMember):
-                yield from self.etcd.part(machine.name, machine.membership)
+                yield from self.etcd.leave_before_replacement(machine, recorded)
             yield from self.platform.delete(recorded, data=Data.KEEP)
             yield from self.create(resource, recorded=recorded)
 
-        yield from self._disturbed(resource, steps())
+        yield from self.disturbed(resource.address.removeprefix(PREFIX), steps())
 
     def delete(self, recorded: Recorded, *, data: Data) -> Steps:
         """Leave the cluster, if there is one left, then stop and remove the machine."""
@@ -98,13 +107,17 @@ class MachineProvider:
             yield from self.patroni.leave(place)
         yield from self.platform.delete(recorded, data=data)
         if place is not None and place.kind == "patroni":
-            yield from self.patroni.left(place)
+            yield from self.patroni.after_leaving(place)
 
     def _machine(self, address: str) -> Machine | None:
         return self.groups.machines.get(address.removeprefix(PREFIX))
 
-    def _disturbed(self, resource: Resource, steps: Steps, *, adopted: bool = False) -> Steps:
-        machine = self._machine(resource.address)
+    def disturbed(self, name: str, steps: Steps, *, adopted: bool = False) -> Steps:
+        """Steps that stop a machine's services: taken once its cluster allows it.
+
+        A leader hands over first. In the end the machine serves again, if it did before.
+        """
+        machine = self.groups.machines.get(name)
         if machine is not None and isinstance(machine.membership, EtcdMember):
             yield from self._all_well(machine.name, space=False)
             yield from self.etcd.around(machine.membership, steps)
@@ -115,14 +128,14 @@ class MachineProvider:
             yield from steps
             if machine is not None and isinstance(machine.membership, StandaloneServer):
                 yield from _answering(machine, machine.membership)
-                yield from self._taken(machine)
+                yield from self._check_files(machine)
 
     def _all_well(self, name: str, *, space: bool = True) -> Steps:
         """Wait until every other member in the stack is healthy, whatever its cluster.
 
-        Only for a machine that serves: starting one that does not interrupts nothing. Without
-        `space` in etcd, no Patroni member could take over or register again. etcd's own members
-        are restarted all the same, since a larger quota may need that.
+        A machine that does not serve is started without waiting: that interrupts nothing. With
+        `space`, an etcd that is full counts as unhealthy, since no Patroni member could take over.
+        etcd's own members are restarted even then: a larger quota may need that.
         """
         if not (self.etcd.serves(name) or self.patroni.serves(name)):
             return
@@ -139,12 +152,12 @@ class MachineProvider:
 def _answering(machine: Machine, server: StandaloneServer) -> Steps:
     """Wait until it answers: a server that listens may still be recovering, or about to stop."""
     if machine.guest.running:
-        title = f"wait until {machine.name} takes connections"
+        title = f"wait until {machine.name} accepts connections"
         yield Step(title, partial(postgres.wait_answers, machine.name, server))
 
 
 def _wait(decide: Callable[[], Next], what: str) -> None:
-    patiently(decide, what=what)
+    wait_until_decided(decide, what=what)
 
 
 def _disturbs(changed: Mapping[str, OnChange]) -> bool:

@@ -8,9 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import (
     bootstrapping,
     condition,
+    full_wal,
     in_effect,
     patroni_steps,
     patroni_view,
@@ -18,9 +20,9 @@ from pgstead.clusters import (
     rebuilding_steps,
     settings,
 )
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_view import Previous
-from pgstead.clusters.groups import Groups, PatroniScope, api, those_made, told
+from pgstead.clusters.groups import Groups, PatroniScope, api, status_of, those_made
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Attribute,
@@ -41,6 +43,7 @@ from pgstead.waiting import wait
 KIND = "patroni"
 RESTARTS = "waiting_for_restart"
 DAMAGED = "damaged"
+FULL = "full"
 NONE = "none"
 POSTMASTER = "postmaster"
 UNFINISHED = "unknown, since a change was interrupted"
@@ -55,10 +58,11 @@ def resource_of(scope: PatroniScope) -> Resource:
     }
     waiting = Attribute(NONE, OnChange.RESTART, "members that wait for a restart")
     damaged = Attribute(NONE, OnChange.IN_PLACE, "standbys with damaged data")
+    full = Attribute(NONE, OnChange.IN_PLACE, "members whose disk is full of WAL")
     return Resource(
         scope.address,
         KIND,
-        {**attributes, RESTARTS: waiting, DAMAGED: damaged},
+        {**attributes, RESTARTS: waiting, DAMAGED: damaged, FULL: full},
         tuple(f"machine.{name}" for name in scope.members),
         place={"scope": scope.name, "prefix": scope.prefix},
         body=scope,
@@ -86,7 +90,7 @@ class PatroniProvider(ClusterProvider):
         if scope is None:
             return Present({})
         with ThreadPoolExecutor(1) as pool:
-            asking = pool.submit(together, told, scope.members)
+            asking = pool.submit(together, status_of, scope.members)
             config = patroni_view.config(scope)
         if config is None:
             reason = f"no member of Patroni cluster {scope.name} answers"
@@ -96,13 +100,15 @@ class PatroniProvider(ClusterProvider):
         values = {f"{settings.PREFIX}{name}": value for name, value in flat.items()}
         notes = (PAUSED,) if config.get("pause") else ()
         answers = asking.result()
-        waits = ", ".join(patroni_view.waiting_for_restart(scope, answers)) or (
+        waits = ", ".join(_waiting_for_restart(scope, answers)) or (
             UNFINISHED if settings.FORMER in config else NONE
         )
         damaged, left = rebuilding_steps.words(
             rebuilding_steps.damaged(self.platform, scope, answers)
         )
-        state = {RESTARTS: waits, DAMAGED: damaged or NONE}
+        full = full_wal.found(self.platform, self.groups.machines, scope, answers)
+        names = ", ".join(scope.members[machine].name for machine in full)
+        state = {RESTARTS: waits, DAMAGED: damaged or NONE, FULL: names or NONE}
         return Present({**values, **state}, (*notes, *left))
 
     def _recorded(self, address: str) -> frozenset[str]:
@@ -115,7 +121,9 @@ class PatroniProvider(ClusterProvider):
         """Wait until the cluster is complete, then make sure its data and settings are safe."""
         scope = self.scopes[resource.address]
         if recorded is not None:
-            yield from bootstrapping.corrected(self.platform, self.groups, scope, self.previous)
+            yield from bootstrapping.correct_settings(
+                self.platform, self.groups, scope, self.previous
+            )
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
             partial(
@@ -134,6 +142,11 @@ class PatroniProvider(ClusterProvider):
         A member that joins in the same apply comes later, with the new settings.
         """
         scope = self.scopes[resource.address]
+        if FULL in changed:
+            answers = together(status_of, scope.members)
+            full = full_wal.found(self.platform, self.groups.machines, scope, answers)
+            leader = scope.machine_of(patroni_view.leader(scope) or "")
+            yield from full_wal.steps(self.platform, scope, full, leader=leader)
         if DAMAGED in changed:
             yield from rebuilding_steps.mend(self.platform, scope)
         there = those_made(scope.members, self.recorded)
@@ -153,23 +166,23 @@ class PatroniProvider(ClusterProvider):
                 yield Step(_title(part), partial(self._patch, scope, part, kept))
                 yield from patroni_steps.roll(self.platform, scope, joining)
         yield from patroni_steps.roll(self.platform, scope, joining)
-        yield from self._taken(scope)
+        yield from self._check_in_effect(scope)
 
-    def _taken(self, scope: PatroniScope) -> Steps:
-        """Check that PostgreSQL runs with the settings; those it does not accept are put back."""
-        wrong: list[postgres.NotTaken] = []
+    def _check_in_effect(self, scope: PatroniScope) -> Steps:
+        """Check that PostgreSQL runs with the settings, and take back those that it refuses."""
+        wrong: list[postgres.NotInEffect] = []
 
         def look() -> None:
             try:
                 postgres.read_back(postgres.of_scope(scope), self.platform, self.previous)
-            except postgres.NotTaken as error:
+            except postgres.NotInEffect as error:
                 wrong.append(error)
 
-        yield Step("see that PostgreSQL runs with these settings", look)
+        yield Step("check that PostgreSQL runs with these settings", look)
         config = _config(scope)
         if settings.FORMER in config:
             names = wrong[0].parameters if wrong else frozenset()
-            title = "put back what it did not take" if wrong else "forget the former settings"
+            title = "take back what PostgreSQL refuses" if wrong else "forget the former settings"
             undoing = settings.undoing(config, names)
             yield Step(title, partial(patroni_steps.settle, scope, undoing))
         if wrong:
@@ -221,6 +234,14 @@ class PatroniProvider(ClusterProvider):
             == POSTMASTER
             for name in parameters
         )
+
+
+def _waiting_for_restart(
+    scope: PatroniScope, answers: Mapping[str, NodeStatus | None]
+) -> tuple[str, ...]:
+    """The names of the members that report a pending restart; their answers are by machine."""
+    waiting = (machine for machine, one in answers.items() if one and one.pending_restart)
+    return tuple(sorted(scope.members[machine].name for machine in waiting))
 
 
 def _config(scope: PatroniScope) -> dict[str, Any]:
@@ -275,4 +296,9 @@ def _wait_noticed(scope: PatroniScope, patch: Mapping[str, Any]) -> None:
         return True
 
     with suppress(NotReady):
-        wait(noticed, deadline=_rounds(scope), what="members to notice", interval=(0.25, 1.0))
+        wait(
+            noticed,
+            deadline=_rounds(scope),
+            what="members to report that they need a restart",
+            interval=(0.25, 1.0),
+        )

@@ -112,7 +112,8 @@ class PatroniMachines:
         """Wait until a reload is in effect."""
         member = machine.membership
         assert isinstance(member, PatroniMember)  # noqa: S101 - the caller looked
-        before = _loaded(member) if actions(machine.software, changed).reload else None
+        reads = "patroni" in actions(machine.software, changed).reload
+        before = _loaded(member) if reads else None
         yield from steps
         if before is not None:
             title = f"wait until {member.name} has read its files"
@@ -165,7 +166,7 @@ class PatroniMachines:
         )
         yield from patroni_steps.make_gone(scope, leaving)
 
-    def left(self, place: RecordedMember) -> Steps:
+    def after_leaving(self, place: RecordedMember) -> Steps:
         """Steps after the machine is gone: the others forget it; the last one removes the keys."""
         scope = self.groups.patroni.get(place.group)
         if scope is not None:

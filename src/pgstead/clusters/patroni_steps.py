@@ -8,11 +8,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pgstead.clients.patroni import PatroniClient
+from pgstead.clients.patroni import NodeStatus, PatroniClient
 from pgstead.clusters import patroni_view, rolling, server_log, settings
+from pgstead.clusters.asking import together
 from pgstead.clusters.bootstrapping import Attempts
-from pgstead.clusters.deciding import patiently, settled
-from pgstead.clusters.groups import PatroniScope, api
+from pgstead.clusters.deciding import decided, wait_until_decided
+from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path
@@ -30,6 +31,9 @@ STREAM_SECONDS = 600.0
 RESTART_SECONDS = 60
 START_SECONDS = 10.0
 """For a PostgreSQL that stopped by itself to start: more than three rounds of Patroni's loop."""
+
+_LOST_ROUNDS = 2
+"""Rounds of Patroni's loop in which it finds an etcd that is back, if it can use it."""
 
 ATTEMPTS = 5
 """Restarts of one member for the same reason. A standby that has not yet replayed a lowered
@@ -62,7 +66,7 @@ def wait_ready(
     attempts: Attempts,
     words: Callable[[], str] = str,
 ) -> None:
-    """Return once the cluster is `ready`; for `words` see `deciding.patiently`.
+    """Return once the cluster is `ready`; for `words` see `deciding.wait_until_decided`.
 
     Raises `NotReady` at once where PostgreSQL does not start with its settings.
     """
@@ -73,13 +77,50 @@ def wait_ready(
             attempts.check()
         return following
 
-    patiently(
+    wait_until_decided(
         decide,
         what=f"Patroni cluster {scope.name}",
         deadline=deadline,
         interval=BOOTSTRAP_INTERVAL,
         words=words,
     )
+
+
+def log_in_again(platform: Platform, scope: PatroniScope) -> None:
+    """Restart each Patroni that cannot use an etcd that lost its data; the leader's comes first.
+
+    etcd 3.5 answers an old login only when its log is as long as the former one was (`indexWaiter`
+    in its auth/simple_token.go), and Patroni makes a new one only when etcd refuses the old.
+    Meanwhile nobody else can take the leader's lock: the other members wait as well.
+    """
+    first = {name: one.dcs_last_seen for name, one in _answers(scope).items()}
+    stuck = set(first)
+
+    def none_stuck() -> bool:
+        now = _answers(scope)
+        stuck.difference_update(name for name in now if now[name].dcs_last_seen != first.get(name))
+        return not stuck
+
+    with suppress(NotReady):
+        what = "Patroni to use the new etcd"
+        wait(none_stuck, deadline=_LOST_ROUNDS * _round(scope), what=what, interval=(0.25, 1.0))
+    answers = _answers(scope)
+    for machine in sorted(
+        stuck, key=lambda name: (name not in answers or answers[name].role != "primary", name)
+    ):
+        platform.restart(machine, "patroni")
+        wait_serving(scope, scope.members[machine].name)
+
+
+def _answers(scope: PatroniScope) -> dict[str, NodeStatus]:
+    found = together(status_of, scope.members)
+    return {name: one for name, one in found.items() if one is not None}
+
+
+def _round(scope: PatroniScope) -> float:
+    """Seconds that a round of Patroni's loop takes at most while etcd does not answer."""
+    settings = scope.first.settings
+    return float(settings.get("loop_wait", 10)) + float(settings.get("retry_timeout", 10))
 
 
 def wait_serving(
@@ -89,7 +130,7 @@ def wait_serving(
     *,
     words: Callable[[], str] = str,
 ) -> None:
-    """Return once that member leads or streams; for `words` see `deciding.patiently`."""
+    """Return once that member leads or streams; for `words` see `deciding.wait_until_decided`."""
 
     def decide() -> rolling.Next:
         view = patroni_view.look(scope)
@@ -99,7 +140,7 @@ def wait_serving(
         return rolling.Next(rolling.Do.WAIT, "it does not stream yet" if view else "no answer")
 
     what = f"{name} of Patroni cluster {scope.name}"
-    patiently(decide, what=what, deadline=deadline, words=words)
+    wait_until_decided(decide, what=what, deadline=deadline, words=words)
 
 
 def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
@@ -160,6 +201,22 @@ def start_failed(scope: PatroniScope, name: str) -> None:
         wait(again, deadline=deadline, what=f"{name} to start", interval=(0.5, 1.0))
 
 
+def wait_back(scope: PatroniScope, name: str, words: Callable[[], str]) -> None:
+    """Return once a member whose Patroni was restarted serves again.
+
+    Raises `NotReady` with `words` if its PostgreSQL does not start, also after further attempts.
+    """
+    _wait_back(scope, name)
+    view = patroni_view.look(scope)
+    node = view.node(name) if view else None
+    if node is not None and node.failed:
+        start_failed(scope, name)
+        view = patroni_view.look(scope)
+        node = view.node(name) if view else None
+        if node is None or not node.serving:
+            raise NotReady(f"its PostgreSQL does not start: {words() or 'see its log'}")
+
+
 def _api(scope: PatroniScope, name: str) -> PatroniClient:
     machine = scope.machine_of(name)
     if machine is None:
@@ -177,7 +234,9 @@ def _wait_back(scope: PatroniScope, name: str) -> None:
             return rolling.Next(rolling.Do.DONE)
         return rolling.Next(rolling.Do.WAIT, "it does not stream yet" if view else "no answer")
 
-    patiently(decide, what=f"{name} of Patroni cluster {scope.name}", deadline=BOOTSTRAP_SECONDS)
+    wait_until_decided(
+        decide, what=f"{name} of Patroni cluster {scope.name}", deadline=BOOTSTRAP_SECONDS
+    )
 
 
 def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = frozenset()) -> Steps:
@@ -190,7 +249,7 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
     done: dict[str, int] = {}
     while True:
         decide = partial(_roll, scope, joining, done)
-        following = yield from settled(decide, what=what, hint=HINT)
+        following = yield from decided(decide, what=what, hint=HINT)
         if following.do is rolling.Do.DONE:
             return
         if following.do is rolling.Do.UNDO:
@@ -223,7 +282,7 @@ def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
         raise NotReady(f"PostgreSQL of {name} does not start again: {why}", hint=HINT)
     changed = ", ".join(f"{key}: {now.get(key, 'its default')}" for key in former)
     yield Step(
-        f"put the former settings back, since PostgreSQL of {name} does not start: {why}",
+        f"restore the former settings, since PostgreSQL of {name} does not start: {why}",
         partial(settle, scope, settings.undoing(config)),
     )
     yield Step(f"start PostgreSQL of {name} with them", partial(start_failed, scope, name))
@@ -260,6 +319,13 @@ def make_way(scope: PatroniScope, name: str, *, keeps_leading: bool = False) -> 
     yield from _until_go(scope, f"stopping {name}", decide)
 
 
+def make_rest(scope: PatroniScope, name: str) -> Steps:
+    """Steps until that member may be stopped for as long as it takes; see `rolling.rest`."""
+    yield from _until_go(
+        scope, f"stopping {name}", lambda: rolling.rest(patroni_view.look(scope), name)
+    )
+
+
 def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
     """Steps until a member that has left the scope may be stopped for good."""
     expected = frozenset(member.name for member in scope.members.values())
@@ -273,7 +339,7 @@ def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
 
 def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling.Next]) -> Steps:
     while True:
-        following = yield from settled(decide, what=what, hint=HINT)
+        following = yield from decided(decide, what=what, hint=HINT)
         if following.do is rolling.Do.GO:
             return
         yield _step(scope, following)

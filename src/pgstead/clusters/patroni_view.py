@@ -9,15 +9,16 @@ from typing import Any
 
 from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus
 from pgstead.clusters import settings
-from pgstead.clusters.deciding import first, together
+from pgstead.clusters.asking import first_answer, together
 from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.rolling import Node, View
 from pgstead.errors import ClientError
 from pgstead.membership import PatroniMember
+from pgstead.spec.parameters.known import may_need_restart
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class Answer:
     """What a member reports; `ready`: it leads, or streams without much lag."""
 
     status: NodeStatus | None
@@ -26,7 +27,7 @@ class Told:
 
 def ask(scope: PatroniScope) -> tuple[ClusterView, dict[str, Any]] | None:
     """The cluster's members and dynamic configuration, from the first that answers."""
-    return first(_ask, scope.members)
+    return first_answer(_ask, scope.members)
 
 
 def _ask(member: PatroniMember) -> tuple[ClusterView, dict[str, Any]] | None:
@@ -38,7 +39,7 @@ def _ask(member: PatroniMember) -> tuple[ClusterView, dict[str, Any]] | None:
 
 def leader(scope: PatroniScope) -> str | None:
     """The name of the leader, from the first member that answers; None if there is none."""
-    return first(_leader, scope.members) or None
+    return first_answer(_leader, scope.members) or None
 
 
 def _leader(member: PatroniMember) -> str | None:
@@ -51,21 +52,13 @@ def _leader(member: PatroniMember) -> str | None:
 
 def config(scope: PatroniScope) -> dict[str, Any] | None:
     """The dynamic configuration, from the first member that answers."""
-    return first(_config, scope.members)
+    return first_answer(_config, scope.members)
 
 
 def _config(member: PatroniMember) -> dict[str, Any] | None:
     with suppress(ClientError):
         return api(member).config()
     return None
-
-
-def waiting_for_restart(
-    scope: PatroniScope, answers: Mapping[str, NodeStatus | None]
-) -> tuple[str, ...]:
-    """The names of the members that report a pending restart; their answers are by machine."""
-    waiting = (machine for machine, one in answers.items() if one and one.pending_restart)
-    return tuple(sorted(scope.members[machine].name for machine in waiting))
 
 
 def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View | None:
@@ -81,7 +74,7 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
         return None
     cluster, dynamic = asked
     telling = {member.name for member in cluster.members if member.serves or member.failed}
-    by_name = together(_tell, {m.name: m for m in scope.members.values() if m.name in telling})
+    by_name = together(_answer, {m.name: m for m in scope.members.values() if m.name in telling})
     mode = settings.text_of(dynamic.get("synchronous_mode"))
     return View(
         tuple(_node(member, by_name.get(member.name)) for member in cluster.members),
@@ -90,7 +83,7 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
         synchronous=mode in ("on", "quorum"),
         strict=settings.text_of(dynamic.get("synchronous_mode_strict")) == "on",
         node_count=_count(dynamic),
-        changing=any(map(settings.may_restart, settings.former(dynamic))),
+        changing=any(map(may_need_restart, settings.former(dynamic))),
     )
 
 
@@ -101,18 +94,18 @@ def _count(dynamic: Mapping[str, Any]) -> int:
         return 1
 
 
-def _tell(member: PatroniMember) -> Told:
+def _answer(member: PatroniMember) -> Answer:
     client = api(member)
     try:
-        return Told(client.status(), client.ready())
+        return Answer(client.status(), client.ready())
     except ClientError:
-        return Told(None, False)
+        return Answer(None, False)
 
 
-def _node(seen: ClusterMember, told: Told | None) -> Node:
+def _node(seen: ClusterMember, answer: Answer | None) -> Node:
     """A member, from what it published and what it answers now."""
-    status = told.status if told else None
-    serving = bool(told and told.ready and status and status.state == "running" and seen.serves)
+    status = answer.status if answer else None
+    serving = bool(answer and answer.ready and status and status.state == "running" and seen.serves)
     pending = status.pending if status else seen.pending
     waits = status.pending_restart if status else seen.pending_restart
     return Node(

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from pgstead.clusters.deciding import together
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_membership import growth_refused
 from pgstead.clusters.etcd_view import look
-from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, told
+from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, status_of
+from pgstead.clusters.postgres_content import locale_key
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import Refused
 
@@ -46,7 +47,7 @@ def _scopes(groups: Groups, renewed: Collection[str]) -> Iterator[PatroniScope]:
 
 
 def _silent(scope: PatroniScope) -> list[str]:
-    answers = together(told, scope.members)
+    answers = together(status_of, scope.members)
     return [name for name, one in answers.items() if one is None or one.state != RUNNING]
 
 
@@ -65,6 +66,17 @@ def _with_silent(scope: PatroniScope, names: Collection[str]) -> Refused:
         f" {', '.join(names)}",
         hint=f"to accept that: --recreate {scope.address}",
     )
+
+
+def check_locales(plan: Plan) -> None:
+    """Raise `Refused` if a database that is there should get another locale."""
+    for change in plan.pending:
+        for one in change.differences:
+            if one.key.startswith(locale_key("")) and one.before is not None:
+                raise Refused(
+                    f"the {one.label} is {one.before}, which cannot become {one.after} afterwards",
+                    hint="dump the database (pg_dump) and restore it into a new one",
+                )
 
 
 def check_joining(groups: Groups, plan: Plan) -> None:

@@ -25,12 +25,13 @@ from pgstead.clusters import (
     lost_password,
     patroni_steps,
     patroni_view,
+    pooler,
     server_log,
     settings,
 )
 from pgstead.clusters import postgres_content as content
+from pgstead.clusters.asking import together
 from pgstead.clusters.bootstrapping import Attempts
-from pgstead.clusters.deciding import together
 from pgstead.clusters.etcd_view import Previous
 from pgstead.clusters.groups import Groups, PatroniScope, api, those_made
 from pgstead.clusters.provider import ClusterProvider
@@ -53,10 +54,13 @@ from pgstead.waiting import latest, wait
 KIND = "postgres"
 SERVER_SECONDS = 120.0
 RELOAD_SECONDS = 20.0
-TAKEN_SECONDS = 5.0
-WHO_LOGS_IN = ("/patroni.yml", "/pg_hba.conf")
+
+SETTINGS_SECONDS = 5.0
+"""For a server to apply its settings, in addition to two rounds of Patroni's loop."""
+
+LOGIN_FILES = ("/patroni.yml", "/pg_hba.conf")
 """Files that say how roles may log in."""
-"""For a server to apply its settings: more than two rounds of Patroni's loop."""
+
 CHANGE_SECONDS = 15
 """For a connection that changes something: a busy server must not fail the step."""
 
@@ -86,6 +90,7 @@ class Looked:
 
     content: dict[str, Value | Unknown]
     configuration: Configuration
+    notes: tuple[str, ...] = ()
 
 
 def targets(groups: Groups) -> dict[str, Target]:
@@ -129,17 +134,17 @@ def resource_of(target: Target, digest: Digest) -> Resource:
     )
 
 
-def _told(target: Target) -> Mapping[str, object] | None:
+def _given(target: Target) -> Mapping[str, object] | None:
     """The parameters that Patroni was given for its servers; None where there is no Patroni."""
     if target.scope is None:
         return None
     config = patroni_view.config(target.scope) or {}
-    changing = dict.fromkeys(settings.former(config))  # whoever changes them sees to it
+    changing = dict.fromkeys(settings.former(config))  # the command that changes them checks them
     return settings.parameters(config) | changing
 
 
 def _settings(
-    target: Target, seen: Mapping[str, Looked | ClientError], told: Mapping[str, object] | None
+    target: Target, seen: Mapping[str, Looked | ClientError], given: Mapping[str, object] | None
 ) -> dict[str, Value | Unknown]:
     """What the servers run with, by machine; a server that does not answer counts as planned."""
     values: dict[str, Value | Unknown] = {}
@@ -153,7 +158,7 @@ def _settings(
         if target.scope is None:
             waiting = content.waiting(one.configuration)
             values[content.restart_key(machine)] = ", ".join(waiting) or content.NONE
-    return values | dict(content.taken(answered, target.parameters, told))
+    return values | dict(content.in_use(answered, target.parameters, given))
 
 
 class PostgresProvider(ClusterProvider):
@@ -179,13 +184,13 @@ class PostgresProvider(ClusterProvider):
             return Present({})
         made = self._was_made(address)
         with ThreadPoolExecutor(1) as pool:
-            told = pool.submit(_told, target)
+            given = pool.submit(_given, target)
             primary = find_primary(target)
         if primary is None:
             shut = self._shut_out(target) if made else None
             nobody = Unknown(f"{address} has no primary that answers") if made else None
             return nobody if shut is None else self._locked(target, shut)
-        # A server of its own that has just answered is there, recorded or not.
+        # A standalone server that has just answered exists, whether it is recorded or not.
         alone = target.scope is None
         there = target.servers if alone else those_made(target.servers, self.recorded)
         looked = together(partial(self._look, target, primary), {m: m for m in {primary, *there}})
@@ -195,9 +200,9 @@ class PostgresProvider(ClusterProvider):
         if isinstance(found, ClientError):
             return Unknown(found.message) if made else None
         seen = {machine: looked[machine] for machine in target.servers if machine in there}
-        values = found.content | _settings(target, seen, told.result())
+        values = found.content | _settings(target, seen, given.result())
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
-        return Present(values, labels=labels)
+        return Present(values, found.notes, labels)
 
     def shut_out(self) -> dict[str, str]:
         """Roles with passwords set by pgstead that cannot log in: why, by role.
@@ -243,7 +248,7 @@ class PostgresProvider(ClusterProvider):
         role = target.access.superuser.name
         key = content.password_key(role)
         unseen = resource_of(target, self.digest).attributes
-        reason = f"not to be seen while {role} cannot log in"
+        reason = f"cannot be read while {role} cannot log in"
         values: dict[str, Value | Unknown] = dict.fromkeys(unseen, Unknown(reason))
         return Present({**values, key: content.OTHER}, (error.message,))
 
@@ -251,13 +256,32 @@ class PostgresProvider(ClusterProvider):
         """What a server holds and runs with, over one connection to each."""
         earlier = partial(self._earlier, target)
         held: dict[str, Value | Unknown] = {}
+        notes: tuple[str, ...] = ()
         try:
             with self._connect(target, machine) as server:
                 if machine == primary:
+                    notes = tuple(_undeclared(target, server))
                     held.update(content.seen(server, target.access, self.digest, earlier))
-                return Looked(held, server.configuration(target.parameters))
+                configuration = server.configuration(target.parameters)
+            held.update(self._inside(target, machine, held))
         except ClientError as error:
             return error
+        return Looked(held, configuration, notes)
+
+    def _inside(
+        self, target: Target, machine: str, held: Mapping[str, Value | Unknown]
+    ) -> Iterator[tuple[str, Value]]:
+        """What a connection pooler needs; only a database itself can tell."""
+        access = target.access
+        lacking: list[str] = []
+        there = [one for one in access.databases if f"database:{one.name}" in held]
+        for one in there if access.pooled else ():
+            if not one.drop:
+                with connected(target, machine, self.previous, database=one.name) as server:
+                    if not pooler.is_ready(server):
+                        lacking.append(one.name)
+        if access.pooled and there:
+            yield content.POOLED, f"lacks in {', '.join(lacking)}" if lacking else content.READY
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Wait for the primary, then create roles and databases."""
@@ -267,33 +291,33 @@ class PostgresProvider(ClusterProvider):
         yield Step("roles and databases", partial(self._fill, target))
 
     def _fill(self, target: Target) -> None:
-        """Create what is in it. A server that has just begun may still take up its settings."""
+        """Create roles and databases, and give a new server time to apply its settings."""
         self._converge(target, alone=True)
-        _agreed(target, self.previous, TAKEN_SECONDS)
+        _agreed(target, self.previous, SETTINGS_SECONDS)
 
     def _wait(self, target: Target) -> None:
         prepare()
         wait_primary(target, Attempts(self.platform, target.servers) if target.scope else None)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
-        """Update passwords, roles and databases, then take back settings made by hand."""
+        """Update passwords, roles and databases, then undo settings made by hand."""
         target = self.targets[resource.address]
         role = target.access.superuser
         if content.password_key(role.name) in changed and self._shut_out(target) is not None:
-            title = f"let role {role.name} log in again, by the server's own socket"
+            title = f"let role {role.name} log in again, through the server's local socket"
             yield Step(title, partial(self._regain, target))
         if any(not content.is_by_hand(key) for key in changed):
             yield Step("roles and databases", partial(self._converge, target))
         waits: PatroniScope | None = None
         for machine in target.servers:
             if any(key.startswith(content.guc_key(machine, "")) for key in changed):
-                yield Step(f"take back ALTER SYSTEM on {machine}", partial(self._reset, machine))
+                yield Step(f"undo ALTER SYSTEM on {machine}", partial(self._reset, machine))
                 waits = waits or target.scope
             if content.restart_key(machine) in changed:
                 yield Step(f"restart {machine}", partial(self._restart, machine))
         if waits is not None:
             yield from patroni_steps.roll(self.platform, waits)
-        if any(map(content.is_taken, changed)):
+        if any(map(content.is_in_use, changed)):
             yield Step("have PostgreSQL read its settings again", partial(self._reread, target))
 
     def _regain(self, target: Target) -> None:
@@ -304,7 +328,7 @@ class PostgresProvider(ClusterProvider):
         machines = {name: self.machines[name] for name in target.servers}
         for name, machine in machines.items():
             for file in machine.software.files:
-                if file.path.endswith(WHO_LOGS_IN):
+                if file.path.endswith(LOGIN_FILES):
                     self.platform.reach(name).push(file)
         lost_password.regain(self.platform, machines, target.access.superuser)
         for member in target.scope.members.values() if target.scope else ():
@@ -319,10 +343,18 @@ class PostgresProvider(ClusterProvider):
 
     def _converge(self, target: Target, *, alone: bool = False) -> None:
         """Create what is missing; a new cluster has no standby yet that could confirm a commit."""
-        with self._connect(target, wait_primary(target), CHANGE_SECONDS) as server:
+        primary = wait_primary(target)
+        with self._connect(target, primary, CHANGE_SECONDS) as server:
             if alone:
                 server.commit_locally()
             content.converge(server, target.access)
+            pooled = pooler.databases(server.databases()) if target.access.pooled else ()
+        for name in pooled:
+            here = connected(target, primary, self.previous, CHANGE_SECONDS, database=name)
+            with here as server:
+                if alone:
+                    server.commit_locally()
+                pooler.make_ready(server)
 
     def _reset(self, machine: str) -> None:
         target = next(t for t in self.targets.values() if machine in t.servers)
@@ -334,7 +366,7 @@ class PostgresProvider(ClusterProvider):
             wait(lambda: server.loaded_at() > before, deadline=RELOAD_SECONDS, what="a reload")
             waiting = server.pending_restarts()
         if target.scope is not None:
-            _have_noticed(target.scope.members[machine], waiting=bool(waiting))
+            _refresh_pending_restart(target.scope.members[machine], waiting=bool(waiting))
 
     def _reread(self, target: Target) -> None:
         """Have Patroni read its files, which makes it write PostgreSQL's files again."""
@@ -345,7 +377,7 @@ class PostgresProvider(ClusterProvider):
                 else:
                     with self._connect(target, machine, CHANGE_SECONDS) as server:
                         server.reload()
-        read_back(target, self.platform, self.previous)
+        read_back(target, self.platform, self.previous, waiting=target.scope is None)
 
     def _restart(self, machine: str) -> None:
         service = self.machines[machine].software.services[0].name
@@ -361,7 +393,12 @@ class PostgresProvider(ClusterProvider):
 
 
 def connected(
-    target: Target, machine: str, previous: Previous, seconds: int = CONNECT_SECONDS
+    target: Target,
+    machine: str,
+    previous: Previous,
+    seconds: int = CONNECT_SECONDS,
+    *,
+    database: str = content.HOME,
 ) -> AbstractContextManager[PostgresClient]:
     """A connection as superuser, with the wanted password or an earlier one."""
     login = partial(_login, target, machine)
@@ -369,23 +406,33 @@ def connected(
     earlier = previous(f"{target.address}/{content.password_key(role.name)}")
     *others, last = dict.fromkeys((role.password, *earlier))
     works = next((each for each in others if _accepted(login(each), seconds)), last)
-    return connect(login(works), seconds=seconds)
+    return connect(replace(login(works), database=database), seconds=seconds)
 
 
-class NotTaken(NotReady):
+def changing(
+    target: Target, previous: Previous, database: str
+) -> AbstractContextManager[PostgresClient]:
+    """A connection to one of the primary's databases, to change something there."""
+    return connected(target, wait_primary(target), previous, CHANGE_SECONDS, database=database)
+
+
+class NotInEffect(NotReady):
     """PostgreSQL does not run with the wanted settings; `parameters` are those not in effect."""
 
     parameters: frozenset[str] = frozenset()
 
 
-def read_back(target: Target, platform: Platform, previous: Previous) -> None:
+def read_back(
+    target: Target, platform: Platform, previous: Previous, *, waiting: bool = True
+) -> None:
     """Return once every server that answers runs as the stack file says.
 
-    Servers apply changes at their own pace. Raises `NotTaken` with what differs, and with what
-    PostgreSQL or Patroni says about it.
+    Servers apply changes at their own pace. Raises `NotInEffect` with what differs, and with what
+    PostgreSQL or Patroni says about it. Without `waiting`, parameters that wait for a restart are
+    left to whoever restarts the servers.
     """
     rounds = float(target.scope.first.settings.get("loop_wait", 10)) if target.scope else 0.0
-    found = _agreed(target, previous, 2 * rounds + TAKEN_SECONDS)
+    found = _agreed(target, previous, 2 * rounds + SETTINGS_SECONDS, waiting=waiting)
     if not found:
         return
     lines: list[str] = []
@@ -394,7 +441,7 @@ def read_back(target: Target, platform: Platform, previous: Previous) -> None:
         log = server_log.read(platform, machines[0], target.service)
         said = server_log.objection_to(log, name)
         lines.append(f"{', '.join(machines)}: {words}{f': {said}' if said else ''}")
-    error = NotTaken(
+    error = NotInEffect(
         "PostgreSQL does not run as the stack file says:\n  " + "\n  ".join(lines),
         hint="correct it in the stack file and run `pgstead up` again",
     )
@@ -402,31 +449,35 @@ def read_back(target: Target, platform: Platform, previous: Previous) -> None:
     raise error
 
 
-def _agreed(target: Target, previous: Previous, seconds: float) -> dict[str, list[str]]:
+def _agreed(
+    target: Target, previous: Previous, seconds: float, *, waiting: bool = True
+) -> dict[str, list[str]]:
     """The `disagreements` that are left once there are none, or after so many seconds."""
     return latest(
-        lambda: disagreements(target, previous),
+        lambda: disagreements(target, previous, waiting=waiting),
         lambda seen: not seen,
         deadline=seconds,
         interval=(0.05, 0.5),
-        what="PostgreSQL to take its settings",
+        what="PostgreSQL to apply its settings",
     )
 
 
-def disagreements(target: Target, previous: Previous) -> dict[str, list[str]]:
+def disagreements(
+    target: Target, previous: Previous, *, waiting: bool = True
+) -> dict[str, list[str]]:
     """Where servers differ from the stack file, in words, and on which machines."""
     found: dict[str, list[str]] = {}
     for machine, seen in _configurations(target, previous).items():
-        differing = map(str, in_effect.differences(target.parameters, seen))
+        differing = map(str, in_effect.differences(target.parameters, seen, waiting=waiting))
         for words in (*differing, *in_effect.refused(seen, target.parameters)):
             found.setdefault(words, []).append(machine)
     return found
 
 
-def not_taken(target: Target, previous: Previous) -> Iterator[str]:
-    """Settings that servers were given and do not use, in words; pending changes are left out."""
+def not_in_effect(target: Target, previous: Previous) -> Iterator[str]:
+    """Settings that servers were given and do not use, in words, without pending changes."""
     seen = _configurations(target, previous)
-    for key, has in content.taken(seen, target.parameters, _told(target)):
+    for key, has in content.in_use(seen, target.parameters, _given(target)):
         name = key.removeprefix(content.runs_key(""))
         if key == content.REFUSED and has != content.NONE:
             yield f"PostgreSQL refuses a part of its configuration: {has}"
@@ -446,7 +497,7 @@ def _configurations(target: Target, previous: Previous) -> dict[str, Configurati
     return {machine: one for machine, one in seen.items() if one is not None}
 
 
-def _have_noticed(member: PatroniMember, *, waiting: bool) -> None:
+def _refresh_pending_restart(member: PatroniMember, *, waiting: bool) -> None:
     """Have Patroni check again for pending restarts, and wait until it reports them."""
     client = api(member)
     client.reload()
@@ -454,8 +505,40 @@ def _have_noticed(member: PatroniMember, *, waiting: bool) -> None:
         wait(
             lambda: client.status().pending_restart == waiting,
             deadline=RELOAD_SECONDS,
-            what=f"{member.name} to notice",
+            what=f"{member.name} to report its pending restart",
         )
+
+
+def _undeclared(target: Target, server: PostgresClient) -> Iterator[str]:
+    """Slots that Patroni does not know: it drops them once their subscriber is away."""
+    if target.scope is None:
+        return
+    declared = target.scope.first.settings.get("slots", {})
+    for slot in server.logical_slots():
+        if slot.name not in declared:
+            yield (
+                f"replication slot {slot.name} of database {slot.database} is lost when the primary"
+                " changes or restarts: list it in `slots`"
+            )
+
+
+UNREAD = 1 << 30
+"""Bytes of WAL that may be kept for a subscriber that is away before somebody should know."""
+
+
+def unread(target: Target, previous: Previous) -> Iterator[str]:
+    """Slots that nobody reads and that keep much WAL, in words: in the end the disk is full."""
+    primary = find_primary(target)
+    if primary is None:
+        return
+    with suppress(ClientError), connected(target, primary, previous) as server:
+        for slot in server.logical_slots():
+            if not slot.active and slot.retained >= UNREAD:
+                yield (
+                    f"nobody reads replication slot {slot.name}, and {primary} keeps"
+                    f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
+                    " drop it"
+                )
 
 
 def _login(target: Target, machine: str, password: str) -> Login:

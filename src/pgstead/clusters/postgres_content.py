@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from pgstead.clients.postgres import Configuration, PostgresClient, RoleSeen, matching
 from pgstead.clusters import in_effect
 from pgstead.engine.resource import Attribute, Value
 from pgstead.machine import OnChange
-from pgstead.membership import PostgresAccess, Role
+from pgstead.membership import Database, PostgresAccess, Role
+from pgstead.modules.parts.locales import FIRST_WITH_ICU, Locale
 from pgstead.platforms.base import Digest
 
 OTHER = "unknown to pgstead"
 NONE = "none"
+DROPPED = "not there"
 HOME = "postgres"
 """The database that Patroni, pg_rewind and pgstead connect to."""
 
@@ -31,6 +33,15 @@ REWIND_FUNCTIONS = (
 def password_key(role: str) -> str:
     """The attribute that stands for a role's password."""
     return f"password:{role}"
+
+
+POOLED, READY = "pooler", "ready"
+"""The attribute of what a connection pooler needs in each database, and its wanted value."""
+
+
+def locale_key(database: str) -> str:
+    """The attribute of a database's locale."""
+    return f"locale:{database}"
 
 
 def guc_key(machine: str, name: str) -> str:
@@ -58,7 +69,7 @@ REFUSED = "refused"
 """The attribute for other parts of its configuration that PostgreSQL refuses."""
 
 
-def is_taken(key: str) -> bool:
+def is_in_use(key: str) -> bool:
     """Whether a key is about settings that servers were given and may not use."""
     return key == REFUSED or key.startswith("runs:")
 
@@ -70,7 +81,7 @@ def is_guc(key: str) -> bool:
 
 def is_by_hand(key: str) -> bool:
     """Whether a key is about a server's settings, not about its content."""
-    return key.startswith(("guc:", "waiting_for_restart:")) or is_taken(key)
+    return key.startswith(("guc:", "waiting_for_restart:")) or is_in_use(key)
 
 
 def attributes(
@@ -86,15 +97,12 @@ def attributes(
     """
     found: dict[str, Attribute] = {}
     for role in access.roles:
-        label = f"password of role {role.name}"
-        found[password_key(role.name)] = Attribute(
-            digest(role.password), OnChange.RELOAD, label, hidden=True
-        )
-        label = f"rights of role {role.name}"
-        found[f"rights:{role.name}"] = Attribute(_rights(role), OnChange.RELOAD, label)
+        found.update(_of_role(role, digest))
     for database in access.databases:
-        label = f"owner of database {database.name}"
-        found[f"database:{database.name}"] = Attribute(database.owner, OnChange.RELOAD, label)
+        found.update(_of_database(database))
+    if access.pooled:
+        label = "function by which the connection pooler checks passwords"
+        found[POOLED] = Attribute(READY, OnChange.RELOAD, label)
     for name, value in parameters.items():
         label = f"parameter {name} in PostgreSQL"
         found[runs_key(name)] = Attribute(str(value), OnChange.RELOAD, label)
@@ -105,10 +113,46 @@ def attributes(
     return found
 
 
+def _of_role(role: Role, digest: Digest) -> Iterator[tuple[str, Attribute]]:
+    name = role.name
+    if role.drop:
+        yield f"rights:{name}", Attribute(DROPPED, OnChange.RELOAD, f"role {name}")
+        return
+    if role.login:
+        label = f"password of role {name}"
+        value = digest(role.password)
+        yield password_key(name), Attribute(value, OnChange.RELOAD, label, hidden=True)
+    label = f"rights of role {name}"
+    yield f"rights:{name}", Attribute(_rights(role), OnChange.RELOAD, label)
+    if role.member_of is not None:
+        label = f"roles that {name} is a member of"
+        yield f"member_of:{name}", Attribute(listed(role.member_of), OnChange.RELOAD, label)
+    if role.connection_limit is not None:
+        label = f"connection limit of role {name}"
+        yield f"connections:{name}", Attribute(role.connection_limit, OnChange.RELOAD, label)
+
+
+def _of_database(database: Database) -> Iterator[tuple[str, Attribute]]:
+    name = database.name
+    if database.drop:
+        label = f"database {name}, with all its data"
+        yield f"database:{name}", Attribute(DROPPED, OnChange.RELOAD, label)
+        return
+    label = f"owner of database {name}"
+    yield f"database:{name}", Attribute(database.owner, OnChange.RELOAD, label)
+    if database.locale is not None:
+        label = f"locale of database {name}"
+        yield locale_key(name), Attribute(database.locale, OnChange.RELOAD, label)
+
+
+def listed(names: Iterable[str]) -> str:
+    """Names as an attribute's value."""
+    return ", ".join(names) or NONE
+
+
 def _rights(role: Role | RoleSeen) -> str:
-    login = role.login if isinstance(role, RoleSeen) else True
-    rights = {"login": login, "superuser": role.superuser, "replication": role.replication}
-    return " ".join(name for name, granted in rights.items() if granted)
+    given = {"login": role.login, "superuser": role.superuser, "replication": role.replication}
+    return " ".join(name for name, granted in given.items() if granted) or NONE
 
 
 def _rights_seen(server: PostgresClient, role: Role, there: RoleSeen) -> str:
@@ -140,15 +184,36 @@ def seen(
     roles, databases = server.roles(), server.databases()
     for role in access.roles:
         there = roles.get(role.name)
-        if there is None:
-            continue
+        if there is not None:
+            yield from _role_seen(server, role, there, digest, earlier)
+        elif role.drop:
+            yield f"rights:{role.name}", DROPPED
+    for database in access.databases:
+        held = databases.get(database.name)
+        if held is not None:
+            yield f"database:{database.name}", held.owner
+            if database.locale is not None:
+                yield locale_key(database.name), held.locale
+        elif database.drop:
+            yield f"database:{database.name}", DROPPED
+
+
+def _role_seen(
+    server: PostgresClient,
+    role: Role,
+    there: RoleSeen,
+    digest: Digest,
+    earlier: Callable[[str], tuple[str, ...]],
+) -> Iterator[tuple[str, Value]]:
+    if role.login and not role.drop:
         known = {each: each for each in (role.password, *earlier(role.name))}
         which = matching(there.verifier, known)
         yield password_key(role.name), digest(which) if which else OTHER
-        yield f"rights:{role.name}", _rights_seen(server, role, there)
-    for database in access.databases:
-        if database.name in databases:
-            yield f"database:{database.name}", databases[database.name]
+    yield f"rights:{role.name}", _rights_seen(server, role, there)
+    if role.member_of is not None:
+        yield f"member_of:{role.name}", listed(there.member_of)
+    if role.connection_limit is not None:
+        yield f"connections:{role.name}", there.connection_limit
 
 
 def hindered(
@@ -187,25 +252,25 @@ def waiting(seen: Configuration) -> list[str]:
     )
 
 
-def taken(
+def in_use(
     servers: Mapping[str, Configuration],
     wanted: Mapping[str, object],
-    told: Mapping[str, object] | None,
+    given: Mapping[str, object] | None,
 ) -> Iterator[tuple[str, Value]]:
-    """The `wanted` parameters as servers run with them, by machine, and what they refuse.
+    """The values that servers run with, for each `wanted` parameter, and what they refuse.
 
-    Only parameters that the servers were `told` with the wanted value are judged: the others
-    are still to be changed. None stands for what each server's own files say.
+    A parameter counts as wanted until the servers were `given` its wanted value: a change that is
+    still to come is no difference. Where `given` is None, each server's own files say it.
     """
     having: dict[str, dict[str, list[str]]] = {}
     refused: list[str] = []
     for machine, seen in servers.items():
         files = {name: line.value for name, line in seen.lines.items()}
-        given = files if told is None else told
+        configured = files if given is None else given
         for one in in_effect.differences(wanted, seen, waiting=False):
-            if in_effect.alike(one.wanted, given.get(one.name), seen.parameters.get(one.name)):
+            if in_effect.alike(one.wanted, configured.get(one.name), seen.parameters.get(one.name)):
                 having.setdefault(one.name, {}).setdefault(one.has, []).append(machine)
-        known = {*wanted, *(told or ())}
+        known = {*wanted, *(given or ())}
         refused += [f"{machine}: {words}" for words in in_effect.refused(seen, known)]
     for name, value in wanted.items():
         found = having.get(name, {}).items()
@@ -225,15 +290,52 @@ def converge(server: PostgresClient, access: PostgresAccess) -> None:
     roles, databases = server.roles(), server.databases()
     if any(map(partial(_keeps_standbys_out, roles), access.roles)) and not server.streaming():
         server.commit_locally()
-    missing = [one for one in access.databases if one.name not in databases]
-    with server.transaction(flush=not missing):
-        for role in reversed(access.roles):
-            _role(server, role, roles.get(role.name))
+    wanted = [one for one in access.databases if not one.drop]
+    missing = [one for one in wanted if one.name not in databases]
     for database in access.databases:
+        if database.drop and database.name in databases:  # a role that owns none can go
+            server.drop_database(database.name)
+    with server.transaction(flush=not missing):
+        _roles(server, access.roles, roles)
+    for database in wanted:
         if database in missing:
-            server.create_database(database.name, database.owner)
-        elif databases[database.name] != database.owner:
+            server.create_database(database.name, database.owner, _options(server, database))
+        elif databases[database.name].owner != database.owner:
             server.alter_database_owner(database.name, database.owner)
+
+
+def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, RoleSeen]) -> None:
+    for role in reversed(wanted):
+        if not role.drop:
+            _role(server, role, there.get(role.name))
+        elif role.name in there:
+            server.drop_role(role.name)
+    for role in wanted:  # once all of them are there
+        _join(server, role, there[role.name].member_of if role.name in there else ())
+
+
+def _join(server: PostgresClient, role: Role, groups: Collection[str]) -> None:
+    if role.member_of is None or role.drop:
+        return
+    for group in role.member_of:
+        if group not in groups:
+            server.grant_role(group, role.name)
+    for group in groups:
+        if group not in role.member_of:
+            server.revoke_role(group, role.name)
+
+
+def _options(server: PostgresClient, database: Database) -> Mapping[str, str]:
+    """The locale of a new database, as options of CREATE DATABASE; none for the server's own."""
+    if database.locale is None:
+        return {}
+    major = server.version // 10_000
+    options = Locale(database.locale, str(major)).options
+    plain = options.pop("locale")
+    if major >= FIRST_WITH_ICU:
+        options.setdefault("locale-provider", "libc")
+    alike = {"lc-collate": plain, "lc-ctype": plain} | options
+    return {key.replace("-", "_"): value for key, value in alike.items()}
 
 
 def _keeps_standbys_out(roles: Mapping[str, RoleSeen], role: Role) -> bool:
@@ -252,10 +354,14 @@ def _role(server: PostgresClient, role: Role, there: RoleSeen | None) -> None:
             superuser=role.superuser,
             replication=role.replication,
             unbound=role.managed_by_patroni,
+            login=role.login,
         )
         if _rewinds(role):
             server.grant_connect(HOME, role.name)
             for function in REWIND_FUNCTIONS:
                 server.grant_execute(function, role.name)
-    if there is None or not matching(there.verifier, {"wanted": role.password}):
+    if role.login and not (there and matching(there.verifier, {"wanted": role.password})):
         server.set_password(role.name, role.password)
+    limit = role.connection_limit
+    if limit is not None and limit != (there.connection_limit if there else -1):
+        server.limit_connections(role.name, limit)

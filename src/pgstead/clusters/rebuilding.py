@@ -157,10 +157,10 @@ def holds_more(said: Iterable[str]) -> bool | None:
     PostgreSQL itself. Files prepared or renamed for later use hold 0 bytes of it.
     """
     lines = [line for line in said if line.strip()]
-    if any(_ENDED.search(line) for line in lines):
+    if any(_FINISHED.search(line) for line in lines):
         return True
-    return None if any(not _END.search(line) for line in lines) else False
+    return None if any(not _END_OF_WAL.search(line) for line in lines) else False
 
 
-_ENDED = re.compile(r"\bdesc: (COMMIT|PREPARE)")
-_END = re.compile(r"could not find a valid record|error in WAL record|\b0 bytes?\b")
+_FINISHED = re.compile(r"\bdesc: (COMMIT|PREPARE)")
+_END_OF_WAL = re.compile(r"could not find a valid record|error in WAL record|\b0 bytes?\b")

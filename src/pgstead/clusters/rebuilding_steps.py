@@ -13,7 +13,7 @@ import yaml
 from pgstead.clients.patroni import LEADER, NodeStatus
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition, patroni_view
-from pgstead.clusters.groups import PatroniScope, api, told
+from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.rebuilding import (
     BY_NAME,
     Do,
@@ -28,7 +28,7 @@ from pgstead.clusters.recovery import position
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
-from pgstead.platforms.base import KEPT, Platform
+from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Reach
 from pgstead.waiting import wait
 
@@ -51,7 +51,7 @@ KEEP_SECONDS = 900.0
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Examined:
     """A member, what to do about it, and who leads."""
 
     machine: str
@@ -62,7 +62,7 @@ class Found:
 
 def damaged(
     platform: Platform, scope: PatroniScope, answers: Mapping[str, NodeStatus | None]
-) -> tuple[Found, ...]:
+) -> tuple[Examined, ...]:
     """The standbys with damaged data that `up` replaces or refuses; `answers` are by machine.
 
     Only machines whose Patroni answers while PostgreSQL does not stream are examined.
@@ -71,24 +71,25 @@ def damaged(
     ailing = [
         machine
         for machine, one in answers.items()
-        if leading and one and not _well(one) and one.state not in PASSING
+        if leading and one and not serves_well(one) and one.state not in PASSING
     ]
     found = (examine(platform, scope, machine, named=False) for machine in ailing)
     return tuple(one for one in found if one.verdict.do is not Do.NOTHING)
 
 
-def _well(status: NodeStatus) -> bool:
+def serves_well(status: NodeStatus) -> bool:
+    """Whether PostgreSQL runs, and streams if it is a standby."""
     return status.state == "running" and (status.streams or status.role != "replica")
 
 
-def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: bool) -> Found:
+def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: bool) -> Examined:
     """What to do about one member; `named`: the user asked for it."""
     member = scope.members[machine]
     asked = patroni_view.ask(scope)
     view = patroni_view.look(scope)
     leader = view.leader.name if view and view.leader else ""
     node = view.node(member.name) if view else None
-    status = told(member)
+    status = status_of(member)
     standby = Standby(
         member.name,
         leads=bool(node and node.leader),
@@ -105,7 +106,7 @@ def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: boo
         others=[name for name in others if name != member.name],
         named=named,
     )
-    return Found(machine, member, leader, verdict)
+    return Examined(machine, member, leader, verdict)
 
 
 def _looked_into(
@@ -129,7 +130,7 @@ def _looked_into(
     with suppress(PgsteadError):
         data = Data.of(reach)
         damage = data.damage()
-        status = told(scope.members[machine])
+        status = status_of(scope.members[machine])
         if status and status.state in PASSING:  # it began to copy, or to start, meanwhile
             return Standby(standby.name, copying=status.state == COPYING)
         if damage or status is None or named:
@@ -184,8 +185,7 @@ class Data:
 
         Patroni deletes the original folder, and with it one name (hard link) of each file.
         """
-        stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime())
-        aside = f"{self.folder}{KEPT}{stamp}"
+        aside = f"{self.folder}{KEPT}{stamp()}"
         words = ("sh", "-c", _KEEP, "sh", self.folder, aside, KEPT)
         done = self.reach.run(words, timeout=KEEP_SECONDS)
         if done.code != 0:
@@ -300,7 +300,7 @@ def _left(history: str) -> Iterator[tuple[int, int]]:
 def steps(
     platform: Platform,
     scope: PatroniScope,
-    found: Found,
+    found: Examined,
     kept: Callable[[str], None] = lambda _: None,
 ) -> Steps:
     """Copy a member again. Its old data is removed only after it was kept, if it must be.
@@ -311,17 +311,17 @@ def steps(
     if found.verdict.do is Do.KEEP:
         yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
     if found.verdict.do in (Do.KEEP, Do.COPY):
-        title = f"copy {name} anew from {found.leader}"
+        title = f"copy {name} again from {found.leader}"
         yield Step(title, partial(_copy, platform, found))
     words = partial(condition.last_words, platform, [found.machine])
     yield Step(f"wait until {name} serves", partial(wait_copied, scope, found.member, words))
 
 
-def _keep(platform: Platform, found: Found, kept: Callable[[str], None]) -> None:
+def _keep(platform: Platform, found: Examined, kept: Callable[[str], None]) -> None:
     kept(Data.of(platform.reach(found.machine)).keep())
 
 
-def _copy(platform: Platform, found: Found) -> None:
+def _copy(platform: Platform, found: Examined) -> None:
     """Have Patroni remove the data and copy the leader's.
 
     A Patroni that does not run because it refuses the data copies as soon as there is none.
@@ -345,7 +345,7 @@ def wait_copied(scope: PatroniScope, member: PatroniMember, words: Callable[[], 
     state = [""]
 
     def serves() -> bool:
-        status = told(member)
+        status = status_of(member)
         state[:] = [status.state if status else "Patroni does not answer"]
         if state[0] == COPYING:
             copied[:] = [time.monotonic()]
@@ -368,12 +368,12 @@ def mend(platform: Platform, scope: PatroniScope) -> Steps:
     """Copy the standbys that `damaged` finds, one after the other, and wait for each."""
     for machine, member in scope.members.items():
         found = examine(platform, scope, machine, named=False)
-        status = told(member)
+        status = status_of(member)
         if found.verdict.do is Do.COPY or (status and status.state == COPYING):
             yield from steps(platform, scope, found)
 
 
-def words(found: Iterable[Found]) -> tuple[str, tuple[str, ...]]:
+def words(found: Iterable[Examined]) -> tuple[str, tuple[str, ...]]:
     """For the plan: the standbys that will be copied, and notes on those that will not."""
     every = list(found)
     copied = [f"{one.member.name} ({one.verdict.reason})" for one in every if _copies(one)]
@@ -386,5 +386,5 @@ def words(found: Iterable[Found]) -> tuple[str, tuple[str, ...]]:
     return ", ".join(copied), notes
 
 
-def _copies(found: Found) -> bool:
+def _copies(found: Examined) -> bool:
     return found.verdict.do is Do.COPY

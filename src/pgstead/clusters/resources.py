@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 
-from pgstead.clusters import etcd, patroni, postgres, postgres_content, recorded_members
+from pgstead.clusters import etcd, extensions, patroni, postgres, postgres_content, recorded_members
 from pgstead.clusters.groups import Groups, group
-from pgstead.engine.resource import Resource
+from pgstead.engine.resource import Recorded, Resource
 from pgstead.machine import Machine
-from pgstead.membership import EtcdMember, Watcher
+from pgstead.membership import AlertSender, EtcdMember, Watcher
 from pgstead.platforms.base import Digest
+from pgstead.spec.cluster import OWN_ROLES
 
 
 def resources_of(machines: Iterable[Machine], digest: Digest) -> tuple[Resource, ...]:
     """The resources `etcd.<cluster>`, `patroni.<scope>` and `postgres.<scope or server>`.
 
     Each comes after its members' machines. The last two do not wait for each other: roles are
-    created as soon as there is a primary, while standbys still copy.
+    created as soon as there is a primary, while standbys still copy. `extensions.<scope or server>`
+    waits for both, where databases should have some.
     """
     groups = group(machines)
     found = [etcd.resource_of(cluster, digest) for cluster in groups.etcd.values()]
     found += [patroni.resource_of(scope) for scope in groups.patroni.values()]
-    found += [postgres.resource_of(target, digest) for target in postgres.targets(groups).values()]
+    servers = postgres.targets(groups).values()
+    found += [postgres.resource_of(target, digest) for target in servers]
+    found += [extensions.resource_of(target) for target in servers]
     return tuple(resource for resource in found if resource is not None)
 
 
@@ -48,15 +53,19 @@ def order(machines: Iterable[Machine]) -> Mapping[str, tuple[str, ...]]:
 
 
 def _watchers(groups: Groups) -> dict[str, tuple[str, ...]]:
-    """A sentinel comes after the whole cluster that it watches, so that it delays none of it."""
-    found = {
-        name: groups.patroni[one.membership.scope]
-        for name, one in groups.machines.items()
-        if isinstance(one.membership, Watcher)
-    }
-    return {
-        f"machine.{name}": (scope.address, scope.postgres_address) for name, scope in found.items()
-    }
+    """A sentinel comes after the whole cluster that it watches, so that it delays none of it.
+
+    What sends alerts comes after all of them, and after the servers that stand alone.
+    """
+    clusters = {one.name: (one.address, one.postgres_address) for one in groups.patroni.values()}
+    alone = tuple(f"machine.{name}" for name in groups.standalone)
+    found: dict[str, tuple[str, ...]] = {}
+    for name, one in groups.machines.items():
+        if isinstance(one.membership, Watcher):
+            found[f"machine.{name}"] = clusters[one.membership.scope]
+        elif isinstance(one.membership, AlertSender):
+            found[f"machine.{name}"] = (*chain(*clusters.values()), *alone)
+    return found
 
 
 def _alone(machines: Iterable[Machine]) -> frozenset[str]:
@@ -90,10 +99,33 @@ def annotate(resources: Iterable[Resource], machines: Iterable[Machine]) -> tupl
             place={**resource.place, **recorded_members.of(machine)},
             only_copy=resource.only_copy or address in alone,
             loss=ETCD_LOSS if is_etcd else resource.loss,
-            refused=machine.refused,
+            refused=tuple(dict.fromkeys((*resource.refused, *machine.refused))),
         )
 
     return tuple(map(annotated, resources))
+
+
+def left_behind(machines: Iterable[Machine], recorded: Mapping[str, Recorded]) -> Iterator[str]:
+    """Roles and databases that were in the stack file, and stay on the servers, in sentences."""
+    for target in postgres.targets(group(machines)).values():
+        known = recorded.get(target.address)
+        names = {
+            "rights": {one.name for one in target.access.roles},
+            "database": {one.name for one in target.access.databases},
+        }
+        for key, value in known.values.items() if known else ():
+            kind, _, name = key.partition(":")
+            if kind not in names or name in OWN_ROLES or value == postgres_content.DROPPED:
+                continue
+            if name not in names[kind]:
+                what, where = _DECLARED[kind]
+                yield (
+                    f"{what} {name} is no longer in the stack file, and stays on the servers;"
+                    f" `{name}: {{drop: true}}` in `{where}` removes it"
+                )
+
+
+_DECLARED = {"rights": ("role", "roles"), "database": ("database", "databases")}
 
 
 def passwords(machines: Iterable[Machine]) -> dict[str, str]:

@@ -186,6 +186,21 @@ def disturb(view: View | None, name: str, *, keeps_leading: bool = False) -> Nex
     return Next(Do.GO)
 
 
+def rest(view: View | None, name: str) -> Next:
+    """Whether that member may be stopped for as long as it takes; `GO` if so.
+
+    The others have to serve, and confirm commits, without it.
+    """
+    node = view.node(name) if view else None
+    if view is None or node is None or not node.serving:
+        return Next(Do.GO, "it does not serve, so this interrupts nothing")
+    if view.expected <= {name}:
+        return Next(Do.REFUSE, "there is no other member")
+    if view.synchronous and len(view.expected - {name}) == 1:
+        return Next(Do.REFUSE, "no synchronous standby would be left")
+    return disturb(view, name)
+
+
 def remove(view: View | None, name: str) -> Next:
     """Whether that member may be removed for good; the others are those `expected`."""
     if view is None:

@@ -157,11 +157,6 @@ def parameters(settings: Mapping[str, Any]) -> dict[str, Any]:
     return dict(inner or {})
 
 
-def may_restart(parameter: str) -> bool:
-    """Whether a parameter may need a restart, as far as can be told without a server."""
-    return parameter.lower() in RESTART_PARAMETERS or "." in parameter
-
-
 def former(settings: Mapping[str, Any]) -> dict[str, Any]:
     """The former values of parameters that are being changed; None for one that was not set."""
     text = settings.get(FORMER)

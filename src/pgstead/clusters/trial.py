@@ -14,7 +14,7 @@ from functools import cache
 from importlib import resources
 
 from pgstead.errors import PlatformError
-from pgstead.machine import File, Machine
+from pgstead.machine import File, Machine, path
 from pgstead.reach.base import Finished, Reach
 from pgstead.reach.local import LocalReach
 from pgstead.run import tail
@@ -29,7 +29,7 @@ HANDED_OVER = "/run/pgstead-trial"
 """Where a guest finds the settings until they have been opened."""
 
 AS_POSTGRES = (
-    *("sh", "-c", 'exec <"$1" && rm -f -- "$1" && shift && exec "$@"', "sh", HANDED_OVER),
+    *("sh", "-c", 'exec <"$1" && rm -f -- "$1" && shift && exec "$@"', "sh", path(HANDED_OVER)),
     *("setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "--"),
 )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from pgstead.errors import PlatformError, SpecError
 
@@ -11,11 +11,19 @@ Allocate = Callable[[Iterable[str], Mapping[str, str]], Mapping[str, str]]
 
 
 class Addresses:
-    """The address of each machine; no two machines have the same."""
+    """The address of each machine.
 
-    def __init__(self, stored: Mapping[str, str], allocate: Allocate) -> None:
-        self._known = dict(stored)
-        self._allocate = allocate
+    No two machines have the same, unless they share `hosts`: those are all the addresses there are
+    then, and a machine whose host is gone gets another one.
+    """
+
+    def __init__(
+        self, stored: Mapping[str, str], allocate: Allocate, hosts: Collection[str] = ()
+    ) -> None:
+        self._known = {
+            name: address for name, address in stored.items() if not hosts or address in hosts
+        }
+        self._allocate, self._hosts = allocate, hosts
         self._given: dict[str, str] = {}
         """The machine that asked for each address in this run."""
 
@@ -27,19 +35,22 @@ class Addresses:
             self.reserve([machine])
         address = self._known[machine]
         owner = self._given.setdefault(address, machine)
-        if owner != machine:
+        if owner != machine and not self._hosts:
             raise SpecError(
                 f"machines {owner!r} and {machine!r} both have the address {address}",
                 hint="change the `ip` of one of them, or remove it to have one chosen",
             )
         return address
 
-    def reserve(self, machines: Iterable[str]) -> None:
-        """Allocate addresses for machines without one. Raises `PlatformError` if there are none."""
+    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:
+        """Allocate addresses for machines without one; those in `besides` are taken.
+
+        Raises `PlatformError` if there are none.
+        """
         missing = sorted(set(machines) - self._known.keys())
         if not missing:
             return
-        found = self._allocate(missing, dict(self._known))
+        found = self._allocate(missing, {**self._known, **{one: one for one in besides}})
         for machine in missing:
             if machine not in found:
                 raise PlatformError(f"there is no free address for machine {machine!r}")

@@ -121,7 +121,7 @@ def refusal(plan: Plan) -> Refused:
 def _why_refused(gone: Collection[Change]) -> tuple[str, str]:
     """The common reason, and what the user can do: only the loss of data can be accepted."""
     if not gone:
-        hint = "undo this in the stack file; `pgstead plan` shows what else would be done"
+        hint = "do that, or undo the change; `pgstead plan` shows what else would be done"
         return "the stack file asks for changes that are not possible", hint
     names = " ".join(f"--recreate {address}" for address in lost.names(gone))
     return "data would be lost", f"restore it from a backup, or accept the loss by name: {names}"

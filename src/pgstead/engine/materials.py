@@ -11,7 +11,7 @@ import hashlib
 import hmac
 import secrets
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
@@ -32,8 +32,9 @@ class StoredMaterials:
     """Implements `modules.base.Materials`. Safe to use from several threads.
 
     `allocate` gives free addresses for machines (see a platform's `allocate`); `passwords` are from
-    the stack file. `clock` gives the time in UTC, `random` a number of random bytes. Raises
-    `StateError` if the encryption key is missing or wrong.
+    the stack file, and `hosts` the addresses of hosts that machines share, if they do. `clock`
+    gives the time in UTC, `random` a number of random bytes. Raises `StateError` if the encryption
+    key is missing or wrong.
     """
 
     def __init__(
@@ -42,6 +43,7 @@ class StoredMaterials:
         *,
         allocate: Allocate,
         passwords: Mapping[str, str] | None = None,
+        hosts: Collection[str] = (),
         clock: Callable[[], datetime] = lambda: datetime.now(UTC),
         random: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
@@ -51,7 +53,7 @@ class StoredMaterials:
         self._rows = Rows(store)
         self._rows.ask(_DIGEST_KEY)
         self._authorities = Authorities(self._rows, clock())
-        self._addresses = Addresses(self.addresses(), allocate)
+        self._addresses = Addresses(self.addresses(), allocate, hosts)
 
     # -- for modules
 
@@ -117,10 +119,13 @@ class StoredMaterials:
 
     # -- addresses
 
-    def reserve(self, machines: Iterable[str]) -> None:
-        """Allocate addresses for all machines without one, with a single request."""
+    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:
+        """Allocate addresses for all machines without one, with a single request.
+
+        Those in `besides` are taken.
+        """
         with self._guard:
-            self._addresses.reserve(machines)
+            self._addresses.reserve(machines, besides)
 
     def addresses(self) -> dict[str, str]:
         """The address of each machine so far."""

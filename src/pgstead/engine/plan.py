@@ -16,7 +16,11 @@ from pgstead.engine.resource import (
 from pgstead.machine import OnChange
 
 MACHINE = "machine"
+EXTENSIONS = "extensions"
 ETCD = "etcd"
+PACKAGE = "package:"
+"""Prefix of attributes that say which version of a package is wanted."""
+
 RUNNING = "running:"
 """Prefix of attributes that say whether a service is `running`, `stopped` or `unsupervised`."""
 
@@ -127,10 +131,17 @@ class Change:
         if any(key.startswith(RUNNING) for key in self.changed):
             return Phase.CREATE if self.held else Phase.REPAIR
         if self.kind == MACHINE:
-            return Phase.MACHINES if self.exclusive else Phase.FILES
-        if self.kind == ETCD:
-            return Phase.MACHINES if self.exclusive else _access(self.differences)
-        return Phase.SETTINGS
+            return self._phase_of_machine()
+        if self.kind == ETCD and not self.exclusive:
+            return _access(self.differences)
+        # Extensions come once their packages are installed and their libraries are loaded.
+        return Phase.MACHINES if self.kind in (ETCD, EXTENSIONS) else Phase.SETTINGS
+
+    def _phase_of_machine(self) -> Phase:
+        """Packages come first: settings may need what is in them."""
+        if self.changed and all(key.startswith((PACKAGE, "setup:")) for key in self.changed):
+            return Phase.REPAIR
+        return Phase.MACHINES if self.exclusive else Phase.FILES
 
 
 def _access(differences: Collection[Difference]) -> Phase:

@@ -28,6 +28,7 @@ stacks = sa.Table(
     sa.Column("key_check", sa.LargeBinary),
     sa.Column("created", sa.Text, nullable=False),
     sa.Column("home", sa.JSON(none_as_null=True)),
+    sa.Column("maintenance", sa.JSON(none_as_null=True)),
 )
 
 resources = sa.Table(
@@ -97,7 +98,14 @@ def _add_homes(connection: sa.Connection) -> None:
     connection.exec_driver_sql("ALTER TABLE pgstead_stacks ADD COLUMN home JSON")
 
 
-MIGRATIONS: tuple[Migration, ...] = (Migration("where a state is at home", _add_homes),)
+def _add_maintenance(connection: sa.Connection) -> None:
+    connection.exec_driver_sql("ALTER TABLE pgstead_stacks ADD COLUMN maintenance JSON")
+
+
+MIGRATIONS: tuple[Migration, ...] = (
+    Migration("where a state is at home", _add_homes),
+    Migration("which hosts are in maintenance", _add_maintenance),
+)
 """The first upgrades version 1 to 2, and so on; the result must match `metadata`.
 
 Never change a released one: add another, and change the tables above to match.

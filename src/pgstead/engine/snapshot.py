@@ -27,6 +27,7 @@ def take_snapshot(state: State, plain: Mapping[str, bytes]) -> dict[str, Any]:
     return {
         "stack": state.stack,
         "stack_id": state.stack_id,
+        "maintenance": state.maintenance(),
         "resources": made,
         "materials": {name: base64.b64encode(each).decode() for name, each in plain.items()},
         "applies": done,
@@ -43,7 +44,9 @@ def restore_rows(
     with state.database.transaction() as connection:
         clear(connection, state.stack)
         identity = sa.update(stacks).where(stacks.c.name == state.stack)
-        connection.execute(identity.values(id=content["stack_id"], key_check=key_check))
+        resting = content.get("maintenance") or None
+        values = {"id": content["stack_id"], "key_check": key_check, "maintenance": resting}
+        connection.execute(identity.values(values))
         if content["resources"]:
             connection.execute(sa.insert(resources), content["resources"])
         update_materials(connection, state.stack, ciphertexts)

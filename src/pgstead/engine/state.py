@@ -109,6 +109,17 @@ class State(History):
         row = sa.update(stacks).where(stacks.c.name == self.stack)
         self.database.write(row.values(home=home.as_row()))
 
+    def maintenance(self) -> dict[str, dict[str, str]]:
+        """The hosts in maintenance, by name, with what `operations.maintenance` notes of each."""
+        found = self.database.read(_MAINTENANCE, of=self.stack)
+        return dict(found[0].maintenance or {}) if found else {}
+
+    def note_maintenance(self, hosts: Mapping[str, Mapping[str, str]]) -> None:
+        """Record which hosts are in maintenance from now on."""
+        self.check_writable()
+        row = sa.update(stacks).where(stacks.c.name == self.stack)
+        self.database.write(row.values(maintenance={k: dict(v) for k, v in hosts.items()} or None))
+
     def recorded(self) -> dict[str, Recorded]:
         """All recorded resources, by address."""
         mine = sa.select(resources).where(resources.c.stack == self.stack)
@@ -130,6 +141,11 @@ class State(History):
         return {
             row.name: bytes(row.ciphertext) for row in self.database.read(_MATERIALS, of=self.stack)
         }
+
+    def version(self) -> tuple[object, ...]:
+        """Differs once addresses, certificates or passwords were changed, also by others."""
+        found = self.database.read(_VERSION, of=self.stack)
+        return tuple(found[0]) if found else ()
 
     def key_check(self) -> bytes | None:
         """A value to recognise the right key; None before the first save."""
@@ -167,7 +183,8 @@ class State(History):
         with self.database.transaction() as connection:
             clear(connection, self.stack)
             mine = sa.update(stacks).where(stacks.c.name == self.stack)
-            connection.execute(mine.values(id=new, key_check=None, created=timestamp()))
+            fresh = {"id": new, "key_check": None, "maintenance": None, "created": timestamp()}
+            connection.execute(mine.values(fresh))
         self.stack_id = new
 
     def wipe(self) -> None:
@@ -177,6 +194,8 @@ class State(History):
             for table in (resources, materials):
                 connection.execute(sa.delete(table).where(table.c.stack == self.stack))
             connection.execute(_SET_CHECK, {"of": self.stack, "value": None})
+            mine = sa.update(stacks).where(stacks.c.name == self.stack)
+            connection.execute(mine.values(maintenance=None))
 
     def close(self) -> None:
         """Close the database."""
@@ -215,10 +234,16 @@ _FORGET = sa.delete(resources).where(
 _MATERIALS = sa.select(materials.c.name, materials.c.ciphertext).where(
     materials.c.stack == sa.bindparam("of")
 )
+_VERSION = sa.select(
+    sa.func.count(materials.c.name),
+    sa.func.max(materials.c.created),
+    sa.select(stacks.c.id).where(stacks.c.name == sa.bindparam("of")).scalar_subquery(),
+).where(materials.c.stack == sa.bindparam("of"))
 _REMOVE_MATERIAL = sa.delete(materials).where(
     materials.c.stack == sa.bindparam("of"), materials.c.name == sa.bindparam("called")
 )
 _HOME = sa.select(stacks.c.home).where(stacks.c.name == sa.bindparam("of"))
+_MAINTENANCE = sa.select(stacks.c.maintenance).where(stacks.c.name == sa.bindparam("of"))
 _KEY_CHECK = sa.select(stacks.c.key_check).where(stacks.c.name == sa.bindparam("of"))
 _SET_CHECK = (
     sa.update(stacks)

@@ -42,9 +42,12 @@ PROVISIONING = (
 
 SERVERS = (
     "postgresql",
+    "pgbackrest",
     "etcd-server",
     "etcd-client",
     "haproxy",
+    "keepalived",
+    "pgbouncer",
     "chrony",
     "prometheus-node-exporter",
 )
@@ -59,6 +62,9 @@ IDLE = (
     # Servers: configured and enabled when a machine is made from the image.
     "etcd.service",
     "haproxy.service",
+    "keepalived.service",
+    "pgbouncer.service",
+    "pgbouncer.socket",
     "postgresql.service",
     "prometheus-node-exporter.service",
     "podman.service",

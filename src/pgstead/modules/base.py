@@ -18,9 +18,10 @@ class Facts:
     """What the platform knows before anything is built.
 
     `versions` are those of the servers that will run, e.g. `{"postgresql": "15.18"}`.
-    `has_watchdog` is whether machines can have a watchdog that resets only them. `lacks_locale`
-    says why PostgreSQL of a major version cannot use a locale, and what to do; None if it can, or
-    if nobody knows yet. `port_address` gives the first fixed address of a cloud's port, by id or
+    `has_watchdog` is whether machines can have a watchdog that resets only them. `lacks_extension`
+    is whether PostgreSQL of a major version has no such extension; False if nobody knows.
+    `lacks_locale` says why it cannot use a locale, and what to do; None if it can, or if nobody
+    knows yet. `port_address` gives the first fixed address of a cloud's port, by id or
     name; None where there are no such ports. It raises `PlatformError` for a port that does not
     exist or has no address.
     """
@@ -34,11 +35,35 @@ class Facts:
     lacks_locale: Callable[[str, str | None], tuple[str, str] | None] = field(
         default=lambda _locale, _major: None, compare=False
     )
+    lacks_extension: Callable[[str, str | None], bool] = field(
+        default=lambda _name, _major: False, compare=False
+    )
 
     @property
     def shares_kernel(self) -> bool:
         """Whether the machines share one kernel, and so its addresses and devices."""
         return self.platform == "local"
+
+    @property
+    def shares_host(self) -> bool:
+        """Whether machines of several kinds are on one host, with a system that is not theirs."""
+        return self.platform == "hosts"
+
+    @property
+    def alone(self) -> bool:
+        """Whether each machine has a system to itself."""
+        return not (self.shares_kernel or self.shares_host)
+
+    @property
+    def lacks_virtual_ip(self) -> str | None:
+        """Why an address cannot move from one machine to another; None if it can."""
+        return _FIXED_ADDRESSES.get(self.platform)
+
+
+_FIXED_ADDRESSES = {
+    "local": "all machines are on this computer and have loopback addresses",
+    "openstack": "a cloud's port lets through only the address of its own server",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +80,11 @@ class Materials(Protocol):
     def address(self, machine: str, wanted: str | None = None) -> str:
         """The machine's IPv4 address; `wanted` is one that the stack file gives."""
 
-    def reserve(self, machines: Iterable[str]) -> None:
-        """Find addresses for all of those machines that have none, in one go."""
+    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:
+        """Find addresses for all of those machines that have none, in one go.
+
+        None of them gets an address in `besides`.
+        """
 
     def password(self, name: str) -> str:
         """The password of that name."""
@@ -93,6 +121,8 @@ class Context:
     does not answer. `recorded` is the status of a resource that an earlier run began, None for a
     new one. `etcd_managed` are the tokens of etcd clusters whose users pgstead sets up, and
     `patroni_members` the addresses of each Patroni cluster's members, by namespace and scope.
+    `alerts` is whether somebody is told of problems.
+    `virtual_ips` are the addresses of the load balancers that share each virtual address.
     """
 
     facts: Facts
@@ -104,7 +134,9 @@ class Context:
     patroni_members: Mapping[tuple[str, str], tuple[str, ...]] = field(
         default_factory=lambda: MappingProxyType({})
     )
+    virtual_ips: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: MappingProxyType({}))
     backups: Backups | None = None
+    alerts: bool = False
     look: Callable[[str, str], str | None] = lambda _machine, _path: None
     recorded: Callable[[str], str | None] = lambda _address: None
     etcd_version: Callable[[EtcdMember], str | None] = lambda _member: None

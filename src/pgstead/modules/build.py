@@ -21,21 +21,24 @@ from pgstead.modules.base import Context
 from pgstead.modules.checks import (
     Built,
     check_agreement,
-    check_cards,
     check_etcd_users,
     check_names,
+    check_nics,
     check_single_bootstrap,
+    check_virtual_ips,
     narrow_balancers,
-    paired,
+    refuse_old_patroni,
     unnamed_balancers,
 )
+from pgstead.modules.etcd_server.backup import snapshot_software
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing
-from pgstead.modules.parts.cloud import existing_port
-from pgstead.modules.parts.interfaces import wanted_address
+from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.registry import KINDS, MODELS
 from pgstead.modules.resolving import Resolver
 from pgstead.modules.server_settings import ServerSettings, server_settings
@@ -76,12 +79,14 @@ def build(stack: Stack, context: Context) -> Blueprint:
         context,
         etcd_managed=_managed(parsed.values()),
         patroni_members=_members(parsed.values(), context),
+        virtual_ips=_virtual_ips(parsed.values(), context),
     )
     made = [_built(stack, module, resolver, parsed, context) for module in modules]
-    built = paired(_joined(made))
-    check_cards(stack, built)
+    built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
+    check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)
+    check_virtual_ips(stack, built)
     check_etcd_users(stack, built)
     timings = cluster_timings(built)
     return Blueprint(
@@ -91,7 +96,9 @@ def build(stack: Stack, context: Context) -> Blueprint:
         timings=timings,
         servers=tuple(server_settings(stack, built)),
         secrets=frozenset(
-            text for one in (*parsed.values(), stack.backup) for text in secrets_of(one)
+            text
+            for one in (*parsed.values(), stack.backup, stack.alerts)
+            for text in secrets_of(one)
         ),
     )
 
@@ -112,14 +119,16 @@ def _reserve(
 ) -> None:
     """Reserve addresses for all machines at once: a platform searches only once then."""
     for module in modules:
-        resolver.kind(module)  # an unknown one before anything else
+        resolver.kind(module)  # report an unknown one before anything else
     names = [(module, resolver.name(module)) for module in modules]
     check_names(stack, names)
     for module, _ in names:
         if existing_port(module.variables.get) is not None:
-            resolver.address(module)  # the port's: no platform chooses it
+            resolver.address(module)  # the port has one already
+    virtual = (resolver.variable(module, "virtual_ip") for module in modules)
     context.materials.reserve(
-        name for module, name in names if wanted_address(module.variables.get) is None
+        (name for module, name in names if wanted_address(module.variables.get) is None),
+        besides={str(one).partition("/")[0] for one in virtual if one is not None},
     )
 
 
@@ -156,6 +165,16 @@ def _members(
     return found
 
 
+def _virtual_ips(parsed: Iterable[Issuing], context: Context) -> Mapping[str, tuple[str, ...]]:
+    """The addresses of the load balancers that share each virtual address."""
+    found: dict[str, tuple[str, ...]] = {}
+    for one in parsed:
+        if isinstance(one, PostgresLoadBalancer) and (shared := one.virtual_address) is not None:
+            address = context.materials.address(one.name, one.wanted_ip)
+            found[shared] = (*found.get(shared, ()), address)
+    return found
+
+
 def _built(
     stack: Stack,
     module: ModuleSource,
@@ -176,8 +195,8 @@ def _built(
     return Built(module, kind, variables, machine)
 
 
-def _joined(built: Sequence[Built]) -> Sequence[Built]:
-    """The same, with the etcd cluster that each Patroni member uses."""
+def _with_etcd_clusters(built: Sequence[Built]) -> Sequence[Built]:
+    """Add to each Patroni member the etcd cluster that it uses."""
     members = {
         f"{member.address}:{member.client_port}": (member.cluster, one.machine.name)
         for one in built
@@ -205,6 +224,29 @@ def _with_etcd(one: Built, members: Mapping[str, tuple[str, str]]) -> Machine:
         membership=replace(membership, etcd_cluster=clusters[0]),
         after=tuple(dict.fromkeys(name for _, name in used)),
     )
+
+
+def _with_snapshots(built: Sequence[Built], context: Context) -> Sequence[Built]:
+    """Add snapshots of each etcd cluster that no Patroni of the stack uses.
+
+    Patroni writes its state to an empty etcd again; a snapshot would name a former leader.
+    """
+    if context.backups is None:
+        return built
+    memberships = [one.machine.membership for one in built]
+    used = {one.etcd_cluster for one in memberships if isinstance(one, PatroniMember)}
+    members = [one for one in memberships if isinstance(one, EtcdMember)]
+    access = {one.cluster: one.access for one in members if one.access is not None}
+
+    def added(one: Built) -> Built:
+        machine, member, variables = one.machine, one.machine.membership, one.variables
+        if not isinstance(member, EtcdMember) or member.cluster in used:
+            return one
+        install = isinstance(variables, EtcdServer) and variables.install_dependencies
+        extra = snapshot_software(context, member, access.get(member.cluster), install=install)
+        return replace(one, machine=replace(machine, software=combine(machine.software, extra)))
+
+    return [added(one) for one in built]
 
 
 def _outputs(module: ModuleSource, resolver: Resolver) -> Mapping[str, OutputValue]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from pgstead.errors import SpecError
 from pgstead.machine import Command, Machine, Software, path
-from pgstead.membership import EtcdAccess, EtcdMember, PatroniMember
+from pgstead.membership import EtcdAccess, EtcdMember, LoadBalancer, PatroniMember
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.etcd_versions import asks_for_login, tells_root_alone
 from pgstead.modules.parts.scripts import DONE, folders
@@ -22,12 +22,13 @@ from pgstead.spec.nearest import suggestion
 __all__ = [
     "Built",
     "check_agreement",
-    "check_cards",
     "check_etcd_users",
     "check_names",
+    "check_nics",
     "check_single_bootstrap",
+    "check_virtual_ips",
     "narrow_balancers",
-    "paired",
+    "refuse_old_patroni",
     "unnamed_balancers",
 ]
 
@@ -57,13 +58,13 @@ def check_names(stack: Stack, named: Iterable[tuple[ModuleSource, str]]) -> None
             )
 
 
-def check_cards(stack: Stack, built: Sequence[Built]) -> None:
+def check_nics(stack: Stack, built: Sequence[Built]) -> None:
     """Raise `SpecError` if two interfaces have one MAC address, or one address of one network."""
     owners: dict[tuple[object, ...], str] = {}
     for one in built:
-        for card in one.machine.guest.nics:
-            network = card.network_id, card.network_name, card.macvtap
-            for what, key in (("MAC", (card.mac,)), ("address", (card.address, *network))):
+        for nic in one.machine.guest.nics:
+            network = nic.network_id, nic.network_name, nic.macvtap
+            for what, key in (("MAC", (nic.mac,)), ("address", (nic.address, *network))):
                 other = owners.setdefault((what, *key), one.machine.name)
                 if key[0] is not None and other != one.machine.name:
                     raise stack.source.error(
@@ -79,7 +80,7 @@ def check_agreement(stack: Stack, built: Sequence[Built]) -> None:
         if one.kind.shared is None:
             continue
         group, values = one.kind.shared(one.variables)
-        if (names := one.kind.names) is not None:
+        if (names := one.kind.setting_names) is not None:
             values = {names[key]: value for key, value in values.items() if key in names}
         other, expected = first.setdefault(group, (one.module, dict(values)))
         # Members by different modules have different names for it, and are not compared.
@@ -107,6 +108,20 @@ def check_single_bootstrap(built: Sequence[Built]) -> None:
                 f"modules.{other} and modules.{one.module.key} both set up authentication of etcd"
                 f" cluster {membership.cluster!r}",
                 hint="Leave authentication_bootstrap.bootstrap true on one of them.",
+            )
+
+
+def check_virtual_ips(stack: Stack, built: Sequence[Built]) -> None:
+    """Raise `SpecError` for a virtual address that is a machine's own."""
+    owners = {one.machine.address: one.machine.name for one in built}
+    owners |= {nic.address: one.machine.name for one in built for nic in one.machine.guest.nics}
+    for one in built:
+        member = one.machine.membership
+        if isinstance(member, LoadBalancer) and member.virtual_ip in owners:
+            raise stack.source.error(
+                (*one.module.path, "virtual_ip"),
+                f"{member.virtual_ip} is the address of the machine {owners[member.virtual_ip]}",
+                hint="Choose an address that nothing has.",
             )
 
 
@@ -148,8 +163,8 @@ def _check_etcd_user(
         )
 
 
-def paired(built: Sequence[Built]) -> Sequence[Built]:
-    """The same, refusing each Patroni that is too old for the stack's etcd.
+def refuse_old_patroni(built: Sequence[Built]) -> Sequence[Built]:
+    """Refuse each machine whose Patroni is too old for the stack's etcd.
 
     This matters only if etcd has users. Nothing is known about an etcd outside the stack.
     """
@@ -157,10 +172,10 @@ def paired(built: Sequence[Built]) -> Sequence[Built]:
     etcd = [(member, release) for member, release in members if isinstance(member, EtcdMember)]
     guarded = {member.cluster for member, _ in etcd if member.access is not None}
     releases = {m.cluster: release for m, release in etcd if release and m.cluster in guarded}
-    return [_paired(one, releases) for one in built]
+    return [_checked_patroni(one, releases) for one in built]
 
 
-def _paired(one: Built, releases: Mapping[str, str]) -> Built:
+def _checked_patroni(one: Built, releases: Mapping[str, str]) -> Built:
     machine, variables, member = one.machine, one.variables, one.machine.membership
     if not isinstance(member, PatroniMember) or not isinstance(variables, PatroniServer):
         return one
@@ -168,11 +183,11 @@ def _paired(one: Built, releases: Mapping[str, str]) -> Built:
     if etcd is None:
         return one
     if tells_root_alone(numbers(etcd)) and variables.etcd.username != "root":
-        reasons = _told_nothing(etcd)
+        reasons = _lists_to_root_alone(etcd)
     elif not asks_for_login(numbers(etcd)):
         return one
     elif machine.release is None:
-        there = Software(directories=folders(), setup=(_looked_at_there(machine, etcd),))
+        there = Software(directories=folders(), setup=(_check_on_machine(machine, etcd),))
         software = combine(machine.software, there)
         return replace(one, machine=replace(machine, software=software))
     elif numbers(machine.release) < LOGS_IN:
@@ -182,8 +197,8 @@ def _paired(one: Built, releases: Mapping[str, str]) -> Built:
     return replace(one, machine=replace(machine, refused=(*machine.refused, *reasons)))
 
 
-def _looked_at_there(machine: Machine, etcd: str) -> Command:
-    """A check on the machine, before Patroni starts, if its version is not known beforehand."""
+def _check_on_machine(machine: Machine, etcd: str) -> Command:
+    """A command that compares the versions on the machine, before Patroni starts there."""
     program = next(one.command[0] for one in machine.software.services if one.name == "patroni")
     name = f"patroni-for-etcd-{etcd}"
     reason, hint = _without_login("$found", etcd)
@@ -200,7 +215,7 @@ def _text(version: tuple[int, ...]) -> str:
     return ".".join(map(str, version))
 
 
-def _told_nothing(etcd: str) -> tuple[str, str]:
+def _lists_to_root_alone(etcd: str) -> tuple[str, str]:
     *minor, patch = numbers(etcd)
     following = _text((*minor, patch + 1))
     reason = f"etcd {etcd} lists its members to root alone, and Patroni needs the list"
@@ -214,12 +229,13 @@ def _without_login(patroni: str, etcd: str) -> tuple[str, str]:
 
 def unnamed_balancers(built: Sequence[Built]) -> Iterator[tuple[str, str]]:
     """Modules whose certificate lacks a load balancer in front of it, each with a warning."""
-    fronts = _fronts(built)
+    balancers = _balancers_by_address(built)
     for one in built:
         variables = one.variables
         if not isinstance(variables, PatroniServer) or variables.ca is None:
             continue
-        lacking = sorted(fronts.get(one.machine.address, set()) - set(variables.certificate_names))
+        in_front = balancers.get(one.machine.address, set())
+        lacking = sorted(in_front - set(variables.certificate_names))
         if lacking:
             warning = (
                 f"certificate_names lacks {', '.join(lacking)}: clients that verify the server"
@@ -250,11 +266,12 @@ def narrow_balancers(built: Sequence[Built]) -> Iterator[tuple[str, str]]:
             yield one.module.key, warning
 
 
-def _fronts(built: Sequence[Built]) -> Mapping[str, set[str]]:
-    """The addresses of the load balancers in front of each member."""
-    fronts: dict[str, set[str]] = {}
+def _balancers_by_address(built: Sequence[Built]) -> Mapping[str, set[str]]:
+    """The addresses of the load balancers in front of each member's address."""
+    balancers: dict[str, set[str]] = {}
     for one in built:
         if isinstance(one.variables, PostgresLoadBalancer):
+            own, virtual = one.machine.address, one.variables.virtual_address
             for member in one.variables.haproxy.members:
-                fronts.setdefault(member.ip, set()).add(one.machine.address)
-    return fronts
+                balancers.setdefault(member.ip, set()).update([own, virtual] if virtual else [own])
+    return balancers

@@ -31,7 +31,7 @@ class FakeMaterials:
             self._addresses[machine] = wanted or str(self._first + len(self._addresses))
         return self._addresses[machine]
 
-    def reserve(self, machines: Iterable[str]) -> None:
+    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:  # noqa: ARG002 - tests choose others
         """Number those machines."""
         for machine in machines:
             self.reserved.append(machine)

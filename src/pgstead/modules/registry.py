@@ -32,19 +32,19 @@ class Kind:
     """A kind of module: its variables, the function that makes a machine of them, and its outputs.
 
     A Terraform module may have variables of its own. `translated` turns them into those of
-    pgstead's module, which all other functions get, and `names` gives its names for the settings
-    that members of a cluster share.
+    pgstead's module, which all other functions get. `setting_names` are then its own names for the
+    settings that members of a cluster share, by those of pgstead's module.
     """
 
     model: type[Issuing]
     machine: Callable[[Any, Context], Machine]
     outputs: Mapping[str, Output]
     shared: Shared | None = None
-    named: Callable[[Callable[[str], Any]], Any] = lambda get: get("name")
+    machine_name: Callable[[Callable[[str], Any]], Any] = lambda get: get("name")
     """The machine's name, by `get(variable)` of variables that may not be checked yet."""
 
     translated: Callable[[Any], Issuing] = lambda variables: variables
-    names: Mapping[str, str] | None = None
+    setting_names: Mapping[str, str] | None = None
 
 
 _OURS: Mapping[str, Kind] = {
@@ -69,9 +69,9 @@ _TERRAFORM: Mapping[str, Kind] = {
         _OURS["etcd-server"],
         model=openstack.OpenstackEtcdServer,
         outputs={**COMMON, **openstack.OUTPUTS},
-        named=openstack.named,
+        machine_name=openstack.machine_name,
         translated=openstack.OpenstackEtcdServer.translated,
-        names=openstack.NAMES,
+        setting_names=openstack.SETTING_NAMES,
     ),
 }
 

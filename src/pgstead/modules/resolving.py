@@ -15,8 +15,7 @@ from pgstead.errors import SpecError
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing, issue
-from pgstead.modules.parts.cloud import existing_port
-from pgstead.modules.parts.interfaces import wanted_address
+from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.registry import KINDS, Kind
 from pgstead.spec import (
     ModuleSource,
@@ -32,8 +31,8 @@ from pgstead.spec.texts_as_numbers import as_fields
 
 __all__ = ["Resolver"]
 
-Asked = tuple[str, str]
-"""A module's key and one of its outputs."""
+OutputName = tuple[str, str]
+"""A module's key, and the name of one of its outputs."""
 
 
 class Resolver:
@@ -48,8 +47,8 @@ class Resolver:
         self._context = context
         self._materials = context.materials
         self._port_address = context.facts.port_address
-        self._values: dict[Asked, OutputValue] = {}
-        self._asked: list[Asked] = []
+        self._values: dict[OutputName, OutputValue] = {}
+        self._computing: list[OutputName] = []
 
     def kind(self, module: ModuleSource) -> Kind:
         """The kind of a module. Raises `SpecError` for an unknown one."""
@@ -77,17 +76,17 @@ class Resolver:
 
     def output(self, key: str, name: str) -> OutputValue:
         """An output. Raises `UnknownName` for one that the module does not have."""
-        asked = key, name
-        if asked not in self._values:
+        full_name = key, name
+        if full_name not in self._values:
             module = self._stack.modules.get(key)
             if module is None:
                 raise UnknownName("module", key, self._stack.modules)
             outputs = self.kind(module).outputs
             if name not in outputs:
                 raise UnknownName(f"output of {module.source}", name, outputs)
-            with self._asking(asked):
-                self._values[asked] = outputs[name](_Asked(self, module))
-        return self._values[asked]
+            with self._no_circle(full_name):
+                self._values[full_name] = outputs[name](_Source(self, module))
+        return self._values[full_name]
 
     def address(self, module: ModuleSource) -> str:
         """The address of a module's machine."""
@@ -101,7 +100,7 @@ class Resolver:
 
     def name(self, module: ModuleSource) -> str:
         """The name of a module's machine."""
-        name = self.kind(module).named(partial(self.variable, module))
+        name = self.kind(module).machine_name(partial(self.variable, module))
         if not isinstance(name, str):
             raise self._stack.source.error((*module.path, "name"), "the machine needs a name")
         return name
@@ -129,23 +128,24 @@ class Resolver:
         return SecretStr(str(found.value)) if found.secret else found.value
 
     @contextmanager
-    def _asking(self, asked: Asked) -> Iterator[None]:
-        if asked in self._asked:
-            cycle = [*self._asked[self._asked.index(asked) :], asked]
-            way = " -> ".join(f"modules.{key}.{output}" for key, output in cycle)
+    def _no_circle(self, output: OutputName) -> Iterator[None]:
+        """Raise `SpecError` if that output is being computed already: then it needs itself."""
+        if output in self._computing:
+            circle = [*self._computing[self._computing.index(output) :], output]
+            way = " -> ".join(f"modules.{key}.{name}" for key, name in circle)
             raise SpecError(
                 f"outputs refer to each other in a circle: {way}",
                 hint="Write one of these values into the stack file.",
             )
-        self._asked.append(asked)
+        self._computing.append(output)
         try:
             yield
         finally:
-            self._asked.pop()
+            self._computing.pop()
 
 
-class _Asked:
-    """A module as its outputs see it (`outputs.Source`)."""
+class _Source:
+    """Implements `outputs.Source`: what a module's outputs are computed from."""
 
     def __init__(self, resolver: Resolver, module: ModuleSource) -> None:
         self._resolver = resolver

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pgstead.modules.checks import Built
 from pgstead.modules.patroni_server.settings import dynamic
 from pgstead.modules.patroni_server.variables import PatroniServer
-from pgstead.modules.postgres_server.variables import PostgresServer, parse_parameters
+from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec import Stack
 from pgstead.spec.parameters.checks import conflicts, problem
 from pgstead.spec.parameters.values import Spelling, text
@@ -104,7 +104,7 @@ def _of_patroni(
 
 
 def _alone(one: Built, variables: PostgresServer, major: int | None) -> ServerSettings:
-    parameters = parse_parameters(variables.postgres_params)
+    parameters = variables.parameters
     place = (*one.module.path, "postgres_params")
     return ServerSettings(
         one.machine.name,

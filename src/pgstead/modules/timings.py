@@ -33,7 +33,7 @@ _DEFAULTS: Mapping[str, float] = {
     "wal_receiver_timeout": 60,
     "wal_retrieve_retry_interval": 5,
 }
-"""PostgreSQL's own, in seconds (its manual, 20.3.2 and 20.6); keepalives are the kernel's."""
+"""PostgreSQL's defaults, in seconds (its manual, 20.3.2 and 20.6); keepalives are the kernel's."""
 
 _UNITS = {"tcp_keepalives_idle": "s", "tcp_keepalives_interval": "s"}
 """Units of numbers that are written without one, if it is not milliseconds."""
@@ -52,7 +52,7 @@ class ClusterTimings:
 
 
 def cluster_timings(built: Sequence[Built]) -> tuple[ClusterTimings, ...]:
-    """Of each Patroni cluster, in the file's order; its members agree, the first one tells."""
+    """The timings of each Patroni cluster, in the file's order, as its first member has them."""
     scopes: dict[str, list[Built]] = {}
     for one in built:
         if isinstance(one.machine.membership, PatroniMember):
@@ -91,7 +91,7 @@ def _replication(patroni: Patroni, members: int) -> Replication:
 
 
 def _server(postgres: Postgres) -> Server:
-    """PostgreSQL's own, among its parameters."""
+    """The timings among PostgreSQL's parameters."""
     given = {one.key.lower(): one.value for one in postgres.params}
     found = {name: _parameter(name, given.get(name)) for name in _DEFAULTS}
     return Server(

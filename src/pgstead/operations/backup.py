@@ -5,26 +5,48 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import patroni_view
-from pgstead.clusters.groups import PatroniScope, group
-from pgstead.clusters.recovery import Taken, parse_backups, shown
+from pgstead.clusters.asking import together
+from pgstead.clusters.condition import Problem
+from pgstead.clusters.full_wal import has_backups
+from pgstead.clusters.groups import EtcdCluster, PatroniScope, group
+from pgstead.clusters.recovery import (
+    Hole,
+    TakenBackup,
+    holes,
+    in_words,
+    parse_backups,
+    parse_timelines,
+    shown,
+    window,
+)
 from pgstead.errors import NotReady, PgsteadError, SpecError
 from pgstead.machine import path
 from pgstead.membership import StandaloneServer
-from pgstead.modules.parts.pgbackrest import NOTES, SCRIPT, SERVICE
-from pgstead.operations.session import Session, open_session
+from pgstead.modules.parts.pgbackrest import NOTES, SCRIPT
+from pgstead.operations import etcd_backup
+from pgstead.operations.etcd_backup import Snapshots
+from pgstead.operations.session import Session, StackView, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.platforms.local.files import write_file
 from pgstead.spec.backup import Backup, seconds
 from pgstead.waiting import waiting_for
 
+T = TypeVar("T", bound="Target | EtcdCluster")
+R = TypeVar("R")
+
 MANY = 8
-"""Files of WAL that may wait before somebody is told: two or three are usual under load."""
+"""Files of WAL that may wait before somebody is told: two or three are usual under load.
+With a small `queue`, half of it."""
+
+LATE = 150
+"""Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
 
 POINTS = "restore-points.json"
 """The file, in the stack's folder, with the times of restore points: which backup to begin with."""
@@ -45,6 +67,11 @@ class Target:
     scope: PatroniScope | None = None
     server: StandaloneServer | None = None
 
+    @property
+    def service(self) -> str:
+        """The service that runs PostgreSQL."""
+        return "postgres" if self.scope is None else "patroni"
+
 
 @dataclass(frozen=True, slots=True)
 class Verified:
@@ -59,39 +86,63 @@ class Verified:
 class Backups:
     """The backups of one target, the oldest first.
 
-    `waiting` are files of WAL that are not archived yet; `hole` tells that some were dropped, so
-    that moments before the next full backup may be lost. `failed` says why the last backup
-    failed, if it did.
+    `waiting` are files of WAL that are not archived yet, the oldest for so many `waiting_seconds`;
+    `hole` tells that some were dropped, so that moments before the next full backup may be lost.
+    `holes` are the moments that cannot be restored. `failed` says why the last backup failed, if it
+    did.
     """
 
     target: str
-    taken: tuple[Taken, ...]
+    taken: tuple[TakenBackup, ...]
     waiting: int
     hole: bool = False
     failed: str = ""
     verified: Verified | None = None
+    waiting_seconds: int = 0
+    holes: tuple[Hole, ...] = ()
 
 
-def targets(session: Session, name: str | None = None) -> tuple[Target, ...]:
-    """What has backups, or the one of that name. Raises `SpecError` if there is none."""
+def targets(session: StackView, name: str | None = None) -> tuple[Target, ...]:
+    """PostgreSQL's backups: of all that has some, or the one of that name.
+
+    Raises `SpecError` if there is none.
+    """
+    return _named(servers(session), name)
+
+
+def everything(session: StackView, name: str | None = None) -> tuple[Target | EtcdCluster, ...]:
+    """The same, with the etcd clusters that have snapshots."""
+    return _named((*servers(session), *etcd_backup.clusters(session)), name)
+
+
+def servers(session: StackView) -> tuple[Target, ...]:
+    """PostgreSQL's clusters and servers that have backups; maybe none."""
     if session.stack.backup is None:
         raise SpecError(
             f"the stack {session.stack.name} has no backups",
             hint=f"add `backup: {{}}` to {session.file}, and run `pgstead up`",
         )
-    groups = group(session.machines)
-    found = (
-        *(Target(one.name, tuple(one.members), scope=one) for one in groups.patroni.values()),
-        *(
-            Target(machine, (machine,), server=one)
-            for machine, one in groups.standalone.items()
-            if any(each.name == SERVICE for each in groups.machines[machine].software.services)
-        ),
+    machines = {one.name: one for one in session.machines}
+    return tuple(
+        one for one in every_server(session) if one.scope or has_backups(machines[one.name])
     )
+
+
+def every_server(session: StackView) -> tuple[Target, ...]:
+    """The same, and servers without backups."""
+    groups = group(session.machines)
+    return (
+        *(Target(one.name, tuple(one.members), scope=one) for one in groups.patroni.values()),
+        *(Target(machine, (machine,), server=one) for machine, one in groups.standalone.items()),
+    )
+
+
+def _named(found: tuple[T, ...], name: str | None) -> tuple[T, ...]:
     chosen = tuple(one for one in found if name in (None, one.name))
     if not chosen:
         names = ", ".join(one.name for one in found) or "no PostgreSQL server"
-        raise SpecError(f"nothing called {name} has backups", hint=f"the stack has {names}")
+        what = f"nothing called {name} has backups" if name else "there is nothing to back up"
+        raise SpecError(what, hint=f"the stack has {names}")
     return chosen
 
 
@@ -115,7 +166,7 @@ def leading(target: Target) -> str:
     return machine
 
 
-def call(session: Session, machine: str, *words: str, seconds: float = 120.0) -> str:
+def call(session: StackView, machine: str, *words: str, seconds: float = 120.0) -> str:
     """What the machine's script of that verb says. Raises `NotReady` with why it failed."""
     done = session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), *words), timeout=seconds)
     if done.code != 0:
@@ -132,7 +183,7 @@ def backup(
     full: bool,
     say: Callable[[str], None],
     tell: Tell = nobody,
-) -> tuple[Backups, ...]:
+) -> tuple[Backups | Snapshots, ...]:
     """Take a backup now, of all or of that target; only what changed, unless `full`.
 
     Raises `SpecError` where there are none, `NotReady` with pgBackRest's words where it fails, and
@@ -145,22 +196,24 @@ def backup(
         message="interrupted: a backup that has begun goes on",
         hint=f"`pgstead backups {file}` shows it once it is done",
         tell=tell,
+        some=everything,
     )
 
 
 def _on_each(
     file: Path,
     name: str | None,
-    work: Callable[[Session, Target], Backups],
+    work: Callable[[Session, T], R],
     *,
     message: str,
     hint: str,
     tell: Tell,
-) -> tuple[Backups, ...]:
-    """Do the work on every target, or that one; `message` and `hint` are for Ctrl-C."""
+    some: Callable[[Session, str | None], tuple[T, ...]],
+) -> tuple[R, ...]:
+    """Do the work on `some`, or the one of that name; `message` and `hint` are for Ctrl-C."""
     with open_session(file) as session:
         session.must_exist()
-        chosen = targets(session, name)
+        chosen = some(session, name)
         return stoppable(
             lambda: tuple(work(session, one) for one in chosen),
             message=message,
@@ -169,7 +222,11 @@ def _on_each(
         )
 
 
-def _taken(session: Session, target: Target, *, full: bool, say: Callable[[str], None]) -> Backups:
+def _taken(
+    session: Session, target: Target | EtcdCluster, *, full: bool, say: Callable[[str], None]
+) -> Backups | Snapshots:
+    if isinstance(target, EtcdCluster):
+        return etcd_backup.take(session, target, say=say)
     machine = leading(target)
     kind = "full" if full else "incr"
     say(f"{target.name}: taking a backup on {machine}")
@@ -178,66 +235,119 @@ def _taken(session: Session, target: Target, *, full: bool, say: Callable[[str],
     return look(session, target)
 
 
-def backups(file: Path) -> tuple[Backups, ...]:
+def backups(file: Path) -> tuple[Backups | Snapshots, ...]:
     """The backups of every target. Raises `SpecError` where the stack has none."""
     with open_session(file) as session:
         session.must_exist()
-        return tuple(look(session, one) for one in targets(session))
+        return tuple(
+            etcd_backup.look(session, one) if isinstance(one, EtcdCluster) else look(session, one)
+            for one in everything(session)
+        )
 
 
-def look(session: Session, target: Target) -> Backups:
+def look(session: StackView, target: Target) -> Backups:
     """The backups of one target, as whichever of its machines answers tells of them."""
+    return _look(session, target, lambda machine: call(session, machine, "timelines"))
+
+
+def glance(session: StackView, target: Target) -> Backups:
+    """The same, but the archive as a machine listed it some minutes ago: that takes a while."""
+    found = _look(session, target, partial(_last_timelines, session))
+    return look(session, target) if any(one.end is None for one in found.holes) else found
+
+
+def _look(session: StackView, target: Target, timelines: Callable[[str], str]) -> Backups:
     said: list[str] = []
-    for machine in _best_first(target):
+
+    def ask(machine: str) -> Backups | None:
         try:
             taken = parse_backups(call(session, machine, "info"))
-            notes = call(session, machine, "state")
+            missing = holes(taken, parse_timelines(timelines(machine)))
+            return replace(_noted(session, target, machine), taken=taken, holes=missing)
         except PgsteadError as error:
             said.append(error.message)
-        else:
-            return _parsed(session, target, taken, notes)
-    raise NotReady(f"the backups of {target.name} cannot be seen: {'; '.join(said)}")
+        return None
+
+    best, *others = _best_first(target)
+    found = ask(best)
+    if found is None:  # a repository that hangs does so for each of them: do not add that up
+        answers = together(ask, {one: one for one in others}).values()
+        found = next(filter(None, answers), None)
+    if found is None:
+        raise NotReady(f"the backups of {target.name} cannot be seen: {'; '.join(said)}")
+    return found
 
 
-def condition(session: Session) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """How the backups are, a sentence for each target, and what is wrong with them."""
     settings = session.stack.backup
     assert settings is not None  # noqa: S101 - the caller looked
     sentences: list[str] = []
     problems: list[str] = []
-    for target in targets(session):
+    for target in servers(session):
         try:
-            found = look(session, target)
+            found = glance(session, target)
+            sentences.append(f"backups of {target.name}: {_in_words(found)}")
         except PgsteadError as error:
-            problems.append(error.message)
-            continue
-        sentences.append(f"backups of {target.name}: {_in_words(found)}")
-        problems += (f"backups of {target.name}: {one}" for one in _wrong(found, settings))
-    return tuple(sentences), tuple(problems)
+            problems.append(Problem(error.message, f"{target.name} backups"))
+            try:
+                found = _noted(session, target, _best_first(target)[0])
+            except PgsteadError:
+                continue
+        problems += (
+            Problem(f"backups of {target.name}: {words}", f"{target.name} backups {what}")
+            for what, words in _wrong(found, settings)
+        )
+    etcd = etcd_backup.condition(session, settings)
+    return (*sentences, *etcd[0]), (*problems, *etcd[1])
+
+
+def _last_timelines(session: StackView, machine: str) -> str:
+    """What the machine found in the archive when it last looked: listing it takes a while."""
+    return session.platform.reach(machine).read(f"{NOTES}/timelines") or ""
 
 
 def _in_words(found: Backups) -> str:
     if not found.taken:
         return "none yet"
-    since = f"any moment since {shown(found.taken[0].end)} can be restored"
+    since = window(found.taken, found.holes)
     tried = found.verified
     if tried is None or not tried.ok:
         return f"{since}; unproved, since none was restored to try it"
     return f"{since}; one was restored and checked on {shown(tried.at)}"
 
 
-def _wrong(found: Backups, settings: Backup) -> Iterator[str]:
+def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
+    """What is wrong: a word that stays the same, and a sentence."""
     if found.failed:
-        yield f"the last one failed: {found.failed.splitlines()[-1]}"
-    if found.waiting > MANY:
-        yield f"{found.waiting} files of WAL wait for the repository"
+        lines = found.failed.splitlines()
+        error = next((line for line in lines if line.startswith("ERROR")), lines[-1])
+        yield "failed", f"the last one failed: {error}"
+    if found.waiting > min(MANY, settings.queue // 32) or found.waiting_seconds > LATE:
+        yield (
+            "archive",
+            (
+                f"{found.waiting} files of WAL wait for the repository, the oldest for"
+                f" {found.waiting_seconds // 60} minutes; beyond {settings.queue} MiB,"
+                " WAL is dropped"
+            ),
+        )
     if found.hole:
-        yield "WAL was dropped to spare the disk: a full backup is due"
+        yield "hole", "WAL was dropped to spare the disk: a full backup is due"
+    elif found.holes and found.holes[-1].end is None:
+        yield (
+            "hole",
+            (
+                f"nothing {in_words(found.holes[-1])} can be restored, since WAL is missing in the"
+                " archive: a full backup is due"
+            ),
+        )
     if found.verified and not found.verified.ok:
-        yield f"the newest one could not be restored: {found.verified.said.splitlines()[-1]}"
+        said = found.verified.said.splitlines()[-1]
+        yield "check", f"the newest one could not be restored: {said}"
     late = 2 * min(seconds(settings.incremental), seconds(settings.full))
     if found.taken and time.time() - found.taken[-1].end > late:
-        yield f"the last one was taken on {shown(found.taken[-1].end)}"
+        yield "late", f"the last one was taken on {shown(found.taken[-1].end)}"
 
 
 def _best_first(target: Target) -> Sequence[str]:
@@ -248,15 +358,23 @@ def _best_first(target: Target) -> Sequence[str]:
     return (first, *(one for one in target.machines if one != first))
 
 
-def _parsed(session: Session, target: Target, taken: tuple[Taken, ...], notes: str) -> Backups:
-    head, _, failed = notes.partition("\n")
-    waiting, *hole = head.split()
-    found = [one for machine in target.machines if (one := _verified(session, machine))]
-    latest = max(found, key=lambda one: one.at, default=None)
-    return Backups(target.name, taken, int(waiting), bool(hole), failed.strip(), latest)
+def _noted(session: StackView, target: Target, machine: str) -> Backups:
+    """What the machines know without the repository."""
+    head, _, failed = call(session, machine, "state").partition("\n")
+    waiting, since = [*(int(word) for word in head.split() if word.isdigit()), 0][:2]
+    found = [one for each in target.machines if (one := _verified(session, each))]
+    return Backups(
+        target.name,
+        (),
+        waiting,
+        "hole" in head,
+        failed.strip(),
+        max(found, key=lambda one: one.at, default=None),
+        since,
+    )
 
 
-def _verified(session: Session, machine: str) -> Verified | None:
+def _verified(session: StackView, machine: str) -> Verified | None:
     try:
         text = session.platform.reach(machine).read(f"{NOTES}/verified")
     except PgsteadError:
@@ -281,6 +399,7 @@ def verify(
         message="interrupted: a copy that is being checked is removed once that is done",
         hint=f"`pgstead backups {file}` shows how it ended",
         tell=tell,
+        some=targets,
     )
 
 
@@ -297,6 +416,8 @@ def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]
     with open_session(file) as session:
         session.must_exist()
         target = only_target(session, name)
+        if not point.strip():
+            raise SpecError("a restore point needs a name")
         known = points(session)
         if f"{target.name}/{point}" in known:
             raise SpecError(f"{target.name} has a restore point {point} already")

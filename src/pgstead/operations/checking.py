@@ -7,16 +7,17 @@ a server from starting, PostgreSQL itself tries the new settings, with an empty 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
-from pgstead.engine.plan import MACHINE, Action
+from pgstead.clusters.asking import together
+from pgstead.engine.plan import MACHINE, PACKAGE, Action
 from pgstead.errors import PlatformError, SpecError
+from pgstead.modules.parts.extensions import KNOWN
 from pgstead.modules.server_settings import ServerSettings, Written, problems
 from pgstead.render import conf_string
 from pgstead.spec.nearest import nearest
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from pgstead.reach.base import Reach
     from pgstead.spec.source import TreePath
 
-__all__ = ["check_by_trial", "check_written"]
+__all__ = ["check_by_trial", "check_start", "check_written"]
 
 HINT = "No setting was changed. See https://www.postgresql.org/docs/current/runtime-config.html"
 
@@ -69,9 +70,25 @@ def check_by_trial(session: Session, plan: Plan) -> None:
             trials.setdefault(trial.key, trial)
     if not trials:
         return
-    with ThreadPoolExecutor(len(trials), thread_name_prefix="trial") as pool:
-        found = list(pool.map(lambda trial: _asked(session, trial), trials.values()))
-    _refuse(session, (one for each in found for one in each))
+    found = together(partial(_asked, session), trials)
+    _refuse(session, (one for each in found.values() for one in each))
+
+
+def check_start(session: Session, folders: Mapping[str, str]) -> None:
+    """Raise `SpecError` if PostgreSQL would not start with the stack file's settings.
+
+    `folders` holds, by machine, the programs of the version that is asked.
+    """
+    trials: dict[str, _Trial] = {}
+    for server in session.blueprint.servers:
+        names = frozenset(name.lower() for name in server.parameters)
+        folder, settings = folders.get(server.machine), _settings(server, names | {"pg_hba"})
+        if folder is not None and settings is not None:
+            key = f"{'' if session.platform.kind == 'local' else server.machine}\n{folder}"
+            way = partial(session.platform.reach, server.machine)
+            trials.setdefault(key, _Trial(key, server, way, folder, settings))
+    found = together(partial(_asked, session), trials)
+    _refuse(session, (one for each in found.values() for one in each))
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +109,7 @@ def _trial(session: Session, server: ServerSettings, changes: dict[str, Change])
     from pgstead.clusters.trial import programs  # noqa: PLC0415 - seldom
 
     machine = changes.get(f"{MACHINE}.{server.machine}")
+    server = _without_coming(server, machine)
     settings = _settings(server, _changed(server, changes.get(server.owner), machine))
     if settings is None or machine is None or machine.resource is None:
         return None
@@ -103,6 +121,21 @@ def _trial(session: Session, server: ServerSettings, changes: dict[str, Change])
         return None
     key = f"{'' if is_local else server.machine}\n{folder}\n{settings.text}"
     return _Trial(key, server, partial(session.platform.reach, server.machine), folder, settings)
+
+
+def _without_coming(server: ServerSettings, machine: Change | None) -> ServerSettings:
+    """The settings without libraries whose packages the same plan installs first."""
+    installed = (
+        {key.partition(":")[2] for key in machine.changed if key.startswith(PACKAGE)}
+        if machine
+        else set()
+    )
+    coming = {name for name, one in KNOWN.items() if one.package.format(server.major) in installed}
+    libraries = str(server.parameters.get(LIBRARIES[0], "")).split(",")
+    left = [one.strip() for one in libraries if one.strip() not in coming]
+    if len(left) == len(libraries):
+        return server
+    return replace(server, parameters={**server.parameters, LIBRARIES[0]: ", ".join(left)})
 
 
 def _instead(server: ServerSettings, settings: Settings) -> _Trial | None:

@@ -9,39 +9,45 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from pgstead.clusters.postgres import KIND as POSTGRES
-from pgstead.clusters.postgres_content import password_key
+from pgstead.clusters.postgres_content import HOME, password_key
 from pgstead.connection import Connection, Endpoint, Target
 from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.operations.session import Session, open_session
+from pgstead.spec.nearest import suggestion
 
 
-def connections(session: Session, *, admin: bool = False) -> dict[Target, Connection]:
+def connections(
+    session: Session, *, admin: bool = False, role: str | None = None, database: str | None = None
+) -> dict[Target, Connection]:
     """The connection to each endpoint of the stack's PostgreSQL.
 
+    By default as the application; a role gets a database that it owns, and a database the role that
+    owns it, where one is left out.
+
     Writes the CA certificate and the passfile (0600) to the stack's folder next to the state.
-    Raises `SpecError` if the stack has no PostgreSQL, or more than one.
+    Raises `SpecError` if the stack has no PostgreSQL, or more than one, or no such role.
     """
     address, access, ca, endpoints = _postgres(session.machines)
-    role, database = _identity(access, admin=admin)
-    password = _applied(session, address, role)
+    who, held = _administrator(access, database) if admin else _identity(access, role, database)
+    password = _applied(session, address, who)
     folder = session.client_folder
-    passfile = folder / f"{_file_name(role.name)}.pgpass"
+    passfile = folder / f"{_file_name(who.name)}.pgpass"
     made = {
         target: Connection(
             endpoint,
-            role.name,
-            database,
+            who.name,
+            held,
             folder / "ca.crt",
             passfile,
             password,
         )
         for target, endpoint in endpoints.items()
     }
-    _write(folder / "ca.crt", ca)
+    write_private(folder / "ca.crt", ca)
     lines = "".join(connection.passfile_lines() for connection in made.values())
-    _write(passfile, lines)
+    write_private(passfile, lines)
     return made
 
 
@@ -94,22 +100,46 @@ def _endpoints(
             Target.PRIMARY: Endpoint(direct, "primary", options),
             Target.REPLICA: Endpoint(direct, "prefer-standby", options),
         }
-    replicas = [(b.address, b.read_only_port) for b in balancers if b.read_only_port]
-    primaries = [(b.address, b.port) for b in balancers]
-    endpoints = {Target.PRIMARY: Endpoint(primaries, options=options)}
+    places = [(b.virtual_ip or b.address, b) for b in balancers]
+    primaries = dict.fromkeys((address, b.port) for address, b in places)
+    replicas = dict.fromkeys(
+        (address, b.read_only_port) for address, b in places if b.read_only_port
+    )
+    endpoints = {Target.PRIMARY: Endpoint(tuple(primaries), options=options)}
     if replicas:
-        endpoints[Target.REPLICA] = Endpoint(replicas, options=options)
+        endpoints[Target.REPLICA] = Endpoint(tuple(replicas), options=options)
+    pooled = dict.fromkeys((address, b.pooler_port) for address, b in places if b.pooler_port)
+    if pooled:
+        endpoints[Target.POOLED] = Endpoint(tuple(pooled), options=options)
     return endpoints
 
 
-def _identity(access: PostgresAccess, *, admin: bool) -> tuple[Role, str]:
+def _administrator(access: PostgresAccess, database: str | None) -> tuple[Role, str]:
+    return access.superuser, database or HOME
+
+
+def _identity(access: PostgresAccess, role: str | None, database: str | None) -> tuple[Role, str]:
     """The role and the database to connect to: the application's, or the superuser's."""
-    if not admin:
-        for database in access.databases:
-            for role in access.roles:
-                if role.name == database.owner:
-                    return role, database.name
-    return access.superuser, "postgres"
+    roles = {one.name: one for one in access.roles if one.login and not one.drop}
+    databases = {one.name: one.owner for one in access.databases if not one.drop}
+    if role is not None:
+        if role not in roles:
+            raise _unknown("role", role, roles)
+        own = next((name for name, owner in databases.items() if owner == role), None)
+        return roles[role], database or own or next(iter(databases), HOME)
+    if database is not None:
+        if database not in databases:
+            raise _unknown("database", database, databases)
+        return roles.get(databases[database], access.superuser), database
+    first = next((name for name, owner in databases.items() if owner in roles), None)
+    return _administrator(access, None) if first is None else (roles[databases[first]], first)
+
+
+def _unknown(what: str, name: str, known: Iterable[str]) -> SpecError:
+    return SpecError(
+        f"the stack file has no {what} {name}{suggestion(name, known)}",
+        hint=f"there are {', '.join(known) or 'none'}",
+    )
 
 
 def _applied(session: Session, address: str, role: Role) -> str:
@@ -126,7 +156,7 @@ def _applied(session: Session, address: str, role: Role) -> str:
     return role.password
 
 
-def _write(file: Path, text: str) -> None:
+def write_private(file: Path, text: str) -> None:
     """Write the file completely or not at all, and only readable by its owner, as libpq demands."""
     if file.exists() and file.read_text(encoding="utf-8") == text:
         return
@@ -138,28 +168,52 @@ def _write(file: Path, text: str) -> None:
     draft.replace(file)
 
 
-def dsn(file: Path, target: Target, *, admin: bool, with_password: bool) -> str:
+def dsn(
+    file: Path,
+    target: Target,
+    *,
+    admin: bool,
+    with_password: bool,
+    role: str | None = None,
+    database: str | None = None,
+) -> str:
     """A libpq URI. Raises `SpecError` if the stack has no such endpoint or never came up."""
     with open_session(file) as session:
-        return _chosen(session, target, admin=admin).uri(with_password=with_password)
+        found = _chosen(session, target, admin=admin, role=role, database=database)
+        return found.uri(with_password=with_password)
 
 
-def _chosen(session: Session, target: Target, *, admin: bool) -> Connection:
+def _chosen(
+    session: Session, target: Target, *, admin: bool, role: str | None, database: str | None
+) -> Connection:
     session.must_be_at_home()
     session.must_exist()
-    found = connections(session, admin=admin)
+    found = connections(session, admin=admin, role=role, database=database)
     if target not in found:
-        raise SpecError(
-            f"{session.stack.name} has no read-only endpoint",
-            hint="add `read_only: {enabled: true}` to its load balancer",
-        )
+        what, key = _MISSING[target]
+        words = f"{session.stack.name} has no {what}"
+        raise SpecError(words, hint=f"add `{key}` to its load balancer")
     return found[target]
 
 
-def psql(file: Path, target: Target, arguments: Sequence[str], *, admin: bool) -> None:
+_MISSING = {
+    Target.REPLICA: ("read-only endpoint", "read_only: {enabled: true}"),
+    Target.POOLED: ("connection pooler", "pooler: {}"),
+}
+
+
+def psql(
+    file: Path,
+    target: Target,
+    arguments: Sequence[str],
+    *,
+    admin: bool,
+    role: str | None = None,
+    database: str | None = None,
+) -> None:
     """Replace this process by psql, connected. Raises `MissingSoftware` without psql."""
     with open_session(file) as session:
-        uri = _chosen(session, target, admin=admin).uri()
+        uri = _chosen(session, target, admin=admin, role=role, database=database).uri()
     program = shutil.which("psql") or _packaged()
     sys.stdout.flush()
     os.execv(program, ["psql", uri, *arguments])  # noqa: S606 - an argument list, no shell

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -101,7 +102,8 @@ def _providers(session: Session) -> Mapping[str, Provider]:
         return fake
     machines = MachineProvider(platform, (), session.materials.digest, recorded={})
     inside = _Inside()
-    return {"machine": machines, "etcd": inside, "patroni": inside, "postgres": inside}
+    kinds = ("etcd", "patroni", "postgres", "extensions")
+    return {"machine": machines, **dict.fromkeys(kinds, inside)}
 
 
 class _Inside:
@@ -139,10 +141,8 @@ def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ..
     kept = session.platform.dispose(data=data)
     if not kept and not keeps_backups:  # whose passphrase is among the materials
         session.state.wipe()
-    for file in session.client_folder.glob("*"):
-        file.unlink()
     if session.client_folder.is_dir():
-        session.client_folder.rmdir()
+        shutil.rmtree(session.client_folder)
     if keeps_backups and session.stack.platform.kind == "local":
         backups = session.local_platform.backups
         return (*kept, backups) if backups.exists() else kept

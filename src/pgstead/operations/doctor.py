@@ -60,6 +60,8 @@ def _of_stack(file: Path) -> Look:
     from pgstead import spec  # noqa: PLC0415 - start-up time
 
     stack = spec.load(file)
+    if stack.platform.kind == "hosts":
+        return lambda: _hosts(stack)
     if stack.platform.kind == "libvirt":
         return lambda: _libvirt(stack)
     if stack.platform.kind == "openstack":
@@ -79,7 +81,19 @@ def _local(stack: Stack | None = None) -> Sequence[Finding]:
     assert isinstance(settings, LocalPlatform)  # noqa: S101 - `kind` says so
     given = settings.binaries.model_dump(exclude_none=True)
     binaries = {name: str(path) for name, path in given.items()}
-    return look(binaries, settings.user, backups=stack.backup is not None)
+    pooler = stack.cluster is not None and stack.cluster.load_balancer.pooler is not None
+    return look(binaries, settings.user, backups=stack.backup is not None, pooler=pooler)
+
+
+def _hosts(stack: Stack) -> Sequence[Finding]:
+    from pgstead.platforms.hosts.doctor import doctor as look  # noqa: PLC0415
+    from pgstead.spec.expansion import ports_per_host  # noqa: PLC0415
+    from pgstead.spec.hosts import HostsPlatform  # noqa: PLC0415
+
+    settings = stack.platform
+    assert isinstance(settings, HostsPlatform)  # noqa: S101 - `kind` says so
+    ports = ports_per_host(stack.cluster)
+    return look(settings, stack.name, dict.fromkeys(settings.hosts, ports))
 
 
 def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:

@@ -22,7 +22,7 @@ from pgstead.drills.verdict import Verdict
 from pgstead.drills.workload import Endpoints, start
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.operations import sentinel
+from pgstead.operations import drill_reports, sentinel
 from pgstead.operations.connect import connections
 from pgstead.operations.session import DRILL, Session, open_session
 from pgstead.operations.status import status
@@ -118,7 +118,7 @@ def drill(
         held.hold(tell)
         verdicts = tuple(held.verdicts)
         outcomes = tuple(one for each in demands for one in asserts.check(each, verdicts))
-        return Drilled(
+        drilled = Drilled(
             session.stack.name,
             session.platform.kind,
             started,
@@ -129,6 +129,8 @@ def drill(
             {fault.name: fault.title for fault in able},
             held.broken_off,
         )
+        drill_reports.keep(session.client_folder, drilled)
+        return drilled
 
 
 @dataclass
@@ -277,8 +279,8 @@ def _endpoints(session: Session) -> Endpoints:
         name: Endpoint([(member.address, member.port)]) for name, member in scope.members.items()
     }
     return Endpoints(
-        _each_host(primary),
-        _each_host(replica) if replica else (),
+        _named_uris(primary),
+        _named_uris(replica) if replica else (),
         {
             name: replace(primary, endpoint=one).uri(with_password=True) + APPLICATION
             for name, one in members.items()
@@ -286,10 +288,5 @@ def _endpoints(session: Session) -> Endpoints:
     )
 
 
-def _each_host(connection: Connection) -> tuple[str, ...]:
-    """A URI for each host: a drill's clients, with their own timeouts, try one host at a time."""
-    endpoint = connection.endpoint
-    return tuple(
-        replace(connection, endpoint=Endpoint([host], endpoint.session)).uri() + APPLICATION
-        for host in endpoint.hosts
-    )
+def _named_uris(connection: Connection) -> tuple[str, ...]:
+    return tuple(uri + APPLICATION for uri in connection.each_host())

@@ -8,7 +8,7 @@ from typing import Literal
 
 from pgstead.errors import SpecError
 
-Kind = Literal["local", "libvirt", "openstack"]
+Kind = Literal["local", "hosts", "libvirt", "openstack"]
 
 FALLBACK = "postgres"
 """The stack's name where the folder's has no letter to begin with."""
@@ -37,6 +37,9 @@ platform:
 # backups, and restores to any moment; `pgstead doctor --fix` installs what they need
 #backup: {}
 
+# who is told when something is wrong
+#alerts: {command: "mail -s pgstead dba@example.org"}
+
 CLUSTER
 
   # etcd decides which server leads
@@ -44,6 +47,40 @@ CLUSTER
 
   # connects every session to the server that can write
   load_balancer: {members: 1}
+"""
+
+_HOSTS = """\
+# A highly available PostgreSQL on three hosts that exist already, with Debian or Ubuntu.
+# `pgstead doctor FILE` checks the hosts; `pgstead up` sets everything up, and applies changes.
+# Lines that begin with # and no space are examples: remove the # to use them.
+name: NAME
+
+platform:
+  kind: hosts
+  # who logs in by ssh, and may use sudo; by default as ~/.ssh/config has it
+  #user: admin
+  hosts:
+    db1: 10.0.0.11
+    db2: 10.0.0.12
+    db3: 10.0.0.13
+  # where everything is on the hosts, data too
+  #folder: /var/lib/pgstead
+
+# backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
+#backup: {repository: {folder: /srv/backups}}
+
+# who is told when something is wrong; `pgstead sentinel` sends it
+#alerts: {command: "mail -s pgstead dba@example.org"}
+
+CLUSTER
+    # who may connect
+    allowed_networks: [10.0.0.0/8]
+
+  # etcd decides which server leads
+  etcd: {members: 3}
+
+  # one on each host connects every session to the server that can write
+  load_balancer: {members: 3}
 """
 
 _LIBVIRT = """\
@@ -67,6 +104,9 @@ platform:
 
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
+
+# who is told when something is wrong; `pgstead sentinel` sends it
+#alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
     # per machine; memory in MiB, data_size in GiB
@@ -109,6 +149,9 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
+# who is told when something is wrong; `pgstead sentinel` sends it
+#alerts: {command: "mail -s pgstead dba@example.org"}
+
 CLUSTER
     # a data disk of its own, in GiB
     machine: {data_size: 20}
@@ -122,7 +165,12 @@ CLUSTER
   load_balancer: {members: 2}
 """
 
-_TEXTS: dict[Kind, str] = {"local": _LOCAL, "libvirt": _LIBVIRT, "openstack": _OPENSTACK}
+_TEXTS: dict[Kind, str] = {
+    "local": _LOCAL,
+    "hosts": _HOSTS,
+    "libvirt": _LIBVIRT,
+    "openstack": _OPENSTACK,
+}
 
 
 def init(file: Path, kind: Kind, *, overwrite: bool = False) -> None:

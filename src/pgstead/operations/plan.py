@@ -39,12 +39,21 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
     )
     _check_together(made)
+    _check_locales(made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)
     if any(change.action is Action.CREATE and change.kind == MACHINE for change in made.pending):
         _check_joining(session, made)
     return made.with_last(_leaders(session)) if _moves_leaders(made) else made
+
+
+def _check_locales(plan: Plan) -> None:
+    """Raise `Refused` if a database that is there should get another locale."""
+    if any(key.startswith("locale:") for change in plan.pending for key in change.changed):
+        from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
+
+        plan_checks.check_locales(plan)
 
 
 def _leaders(session: Session) -> frozenset[str]:
@@ -113,11 +122,21 @@ def save(session: Session, plan: Plan, target: Path, *, recreate: Collection[str
         raise Refused(
             "a plan with refused changes cannot be saved", hint="`pgstead plan` shows them"
         )
+    write(saved(session, plan, recreate=recreate), target)
+
+
+def saved(session: Session, plan: Plan, *, recreate: Collection[str] = ()) -> SavedPlan:
+    """What a file keeps of a plan."""
+    return SavedPlan(session.file.absolute(), fingerprint(session, plan), tuple(sorted(recreate)))
+
+
+def write(plan: SavedPlan, target: Path) -> None:
+    """Write the file that `up` applies."""
     document = {
         "format": FORMAT,
-        "file": str(session.file.absolute()),
-        "fingerprint": fingerprint(session, plan),
-        "recreate": sorted(recreate),
+        "file": str(plan.file),
+        "fingerprint": plan.fingerprint,
+        "recreate": plan.recreate,
     }
     target.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
 

@@ -33,6 +33,15 @@ def make(
         from pgstead.platforms.local import LocalPlatform  # noqa: PLC0415 - start-up time
 
         return LocalPlatform(stack.platform, stack.name, stack_id)
+    if stack.platform.kind == "hosts":
+        from pgstead.platforms.hosts import HostsPlatform  # noqa: PLC0415 - start-up time
+        from pgstead.platforms.hosts.placing import kind  # noqa: PLC0415
+
+        kinds = {
+            str(one.variables.get("name", one.key)): kind(one.source)
+            for one in stack.modules.values()
+        }
+        return HostsPlatform(stack.platform, stack.name, stack_id, kinds=kinds, recorded=recorded)
     of_guests = _libvirt() if stack.platform.kind == "libvirt" else _openstack()
     return of_guests(
         stack.platform,
@@ -73,16 +82,23 @@ def _installed(kind: str, more: str = "") -> Iterator[None]:
 
 
 def spare(stack: spec.Stack) -> frozenset[str]:
-    """Keys that a stack does not need: SSH keys, if its machines are not managed by ssh."""
+    """Passwords that no machine needs, so that others may take their place.
+
+    They are the one for states in the backups' repository, and SSH keys if machines are not managed
+    by ssh.
+    """
     from pgstead.platforms.guests.keys import MATERIAL  # noqa: PLC0415 - start-up time
+    from pgstead.spec.hosts import HostsPlatform  # noqa: PLC0415
     from pgstead.spec.libvirt import LibvirtPlatform  # noqa: PLC0415
     from pgstead.spec.openstack import OpenStackPlatform  # noqa: PLC0415
 
     settings = stack.platform
-    closed = (isinstance(settings, LibvirtPlatform) and settings.reach != "ssh") or (
-        isinstance(settings, OpenStackPlatform) and settings.delivery != "reach"
+    closed = (
+        isinstance(settings, HostsPlatform)
+        or (isinstance(settings, LibvirtPlatform) and settings.reach != "ssh")
+        or (isinstance(settings, OpenStackPlatform) and settings.delivery != "reach")
     )
-    return frozenset((f"password/{MATERIAL}",) if closed else ())
+    return frozenset(("password/recovery", *((f"password/{MATERIAL}",) if closed else ())))
 
 
 def folder_of(stack: spec.Stack, file: Path) -> Path:
@@ -97,4 +113,6 @@ def fake(platform: Platform) -> Mapping[str, Provider] | None:
     from pgstead.platforms.memory import MemoryPlatform  # noqa: PLC0415 - seldom
 
     assert isinstance(platform, MemoryPlatform)  # noqa: S101 - `make` made it
-    return dict.fromkeys(("machine", "etcd", "patroni", "postgres"), platform.provider)
+    return dict.fromkeys(
+        ("machine", "etcd", "patroni", "postgres", "extensions"), platform.provider
+    )

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from pgstead.clusters.groups import layers
+from pgstead.errors import NotReady
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody, stoppable
@@ -37,13 +38,18 @@ def stop(
 def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str, ...]:
     """Start one machine or all: etcd first. Gives their names.
 
+    Those on hosts in maintenance stay stopped, and may not be named.
+
     Waits until they are healthy members of the stack, or, if other machines stay stopped, only
     until they are running. Raises `NotReady` if they do not get healthy. For Ctrl-C see `stop`.
     """
     with open_session(file, command="start") as session:
         session.must_exist()
-        names = _named(session, machine)
-        _stoppable(lambda: _started(session, names), names, tell)
+        if machine is not None:
+            session.must_not_rest(machine)
+        resting = session.resting
+        names = tuple(name for name in _named(session, machine) if name not in resting)
+        _stoppable(lambda: started(session, names), names, tell)
         return names
 
 
@@ -52,7 +58,8 @@ def _stoppable(work: Callable[[], None], names: tuple[str, ...], tell: Tell) -> 
     stoppable(work, message=message, hint=AGAIN, tell=tell)
 
 
-def _started(session: Session, names: tuple[str, ...]) -> None:
+def started(session: Session, names: tuple[str, ...]) -> None:
+    """Start machines, etcd first, and wait as `start` does."""
     _in_order(session.platform.start, _layers(session, names))
     await_serving(session, names)
 
@@ -61,6 +68,29 @@ def _named(session: Session, machine: str | None) -> tuple[str, ...]:
     if machine is not None:
         return (session.machine(machine).name,)
     return tuple(each.name for each in session.machines)
+
+
+def stop_servers(session: Session, machine: str, *services: str) -> None:
+    """Stop them to work on their data; a machine with a system of its own stays on for that."""
+    if session.platform.kind == "local":
+        session.platform.stop(machine)
+    else:
+        _systemctl(session, machine, "stop", services)
+
+
+def start_servers(session: Session, machine: str, *services: str) -> None:
+    """Start them again."""
+    if session.platform.kind == "local":
+        session.platform.start(machine)
+    else:
+        _systemctl(session, machine, "start", services)
+
+
+def _systemctl(session: Session, machine: str, verb: str, services: tuple[str, ...]) -> None:
+    done = session.platform.reach(machine).run(("systemctl", verb, *services), timeout=300.0)
+    if done.code != 0:
+        words = " ".join((verb, *services))
+        raise NotReady(f"{machine}: systemctl {words}: {done.stderr.strip()}")
 
 
 def _layers(session: Session, names: tuple[str, ...]) -> list[list[str]]:

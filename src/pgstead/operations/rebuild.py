@@ -11,9 +11,9 @@ from pgstead.clusters import rebuilding_steps
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.rebuilding import Do
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.recording import AppliedJournal, run_recorded
+from pgstead.operations.recording import run_steps
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.stopping import Tell, nobody, stoppable
+from pgstead.operations.stopping import Tell, nobody
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +51,7 @@ def rebuild(
     """
     with open_session(file, command="rebuild") as session:
         session.must_exist()
+        session.must_not_rest(machine)
         scope = _scope(session, machine)
         found = rebuilding_steps.examine(session.platform, scope, machine, named=True)
         verdict, member = found.verdict, found.member.name
@@ -63,18 +64,12 @@ def rebuild(
         if not accept(Rebuilding(member, found.leader, keeps)):
             return None
         began, kept = time.monotonic(), list[str]()
-
-        def work(journal: AppliedJournal) -> tuple[str, ...]:
-            for step in rebuilding_steps.steps(session.platform, scope, found, kept.append):
-                session.check_held()
-                say(step.title)
-                number = journal.step_started(scope.address, step.title)
-                step.run()
-                journal.step_ended(number)
-            return (scope.address,)
-
-        stoppable(
-            lambda: run_recorded(session, "rebuild", work),
+        run_steps(
+            session,
+            "rebuild",
+            scope.address,
+            rebuilding_steps.steps(session.platform, scope, found, kept.append),
+            say=say,
             message=f"interrupted: {member} may still be copied from {found.leader}",
             hint=f"run `pgstead rebuild {file} {machine}` again to continue",
             tell=tell,

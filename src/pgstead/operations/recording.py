@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from pgstead.engine.plan import Change
-from pgstead.engine.resource import Recorded
+from pgstead.engine.resource import Recorded, Step
 from pgstead.engine.state import State
 from pgstead.errors import Interrupted, NotReady, PgsteadError
 from pgstead.operations.session import Session
+from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.redaction import redact
 
 
@@ -57,12 +58,40 @@ def run_recorded(
     return changed
 
 
+def run_steps(
+    session: Session,
+    command: str,
+    resource: str,
+    steps: Iterable[Step],
+    *,
+    say: Callable[[str], None],
+    message: str,
+    hint: str,
+    tell: Tell = nobody,
+) -> None:
+    """Take these steps on a resource, and record them; `say` gets each one's title.
+
+    On Ctrl-C `tell` is called at once, and `Interrupted` raised with the message and hint.
+    """
+
+    def work(journal: AppliedJournal) -> tuple[str, ...]:
+        for step in steps:
+            session.check_held()
+            say(step.title)
+            number = journal.step_started(resource, step.title)
+            step.run()
+            journal.step_ended(number)
+        return (resource,)
+
+    stoppable(lambda: run_recorded(session, command, work), message=message, hint=hint, tell=tell)
+
+
 def left_out(left: Mapping[str, str]) -> NotReady:
     """The error of an `up` that had to postpone changes: their addresses, and why."""
     lines = [f"{address}: {why}" for address, why in left.items()]
     return NotReady(
         "these changes are postponed; everything else is done:\n  " + "\n  ".join(lines),
-        hint="when the hosts are reachable again, run the same command again",
+        hint="when the hosts are back, run the same command again",
     )
 
 

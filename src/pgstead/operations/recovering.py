@@ -23,6 +23,7 @@ from pgstead.errors import PlatformError, SpecError
 from pgstead.machine import Machine
 from pgstead.operations.session import Session
 from pgstead.reach.base import Reach
+from pgstead.spec.expansion import METRICS_PASSWORD
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.openstack import OpenStackPlatform
 
@@ -36,6 +37,10 @@ def enter(session: Session, owner: str) -> None:
     from pgstead.platforms.guests.ssh import Login, let_in  # noqa: PLC0415 - as above
 
     platform = session.stack.platform
+    if platform.kind == "hosts":
+        raise SpecError(
+            "--ssh-user is not for the platform hosts: pgstead logs in as the stack file says"
+        )
     if not isinstance(platform, LibvirtPlatform | OpenStackPlatform):
         raise SpecError(
             f"--ssh-user does not work for the platform {platform.kind}: it does not use ssh"
@@ -71,13 +76,17 @@ def recover(session: Session) -> Session:
 
 
 def renewable(session: Session) -> frozenset[str]:
-    """Passwords that can be replaced, since pgstead can set them on the server."""
+    """Passwords that can be replaced, since pgstead can set them on the server.
+
+    Of the one for metrics, the load balancers have only a digest.
+    """
     superusers = {
         one.access.superuser.password for one in targets(group(session.machines)).values()
     }
     settable = set(passwords(session.machines).values()) - superusers
     made = session.materials.unsaved().items()
-    return frozenset(name for name, row in made if row.get("password") in settable)
+    found = frozenset(name for name, row in made if row.get("password") in settable)
+    return found | {f"password/{METRICS_PASSWORD}"}
 
 
 def _texts(materials: StoredMaterials) -> Iterator[tuple[Text, str]]:

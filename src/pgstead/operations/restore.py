@@ -8,6 +8,7 @@ changes the stack.
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -16,32 +17,41 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from pgstead.clients.patroni import STARTING
-from pgstead.clusters import condition, patroni_view
+from pgstead.clients import scram
+from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters import condition, patroni_view, postgres
+from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_view import as_root
-from pgstead.clusters.groups import api, group, told
+from pgstead.clusters.groups import PatroniScope, api, group, status_of
+from pgstead.clusters.lost_password import literal
+from pgstead.clusters.postgres_content import converge
 from pgstead.clusters.rebuilding_steps import wait_copied
 from pgstead.clusters.recovery import choose, parse_backups, parse_timelines, shown
 from pgstead.engine.resource import Step
-from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.membership import PatroniMember
+from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
+from pgstead.machine import File
+from pgstead.membership import PatroniMember, Role
+from pgstead.modules.parts.pgbackrest import CONFIGURATION, NOTES
 from pgstead.operations.backup import LONGEST, Target, call, leading, only_target, points
-from pgstead.operations.recording import AppliedJournal, run_recorded
+from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.recording import run_steps
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody, stoppable
-from pgstead.platforms.base import KEPT
+from pgstead.operations.stopping import Tell, nobody
+from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.local.files import write_file
-from pgstead.waiting import wait, waiting_for
+from pgstead.spec.nearest import suggestion
+from pgstead.waiting import pause, wait, waiting_for
 
 FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
 """Keys of Patroni's that name a leader, or a position, which nobody has any more."""
 
-FLUSHED = 180.0
-"""Seconds for the last WAL to be archived; after failures PostgreSQL tries again once a minute."""
+FLUSHED = 200.0
+"""Seconds for the last WAL to be archived; after failures PostgreSQL tries again once a minute.
+The script itself gives up before."""
 
-HANGS = 20.0
-"""Seconds for a member to start, before it is copied anew."""
+REWINDS, STARTS = 1800.0, 120.0
+"""Seconds for a member to be rewound, and then to start, before it is copied anew."""
 
 FOLLOWS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
@@ -65,6 +75,9 @@ class Restoring:
     `backup` is the label of the one that it begins with, `machine` whose data it is restored to,
     and `keep` the end of the name under which its former data stays; empty where it is
     overwritten. `recovered` tells that the data is there, and only the others have to follow.
+    Where another cluster's data comes here, `system` is its identifier; if it is another stack's,
+    `origin` is that stack's file and the target's name there. `folder` is where its backups were
+    found, if they have to be brought here first.
     """
 
     target: str
@@ -77,6 +90,9 @@ class Restoring:
     point: str | None
     keep: str
     recovered: bool = False
+    system: str | None = None
+    origin: tuple[str, str] | None = None
+    folder: str | None = None
 
     @property
     def goal(self) -> str:
@@ -112,64 +128,77 @@ def restore(
     with open_session(file, command=RESTORE) as session:
         session.must_exist()
         began = time.monotonic()
-        planned = _unfinished(session)
+        planned = unfinished(session)
         if planned is None or (wanted is not None and not planned.recovered):
             if wanted is None:
                 raise SpecError(
                     "say what to go back to", hint="--to TIME, --to-point NAME or --latest"
                 )
-            planned = _plan(session, wanted, planned)
+            planned = make_plan(session, wanted, planned)
             if not accept(planned):
                 return None
-        target = only_target(session, planned.target)
-
-        def work(journal: AppliedJournal) -> tuple[str, ...]:
-            for step in _steps(session, target, planned):
-                session.check_held()
-                say(step.title)
-                number = journal.step_started(f"postgres.{target.name}", step.title)
-                step.run()
-                journal.step_ended(number)
-            return (f"postgres.{target.name}",)
-
-        stoppable(
-            lambda: run_recorded(session, RESTORE, work),
-            message=f"interrupted: {target.name} is not restored yet, and does not serve",
-            hint=f"`pgstead restore {file}` goes on from here",
-            tell=tell,
-        )
-        kept = f"{planned.machine}: {_kept(session, planned)}" if planned.keep else None
-        return Restored(target.name, planned.goal, kept, time.monotonic() - began)
+        return carry_out(session, planned, say=say, tell=tell, began=began)
 
 
-def _unfinished(session: Session) -> Restoring | None:
+def carry_out(
+    session: Session,
+    planned: Restoring,
+    *,
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+    began: float,
+) -> Restored:
+    """Do what is planned, or what is left of it. Seconds are counted from `began`."""
+    target = only_target(session, planned.target)
+    run_steps(
+        session,
+        RESTORE,
+        f"postgres.{target.name}",
+        _steps(session, target, planned),
+        say=say,
+        message=f"interrupted: {target.name} is not restored yet, and does not serve",
+        hint=f"`pgstead restore {session.file}` goes on from here",
+        tell=tell,
+    )
+    kept = f"{planned.machine}: {_kept(session, planned)}" if planned.keep else None
+    return Restored(target.name, planned.goal, kept, time.monotonic() - began)
+
+
+def unfinished(session: Session) -> Restoring | None:
+    """What an interrupted restore was about to do."""
     with suppress(OSError, ValueError, TypeError):
         return Restoring(**json.loads(session.restoring.read_text(encoding="utf-8")))
     return None
 
 
-def _write(session: Session, planned: Restoring) -> None:
+def note(session: Session, planned: Restoring) -> None:
+    """Note what is about to be done, for the next run to finish."""
     write_file(session.restoring, json.dumps(asdict(planned), indent=1) + "\n")
 
 
-def _plan(session: Session, wanted: Wanted, before: Restoring | None) -> Restoring:
-    """What to restore, from which backup. Raises `SpecError` and `Refused`; changes nothing."""
+def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None) -> Restoring:
+    """What to restore, from which backup. Raises `SpecError` and `Refused`; changes nothing.
+
+    `before` is what an interrupted restore was about to do.
+    """
     now = time.time()
     target = only_target(session, wanted.target or (before.target if before else None))
     if wanted.moment is not None and wanted.moment > now:
         raise SpecError(f"{shown(wanted.moment)} is yet to come")
-    machine = before.machine if before else _source(target)
+    machine = before.machine if before else source(target)
     taken = parse_backups(call(session, machine, "info"))
     if not taken:
         raise Refused(f"{target.name} has no backup yet", hint="`pgstead backup` takes one")
     moment = now if wanted.moment is None else wanted.moment
-    if wanted.point is not None:  # made elsewhere, it may be anywhere after the oldest backup
-        moment = points(session).get(f"{target.name}/{wanted.point}", taken[0].end)
+    if wanted.point is not None:
+        known = points(session).get(f"{target.name}/{wanted.point}")
+        if known is None and before is None:
+            known = _sought(session, target, machine, wanted)
+        moment = taken[0].end if known is None else known  # it may be anywhere after that
     choice = choose(taken, parse_timelines(call(session, machine, "timelines")), moment)
     backup = choice.backup
     if before is None and not wanted.overwrite:
         _check_room(session, machine)
-    stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(now))
     return Restoring(
         target=target.name,
         machine=machine,
@@ -179,8 +208,27 @@ def _plan(session: Session, wanted: Wanted, before: Restoring | None) -> Restori
         timeline=choice.timeline,
         moment=wanted.moment,
         point=wanted.point,
-        keep=before.keep if before else "" if wanted.overwrite else stamp,
+        keep=before.keep if before else "" if wanted.overwrite else stamp(),
+        system=before.system if before else None,
+        origin=before.origin if before else None,
     )
+
+
+def _sought(session: Session, target: Target, machine: str, wanted: Wanted) -> float:
+    """When a restore point was made that is not noted here. Raises `Refused` if there is none."""
+    own = (name for name in points(session) if name.startswith(f"{target.name}/"))
+    like = suggestion(wanted.point or "", (name.partition("/")[2] for name in own))
+    flush(session, target, wanted)
+    what = f"the restore point {wanted.point} to be found in the archive"
+    with waiting_for(what, LONGEST) as shown:
+        shown.reason = f"it was not made by pgstead here{like}"
+        found = call(session, machine, "seek", wanted.point or "", seconds=LONGEST).strip()
+    if not found:
+        raise Refused(
+            f"{target.name} has no restore point {wanted.point}{like}",
+            hint="nothing was stopped; --to TIME goes back to any moment",
+        )
+    return float(found)
 
 
 def _check_room(session: Session, machine: str) -> None:
@@ -191,7 +239,7 @@ def _check_room(session: Session, machine: str) -> None:
         raise Refused(error.message, hint=hint) from None
 
 
-def _source(target: Target) -> str:
+def source(target: Target) -> str:
     """The machine to restore to: the leader's, whose data is the newest, if there is one."""
     try:
         return leading(target)
@@ -203,24 +251,29 @@ def _steps(session: Session, target: Target, planned: Restoring) -> Iterator[Ste
     first = planned.machine
     others = [one for one in target.machines if one != first]
     if not planned.recovered:
-        yield Step("archive what was written until now", partial(_flush, session, target, planned))
-        yield Step("note what is about to be done", partial(_write, session, planned))
+        if planned.system is None:
+            title = "archive what was written until now"
+            yield Step(title, partial(flush, session, target, planned))
+        yield Step("note what is about to be done", partial(note, session, planned))
         yield Step("stop PostgreSQL, standbys first", partial(_stop, session, target, others))
         title = f"restore {first} from the backup of {shown(planned.backup_end)}"
         yield Step(title, partial(_restore, session, target, planned))
         yield Step(f"recover to {planned.goal}", partial(_recover, session, target, planned))
+        if planned.system and others:  # what they hold belongs to a cluster that is gone
+            yield Step("clear the others", partial(_clear, session, planned, others))
         done = replace(planned, recovered=True)
-        yield Step("note that the data is there", partial(_write, session, done))
+        yield Step("note that the data is there", partial(note, session, done))
     if target.scope is not None:
-        yield Step("have etcd forget who led", partial(_forget, session, target))
-    yield Step(f"start {first}", partial(_lead, session, target, first))
+        yield Step("have etcd forget who led", partial(_forget, session, target, planned))
+    yield Step(f"start {first}", partial(lead, session, target, first))
     if others:
-        yield Step("have the others follow", partial(_follow, session, target, others))
+        yield Step("have the others follow", partial(follow, session, target, others))
     yield Step("wait until all is whole", partial(await_serving, session, target.machines))
+    yield Step("set roles as the stack file says", partial(_set_roles, session, target))
     yield Step("note that it is done", partial(session.restoring.unlink, missing_ok=True))
 
 
-def _flush(session: Session, target: Target, planned: Restoring) -> None:
+def flush(session: Session, target: Target, planned: Restoring | Wanted) -> None:
     """As far as a server still takes writes: the last minutes may be what is wanted.
 
     Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
@@ -232,7 +285,7 @@ def _flush(session: Session, target: Target, planned: Restoring) -> None:
         return
     try:
         with waiting_for("the last WAL to be archived", FLUSHED):
-            call(session, machine, "flush", seconds=FLUSHED + 30)
+            call(session, machine, "flush", seconds=FLUSHED)
     except NotReady as error:
         if planned.moment is None and planned.point is None:
             raise NotReady(
@@ -241,36 +294,19 @@ def _flush(session: Session, target: Target, planned: Restoring) -> None:
             ) from error
 
 
-def _service(target: Target) -> str:
-    return "postgres" if target.scope is None else "patroni"
-
-
 def _stop(session: Session, target: Target, others: list[str]) -> None:
-    """All members; a machine with a system of its own stays on, since it is to restore."""
-    machines = [*others, *(one for one in target.machines if one not in others)]
-    for machine in machines:
-        if session.platform.kind == "local":
-            session.platform.stop(machine)
-        else:
-            _systemctl(session, machine, "stop", _service(target))
+    def stop(machine: str) -> None:
+        stop_servers(session, machine, target.service)
+
+    together(stop, {one: one for one in others})
+    for machine in target.machines:
+        if machine not in others:
+            stop(machine)
 
 
-def _systemctl(session: Session, machine: str, verb: str, service: str) -> None:
-    done = session.platform.reach(machine).run(("systemctl", verb, service), timeout=300.0)
-    if done.code != 0:
-        raise NotReady(f"{machine}: systemctl {verb} {service}: {done.stderr.strip()}")
-
-
-def _start(session: Session, target: Target, machine: str) -> None:
-    if session.platform.kind == "local":
-        session.platform.start(machine)
-    else:
-        _systemctl(session, machine, "start", _service(target))
-
-
-def _lead(session: Session, target: Target, machine: str) -> None:
+def lead(session: Session, target: Target, machine: str) -> None:
     """Start the one with the data; the others follow it only once it leads."""
-    _start(session, target, machine)
+    start_servers(session, machine, target.service)
     if target.scope is not None:
         scope = target.scope
         wait(
@@ -280,49 +316,129 @@ def _lead(session: Session, target: Target, machine: str) -> None:
         )
 
 
-def _follow(session: Session, target: Target, others: list[str]) -> None:
+def follow(session: Session, target: Target, others: list[str]) -> None:
     """Patroni rewinds them; what hangs on a timeline that was left is copied anew."""
     assert target.scope is not None  # noqa: S101 - others are its members
     for machine in others:
-        _start(session, target, machine)
+        start_servers(session, machine, target.service)
+    found = postgres_of(session, target)
+    leader = postgres.wait_primary(found)
+
+    def write() -> None:
+        with (
+            suppress(ClientError),
+            postgres.connected(found, leader, session.materials.server_passwords) as server,
+        ):
+            server.rows("SELECT pg_catalog.pg_logical_emit_message(false, 'pgstead', '')")
+
     for machine in others:
         member = target.scope.members[machine]
         words = partial(condition.last_words, session.platform, [machine])
-        if _hangs(member):
+        if _hangs(target.scope, member, write):
             api(member).reinitialize()
         wait_copied(target.scope, member, words)
 
 
-def _hangs(member: PatroniMember) -> bool:
-    """Whether it neither serves nor rewinds, but starts for ever."""
+def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]) -> bool:
+    """Whether it does not get to follow the leader, and has to be copied anew.
 
-    def goes_on() -> bool:
-        status = told(member)
-        return status is not None and not (status.state in STARTING or status.failed)
+    A member that was rewound may wait for one more record than an idle leader writes: `write` does.
+    """
+    state, since = "", time.monotonic()
+    with waiting_for(f"{member.name} to follow", LONGEST):
+        while True:
+            view = patroni_view.look(scope)
+            node = view.node(member.name) if view else None
+            if node is not None and node.serving:
+                return False
+            status = status_of(member)
+            now = status.state if status else ""
+            if now != state:
+                state, since = now, time.monotonic()
+            if time.monotonic() - since > (STARTS if state == "starting" else REWINDS):
+                return True
+            write()
+            pause(0.25)
 
-    try:
-        wait(goes_on, deadline=HANGS, what=f"{member.name} to start", successes=8)
-    except NotReady:
-        return True
-    return False
+
+def _clear(session: Session, planned: Restoring, machines: list[str]) -> None:
+    for machine in machines:
+        call(session, machine, "clear", _end_of_name(planned))
 
 
-def _restore(session: Session, target: Target, planned: Restoring) -> None:
+def _end_of_name(planned: Restoring) -> str:
+    return f"{KEPT}{planned.keep}" if planned.keep else ""
+
+
+def options(planned: Restoring) -> tuple[str, ...]:
+    """What pgBackRest's restore is told: with which backup to begin, and where to stop."""
     goal = ["--type=default"]
     if planned.point is not None:
         goal = ["--type=name", f"--target={planned.point}", "--target-action=promote"]
     elif planned.moment is not None:
         at = datetime.fromtimestamp(planned.moment, UTC).strftime("%Y-%m-%d %H:%M:%S.%f+00")
         goal = ["--type=time", f"--target={at}", "--target-action=promote"]
-    words = (f"--set={planned.backup}", f"--target-timeline={planned.timeline}", *goal)
+    return (f"--set={planned.backup}", f"--target-timeline={planned.timeline}", *goal)
+
+
+def _restore(session: Session, target: Target, planned: Restoring) -> None:
+    come_from(session, planned)
     with _undone(session, target, planned), waiting_for("the data to be copied", LONGEST):
-        keep = f"{KEPT}{planned.keep}" if planned.keep else ""
-        call(session, planned.machine, "restore", keep, *words, seconds=LONGEST)
+        words = ("restore", _end_of_name(planned), *options(planned))
+        call(session, planned.machine, *words, seconds=LONGEST)
+
+
+def come_from(session: Session, planned: Restoring) -> None:
+    """Have the machine look for backups of another cluster, if that is where they come from."""
+    if planned.system is None:
+        return
+    reach = session.platform.reach(planned.machine)
+    if planned.origin is not None:
+        file, name = planned.origin
+        with open_session(Path(file)) as origin:
+            machine = origin.machine(only_target(origin, name).machines[0])
+            found = next(one for one in machine.software.files if one.path == CONFIGURATION)
+        reach.push(replace(found, path=f"{NOTES}/source.conf"))
+    reach.push(File(f"{NOTES}/source", f"{planned.system}\n", owner="postgres"))
 
 
 def _recover(session: Session, target: Target, planned: Restoring) -> None:
+    words = ["recover", *(["copy"] if planned.origin else [])]
     with _undone(session, target, planned), waiting_for("PostgreSQL to recover", LONGEST):
-        call(session, planned.machine, "recover", seconds=LONGEST)
+        push_passwords(session, target, planned.machine)
+        call(session, planned.machine, *words, seconds=LONGEST)
+
+
+def push_passwords(session: Session, target: Target, machine: str) -> None:
+    """Prepare what sets today's passwords: those of the backup may be older."""
+    text = "".join(map(_password, postgres_of(session, target).access.roles))
+    text = f"SET default_transaction_read_only = off;\n{text}"
+    file = File(f"{NOTES}/passwords.sql", text, mode=0o600, owner="postgres", secret=True)
+    session.platform.reach(machine).push(file)
+
+
+_ALTER = """\
+SELECT format('ALTER ROLE %I LOGIN PASSWORD %L VALID UNTIL %L', rolname, {verifier}, 'infinity')
+FROM pg_catalog.pg_roles WHERE rolname = {name} \\gexec
+"""
+
+
+def _password(role: Role) -> str:
+    verifier = str(scram.make(role.password, os.urandom(16)))
+    return _ALTER.format(name=literal(role.name), verifier=literal(verifier))
+
+
+def postgres_of(session: Session, target: Target) -> postgres.Target:
+    """Its servers, and the roles that they should have."""
+    groups = group(session.machines, session.materials.server_passwords)
+    return postgres.targets(groups)[f"postgres.{target.name}"]
+
+
+def _set_roles(session: Session, target: Target) -> None:
+    found = postgres_of(session, target)
+    machine = postgres.wait_primary(found)
+    with postgres.connected(found, machine, session.materials.server_passwords) as server:
+        converge(server, found.access)
 
 
 class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
@@ -349,9 +465,9 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
             ) from error
         call(self.session, first, "back", f"{KEPT}{keep}")
         others = [one for one in self.target.machines if one != first]
-        _lead(self.session, self.target, first)
+        lead(self.session, self.target, first)
         for machine in others:
-            _start(self.session, self.target, machine)
+            start_servers(self.session, machine, self.target.service)
         self.session.restoring.unlink(missing_ok=True)
         raise NotReady(
             f"{self.target.name} was not restored, and serves as before: {error.message}",
@@ -359,23 +475,38 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
         ) from error
 
 
-def _forget(session: Session, target: Target) -> None:
+def _forget(session: Session, target: Target, planned: Restoring) -> None:
     """Keep the cluster's identity and settings only: nobody who is named there leads any more."""
-    previous, scope = session.materials.server_passwords, target.scope
+    scope = target.scope
     assert scope is not None  # noqa: S101 - the caller looked
-    cluster = group(session.machines, previous).etcd.get(scope.first.etcd_cluster or "")
-    if cluster is None:
+    client = etcd_of(session, scope)
+    if client is None:
         raise PgsteadError(
             f"{target.name} keeps who leads in an etcd that is not the stack's",
             hint=f"delete {', '.join(FORGOTTEN)} there, and run `pgstead restore` again",
         )
-    client = as_root(cluster, previous)
+    forget(client, scope.prefix)
+    if planned.system is not None:  # the identity of the data that came
+        client.put(f"{scope.prefix}initialize", planned.system)
+
+
+def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:
+    """The etcd that keeps who leads, as root; None if it is not the stack's."""
+    previous = session.materials.server_passwords
+    cluster = group(session.machines, previous).etcd.get(scope.first.etcd_cluster or "")
+    return None if cluster is None else as_root(cluster, previous)
+
+
+def forget(client: EtcdClient, prefix: str) -> None:
+    """Delete what names a leader or a position in the Patroni cluster with that prefix."""
     for key in FORGOTTEN:
-        client.delete_key(f"{scope.prefix}{key}")
-    client.delete_prefix(f"{scope.prefix}members/")
+        client.delete_key(f"{prefix}{key}")
+    client.delete_prefix(f"{prefix}members/")
 
 
 def _kept(session: Session, planned: Restoring) -> str:
     machine = session.machine(planned.machine)
     data = next(one.path for one in machine.software.directories if one.data)
+    if session.platform.kind == "local":
+        data = str(session.local_platform.reach(machine.name).place(data))
     return f"{data}{KEPT}{planned.keep}"

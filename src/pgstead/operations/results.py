@@ -37,7 +37,11 @@ class Status:
     """A stack at one moment; `whole` means that nothing is wrong.
 
     `events` are the last of its sentinels', the oldest first. `backups` is a sentence for each
-    cluster and server that has some.
+    cluster and server that has some. `alerts` says when somebody was last told of a problem; it is
+    empty for a stack without alerts. `versions` is a sentence for each older version that runs.
+    `lasting` are those of the problems that do not come and go with the members' health: settings,
+    overdue backups, alerts that cannot be sent. `writes_wait` tells that the leader confirms no
+    write, since no standby could have it too.
     """
 
     name: str
@@ -46,6 +50,10 @@ class Status:
     problems: tuple[str, ...] = ()
     events: tuple[Event, ...] = ()
     backups: tuple[str, ...] = ()
+    alerts: str = ""
+    versions: tuple[str, ...] = ()
+    lasting: tuple[str, ...] = ()
+    writes_wait: bool = False
 
     @property
     def whole(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
@@ -14,17 +15,22 @@ from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations import platforms
 from pgstead.operations.session import DRILL, Session
 from pgstead.operations.stopping import Tell, nobody, stoppable
-from pgstead.platforms.base import ReportsPower
+from pgstead.platforms.base import ReportsPower, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service
 from pgstead.sentinel.events import Event, Log, parse
 from pgstead.sentinel.holding import FileHold
+from pgstead.spec.hosts import HostsPlatform
+from pgstead.waiting import pause
 
 if TYPE_CHECKING:
     from pgstead.engine.state import State
     from pgstead.platforms.base import Platform, Power
 
 T = TypeVar("T")
+
+HOST_SECONDS = 6.0
+"""How long a look waits for a host's power: a second more than `platform.power.state` has."""
 
 
 def unit(session: Session) -> str:
@@ -53,36 +59,46 @@ def _log(session: Session) -> Path:
 
 
 def watch(session: Session, *, tell: Tell = nobody) -> None:
-    """Watch the stack's cluster until Ctrl-C or SIGTERM.
+    """Watch the stack's cluster until Ctrl-C or SIGTERM, and send the stack's alerts.
 
-    Raises `SpecError` unless there is exactly one cluster that can be watched.
+    Raises `SpecError` unless there is exactly one cluster that can be watched, or alerts to send.
     """
     from pgstead.clusters.groups import group  # noqa: PLC0415 - start-up time
+    from pgstead.operations.alerting import beside  # noqa: PLC0415 - it needs this module
     from pgstead.sentinel.target import targets  # noqa: PLC0415 - as above
-    from pgstead.sentinel.watching import watch  # noqa: PLC0415 - as above
+    from pgstead.sentinel.watching import name_of_this, watch  # noqa: PLC0415 - as above
 
     session.must_exist()
     found = targets(group(session.machines))
-    if len(found) != 1:
+    alerts = session.stack.alerts is not None and session.platform.kind != "local"
+    if len(found) != 1 and not alerts:
         raise SpecError(
             "a sentinel needs exactly one Patroni cluster with several members and an etcd user"
             f" {service.NAME!r}; this stack has {len(found)}",
             hint="`cluster:` has that user, unless `sentinel: {enabled: false}`;"
             " see docs/sentinel.md",
         )
-    hold = StateHold(session.state, FileHold(session.sentinel_hold))
-    platform = ReconnectingPlatform(lambda: _platform(session))
-    log = Log(_log(session))
-    with suppress(Interrupted):
-        stoppable(
-            lambda: watch(found[0], platform, hold, log),
-            message="the sentinel ends",
-            hint="",
-            tell=tell,
-        )
+    me = name_of_this() if len(found) == 1 else ""
+
+    def work() -> None:
+        if not me:
+            pause(threading.TIMEOUT_MAX)
+        hold = StateHold(session.state, FileHold(session.sentinel_hold))
+        platform = ReconnectingPlatform(lambda: new_platform(session))
+        patience = {"power_seconds": HOST_SECONDS} if _sees_hosts(session) else {}
+        watch(found[0], platform, hold, Log(_log(session)), me, **patience)
+
+    with suppress(Interrupted), beside(session.file, me) if alerts else nullcontext():
+        stoppable(work, message="the sentinel ends", hint="", tell=tell)
 
 
-def _platform(session: Session) -> Platform:
+def _sees_hosts(session: Session) -> bool:
+    settings = session.stack.platform
+    return isinstance(settings, HostsPlatform) and settings.power is not None
+
+
+def new_platform(session: Session) -> Platform:
+    """The stack's platform, without what an earlier one found out about its hosts."""
     state, materials = session.state, session.materials
     return platforms.make(
         session.stack,
@@ -105,7 +121,13 @@ class ReconnectingPlatform:
 
     def power(self, machine: str) -> Power:
         """Whether it is on, and which boot of it."""
-        return self._ask(lambda platform: platform.power(machine))
+        return self._ask(
+            lambda platform: (
+                platform.power_from_outside(machine)
+                if isinstance(platform, SwitchesHosts)
+                else platform.power(machine)
+            )
+        )
 
     def power_off(self, machine: str, boot: str) -> None:
         """Power that boot off and verify it."""
@@ -114,6 +136,18 @@ class ReconnectingPlatform:
     def start(self, machine: str) -> None:
         """Start all services of a machine."""
         self._ask(lambda platform: platform.start(machine))
+
+    def power_from_outside(self, machine: str) -> Power:
+        """As `power`."""
+        return self.power(machine)
+
+    def switch_host_off(self, machine: str) -> None:
+        """Take the power of the machine's host away."""
+        self._ask(lambda platform: _switch(platform).switch_host_off(machine))
+
+    def switch_host_on(self, machine: str) -> None:
+        """Switch the machine's host on."""
+        self._ask(lambda platform: _switch(platform).switch_host_on(machine))
 
     @contextmanager
     def watch(self, machines: Collection[str], changed: Callable[[], None]) -> Iterator[None]:
@@ -133,6 +167,12 @@ class ReconnectingPlatform:
         except PlatformError:
             self._made = None
             raise
+
+
+def _switch(platform: Platform) -> SwitchesHosts:
+    if not isinstance(platform, SwitchesHosts):
+        raise PlatformError(f"the platform {platform.kind} switches no hosts")
+    return platform
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,27 +6,30 @@ Read it from top to bottom to see how a stack file becomes machines, and machine
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from pgstead import redaction, spec
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clusters.resources import annotate, resources_of
+from pgstead.clusters.resources import annotate, left_behind, resources_of
 from pgstead.engine.home import Home, home_of, is_copy
 from pgstead.engine.lock import check_held, kind_of, lock
 from pgstead.engine.materials import StoredMaterials
+from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.state import open_state, url_of
 from pgstead.engine.vault import Vault
 from pgstead.errors import ClientError, PgsteadError, PlatformError, Refused, SpecError, StateError
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former, platforms
+from pgstead.platforms.base import HasHosts
 from pgstead.sentinel import service
 from pgstead.sentinel.holding import held
+from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import waiting_for
 
 if TYPE_CHECKING:
@@ -42,6 +45,7 @@ if TYPE_CHECKING:
     from pgstead.operations.standing_in import StandIns
     from pgstead.platforms.base import Platform
     from pgstead.platforms.local import LocalPlatform
+    from pgstead.spec.backup import Backup
 
 BROKEN = "broken.json"
 """The file of `Session.broken`."""
@@ -54,13 +58,56 @@ WHOSE = (
 DESTROY, STATE = "destroy", "state "
 """The command that removes machines, and the prefix of commands that do not touch them."""
 
-RESTORE = "restore"
+FILLING = "filling.json"
+"""The file of `Session.filling`."""
+
+RESTORE, ETCD_RESTORE = "restore", "etcd restore"
+
+UPGRADE = "upgrade"
+
+RECOVERY = "recovery"
+"""The password that protects the state which is stored beside the backups."""
 
 DRILL = "drill"
 """The command that breaks things for the sentinel to react to: it holds it off only at times."""
 
+WHOLE = frozenset({DRILL, RESTORE, ETCD_RESTORE})
+"""Commands that need all machines, so that no host may be in maintenance."""
+
 ANYWHERE = frozenset({"state export", "state moved", "state new"})
 """Commands that work on a copied state: they change no machine, or say whose state it is."""
+
+
+class Wanted(Protocol):
+    """What looking at a stack takes of its file."""
+
+    @property
+    def name(self) -> str:
+        """The stack's name."""
+
+    @property
+    def backup(self) -> Backup | None:
+        """Its backups."""
+
+
+class StackView(Protocol):
+    """What looking at a running stack takes: a `Session`, or what `operations.alerts` knows."""
+
+    @property
+    def file(self) -> Path:
+        """The stack file, for hints."""
+
+    @property
+    def stack(self) -> Wanted:
+        """What it says."""
+
+    @property
+    def platform(self) -> Platform:
+        """Where the machines are."""
+
+    @property
+    def machines(self) -> tuple[Machine, ...]:
+        """All machines to look at."""
 
 
 @dataclass
@@ -109,7 +156,13 @@ class Session:
             if password.value is not None
         }
         vault = Vault(self.state, self.keys)
-        return StoredMaterials(vault, allocate=self._allocate, passwords=given)
+        settings = self.stack.platform
+        hosts = (
+            frozenset(one.address for one in settings.hosts.values())
+            if isinstance(settings, HostsPlatform)
+            else ()
+        )
+        return StoredMaterials(vault, allocate=self._allocate, passwords=given, hosts=hosts)
 
     @property
     def _allocate(self) -> Allocate:
@@ -126,6 +179,7 @@ class Session:
             self.facts,
             self.materials,
             backups=self._backups,
+            alerts=self.stack.alerts is not None,
             look=self._look,
             recorded=self._status,
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
@@ -141,6 +195,7 @@ class Session:
         settings = self.stack.backup
         if settings is None:
             return None
+        self.materials.password(RECOVERY)
         own = f"{self.stack.name}-{self.state.stack_id}"
         repository = settings.repository
         if repository is None and self.stack.platform.kind != "local":
@@ -177,12 +232,21 @@ class Session:
 
     @cached_property
     def machines(self) -> tuple[Machine, ...]:
-        """All machines in the order of the stack file, then those of the sentinels."""
+        """All machines in the order of the stack file, then those that watch them."""
         planned = self.blueprint.machines
-        if self.stack.platform.kind != "local" or not self.stack.sentinel.enabled:
+        if self.stack.platform.kind != "local":
             return planned
-        stack, stack_id = self.stack.name, self.state.stack_id
-        return (*planned, *service.machines(self.local_platform, planned, stack, stack_id))
+        platform, place = self.local_platform, (self.stack.name, self.state.stack_id)
+        found = list(planned)
+        if self.stack.sentinel.enabled:
+            found += service.machines(platform, planned, *place)
+        if self.stack.alerts is not None:
+            from pgstead.alerts import service as alerts  # noqa: PLC0415 - only for some stacks
+
+            about = alerts.watched(self.stack, self.file, planned)
+            location = service.StackLocation.of(platform, *place)
+            found.append(alerts.machine(self.stack, about, location, str(platform.python)))
+        return tuple(found)
 
     @property
     def local_platform(self) -> LocalPlatform:
@@ -196,12 +260,15 @@ class Session:
     def warnings(self) -> tuple[str, ...]:
         """Everything that the user should know."""
         mended = (f"repaired what a killed drill had left broken: {w}" for w in self.brought_back)
+        unfinished = (f"{one.message}: {one.hint}" for one in self.unfinished.values())
         return (
             *mended,
+            *(unfinished if self.held is None else ()),
             *self.of_another,
             *former.warnings(self.stack, self.file, self.client_folder.parent),
             *self.stack.warnings,
             *self.blueprint.warnings,
+            *left_behind(self.blueprint.machines, self.state.recorded()),
             *self.materials.warnings(),
             *self.unadopted,
             *filter(None, self.tried.values()),
@@ -304,20 +371,61 @@ class Session:
         """Where a restore notes what it is about to do, until it is done."""
         return self.client_folder / "restore.json"
 
-    def must_be_restored(self) -> None:
-        """Raise `Refused` while a restore is unfinished: its data may be half there."""
+    @property
+    def filling(self) -> Path:
+        """Where it is noted what data still has to come into new machines."""
+        return self.client_folder / FILLING
+
+    @property
+    def restoring_etcd(self) -> Path:
+        """The same of a restore of etcd."""
+        return self.client_folder / "etcd-restore.json"
+
+    @property
+    def upgrading(self) -> Path:
+        """The same of an upgrade to another major version of PostgreSQL."""
+        return self.client_folder / "upgrade.json"
+
+    @property
+    def unfinished(self) -> Mapping[str, Refused]:
+        """Why other commands have to wait, by the command that finishes what was interrupted."""
+        found: dict[str, Refused] = {}
+        if self.restoring_etcd.exists():
+            found[ETCD_RESTORE] = Refused(
+                f"a restore of etcd in {self.stack.name} was interrupted",
+                hint=f"`pgstead etcd restore {self.file}` finishes it",
+            )
         if self.restoring.exists():
-            raise Refused(
+            found[RESTORE] = Refused(
                 f"a restore of {self.stack.name} was interrupted, and its PostgreSQL stands still",
                 hint=f"`pgstead restore {self.file}` finishes it, or give it another goal",
             )
+        if self.upgrading.exists():
+            found[UPGRADE] = Refused(
+                f"an upgrade of PostgreSQL in {self.stack.name} was interrupted",
+                hint=f"`pgstead upgrade {self.file}` finishes it, or brings the old version back",
+            )
+        return found
+
+    def must_be_finished(self, command: str) -> None:
+        """Raise `Refused` while work is unfinished that the command does not finish."""
+        for finishes, refused in self.unfinished.items():
+            if command != finishes:
+                raise refused
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no command works on the stack: what one left undone stays so."""
+        return self.held is None and kind_of(self.state.database, self.state.stack).is_free()
 
     @property
     def left_broken(self) -> bool:
         """Whether a drill was killed before it could repair what it broke."""
-        if self.held is not None or not self.broken.exists():
-            return False
-        return kind_of(self.state.database, self.state.stack).is_free()
+        return self.broken.exists() and self.is_idle
+
+    def ask_hosts_anew(self) -> None:
+        """Forget which hosts were down: a platform does not ask them a second time."""
+        vars(self).pop("platform", None)
 
     def begin_anew(self) -> None:
         """Forget everything that depends on the machines' addresses, to work it out again."""
@@ -345,15 +453,58 @@ class Session:
                 hint="; ".join(self.unadopted) or f"start it with `pgstead up {self.file}`",
             )
 
+    @property
+    def resting(self) -> Mapping[str, str]:
+        """The machines on hosts in maintenance, each with its host (`operations.maintenance`)."""
+        hosts, platform = self.state.maintenance(), self.platform
+        if not hosts or not isinstance(platform, HasHosts):
+            return {}
+        known = (host for host in hosts if host in platform.hosts)
+        return {machine: host for host in known for machine in platform.machines_on(host)}
+
+    def must_not_rest(self, machine: str) -> None:
+        """Raise `Refused` for a machine whose host is in maintenance."""
+        if (host := self.resting.get(machine)) is not None:
+            raise in_maintenance(self.file, host)
+
     def observe(self) -> Mapping[str, Observed]:
-        """Check everything that should exist, or was recorded."""
+        """Check everything that should exist, or was recorded.
+
+        Machines on hosts in maintenance are left alone, as if their hosts were down.
+        """
         targets: dict[str, Resource | Recorded] = dict(self.state.recorded())
         targets.update({resource.address: resource for resource in self.desired})
-        return observe(targets, self.providers)
+        resting = {f"machine.{name}": host for name, host in self.resting.items()}
+        left = {address: one for address, one in targets.items() if address not in resting}
+        found = dict(observe(left, self.providers))
+        for address in targets.keys() & resting.keys():
+            found[address] = Unknown(f"host {resting[address]} is in maintenance", down=True)
+        away = [name for name, one in found.items() if isinstance(one, Unknown) and one.down]
+        return _without_servers(found, away) if away else found
+
+
+def _without_servers(found: Mapping[str, Observed], away: Iterable[str]) -> Mapping[str, Observed]:
+    """Expect no answer from a server whose machine is known to be away."""
+    from pgstead.clusters.postgres_content import ANY, guc_key  # noqa: PLC0415 - seldom
+
+    silent = {guc_key(address.removeprefix("machine."), ANY) for address in away}
+    return {
+        address: replace(one, values={k: v for k, v in one.values.items() if k not in silent})
+        if isinstance(one, Present)
+        else one
+        for address, one in found.items()
+    }
+
+
+def in_maintenance(file: Path, host: str) -> Refused:
+    """The error of a command that needs a host which is in maintenance."""
+    hint = f"`pgstead maintenance {file} {host} --end` takes it back"
+    return Refused(f"host {host} is in maintenance", hint=hint)
 
 
 def _providers(session: Session) -> Mapping[str, Provider]:
     from pgstead.clusters.etcd import EtcdProvider  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.extensions import ExtensionsProvider  # noqa: PLC0415
     from pgstead.clusters.groups import group  # noqa: PLC0415
     from pgstead.clusters.machines import MachineProvider  # noqa: PLC0415
     from pgstead.clusters.patroni import PatroniProvider  # noqa: PLC0415
@@ -379,6 +530,7 @@ def _providers(session: Session) -> Mapping[str, Provider]:
         "postgres": PostgresProvider(
             groups, platform, digest, recorded=recorded, previous=previous
         ),
+        "extensions": ExtensionsProvider(groups, recorded=recorded, previous=previous),
     }
 
 
@@ -483,8 +635,10 @@ def open_session(
             session.settle()
         if command and command != DRILL:
             closing.enter_context(session.sentinels_held(command))
-        if command and command not in (RESTORE, DESTROY) and not command.startswith(STATE):
-            session.must_be_restored()
+        if command and command != DESTROY and not command.startswith(STATE):
+            session.must_be_finished(command)
+        if command in WHOLE and (hosts := state.maintenance()):
+            raise in_maintenance(file, next(iter(hosts)))
         if command and not command.startswith(STATE) and session.broken.exists():
             session.brought_back = _bring_back(session, leaving=command == DESTROY)
         yield session

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from types import MappingProxyType
 from typing import Any
 
+from pgstead.alerts.news import LEADER
 from pgstead.certificates import read
+from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import condition, postgres
+from pgstead.clusters import collations, condition, postgres, versions
+from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd_view import roles
-from pgstead.clusters.groups import group, told
+from pgstead.clusters.groups import Groups, api, group, status_of, those_made
 from pgstead.clusters.postgres import PostgresProvider
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import (
+    POOLER,
+    AlertSender,
     EtcdMember,
     LoadBalancer,
     PatroniMember,
@@ -29,7 +35,7 @@ from pgstead.membership import (
 )
 from pgstead.operations import sentinel
 from pgstead.operations.results import MemberStatus, Status
-from pgstead.operations.session import Session
+from pgstead.operations.session import Session, StackView
 from pgstead.operations.switchover import view_of
 from pgstead.waiting import latest, wait
 
@@ -45,8 +51,11 @@ BETWEEN_LOOKS = 0.5
 SHOWN_EVENTS = 5
 """How many of the sentinel's latest events are shown."""
 
+_WITHOUT_API = (Watcher, AlertSender)
+
 SILENT = "does not answer"
 STOPPED = "stopped"
+MAINTENANCE = "in maintenance"
 NO_SPACE = "no space"
 
 
@@ -61,48 +70,164 @@ class Clusters:
     etcd: Mapping[str, str]
 
 
-def status(session: Session, *, conditions: bool = True) -> Status:
+def status(session: Session, *, conditions: bool = True, earlier: Status | None = None) -> Status:
     """Every machine's role and health; with `conditions` also its disk, memory, log and settings.
 
-    Without them it only says whether the stack works now, which it may do even with a full disk.
-    Raises `StateError` if the stack never came up.
+    Without them it only says whether the stack works now, which it may do even with a full disk;
+    or it repeats what an `earlier` look has found out about them. Raises `StateError` if the stack
+    never came up.
     """
     session.must_exist()
-    with ThreadPoolExecutor(len(session.machines) + 3) as pool:
-        backups = pool.submit(_backups, session) if conditions else None
+    groups = group(session.machines, session.materials.server_passwords)
+    known = {one.machine: one for one in earlier.members} if earlier else {}
+    with ThreadPoolExecutor(3) as pool:
         settings = pool.submit(_settings, session) if conditions else None
-        looking = pool.submit(
-            condition.look, session.platform, session.machines if conditions else ()
-        )
-        clusters = Clusters(_view(session.machines), _etcd_roles(session))
+        barred = pool.submit(_shut_out, session) if conditions else None
+        older = pool.submit(older_versions, session) if conditions else None
+        seen = look(session, groups, conditions=conditions, known=known)
+    if resting := session.resting:
+        seen = _resting(seen, resting)
+    leads = seen.patroni is None or seen.patroni.leader is not None
+    shut_out = barred.result() if barred else () if leads else _shut_out(session)
+    not_in_effect = settings.result() if settings else ()
+    sending, unsent = _alerts(session) if conditions else ("", ())
+    lasting = (*shut_out, *not_in_effect, *seen.overdue, *unsent)
+    now = Status(
+        session.stack.name,
+        session.platform.kind,
+        seen.members,
+        (*_own(session), *seen.problems, *lasting),
+        sentinel.events(session, SHOWN_EVENTS),
+        seen.backups,
+        sending,
+        older.result() if older else (),
+        lasting,
+        _writes_wait(session.machines, seen.patroni),
+    )
+    return now if earlier is None else _with_earlier(now, earlier)
+
+
+def _with_earlier(now: Status, earlier: Status) -> Status:
+    """What was seen now, with what an earlier look knows of settings, backups and versions."""
+    return replace(
+        now,
+        problems=(*dict.fromkeys((*now.problems, *earlier.lasting)),),
+        backups=earlier.backups,
+        alerts=earlier.alerts,
+        versions=earlier.versions,
+        lasting=earlier.lasting,
+    )
+
+
+def older_versions(session: Session) -> tuple[str, ...]:
+    """Servers that do not run the newest version that their machine knows of, in sentences."""
+    made = those_made((one.name for one in session.machines), session.state.recorded())
+    machines = [one for one in session.machines if one.name in made]
+    return versions.sentences(versions.look(session.platform, machines, session.facts.versions))
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """One look at a stack.
+
+    `patroni` is None if none of its members answers. `problems` are those of the members, and if
+    they were asked for, of the machines' conditions; `overdue` are those of the backups, of which
+    `backups` has a sentence each.
+    """
+
+    members: tuple[MemberStatus, ...]
+    patroni: ClusterView | None
+    problems: tuple[str, ...]
+    backups: tuple[str, ...] = ()
+    overdue: tuple[str, ...] = ()
+
+
+def look(
+    view: StackView,
+    groups: Groups,
+    *,
+    conditions: bool = True,
+    known: Mapping[str, MemberStatus] = MappingProxyType({}),
+) -> Seen:
+    """Ask all members of a stack, whose machines form these `groups`.
+
+    From those that are `known` it takes what is slow to find out: conditions, if it does not look
+    at them, and whether a machine without an API is on.
+    """
+    with ThreadPoolExecutor(len(view.machines) + 2) as pool:
+        backups = pool.submit(_backups, view) if conditions else None
+        looking = pool.submit(condition.look, view.platform, view.machines if conditions else ())
+        etcd = pool.submit(_etcd_roles, groups)
+        clusters = Clusters(_view(view.machines), etcd.result())
+        silent = {
+            one.name: known[one.name]
+            for one in view.machines
+            if one.name in known and isinstance(one.membership, _WITHOUT_API)
+        }
         asked = pool.map(
-            lambda machine: _member(machine, clusters, session, looking), session.machines
+            lambda machine: silent.get(machine.name) or _member(machine, clusters, view, looking),
+            view.machines,
         )
-        members = tuple(replace(one, condition=looking.result().get(one.machine)) for one in asked)
-    leads = clusters.patroni is None or clusters.patroni.leader is not None
-    shut_out = _shut_out(session) if conditions or not leads else ()
-    not_taken = settings.result() if settings else ()
-    sentences, overdue = backups.result() if backups else ((), ())
-    problems = (*_problems(session, clusters.patroni, members), *shut_out, *not_taken, *overdue)
-    events = sentinel.events(session, SHOWN_EVENTS)
-    return Status(session.stack.name, session.platform.kind, members, problems, events, sentences)
+        found = {**{name: one.condition for name, one in known.items()}, **looking.result()}
+        members = tuple(replace(one, condition=found.get(one.machine)) for one in asked)
+    problems = tuple(_problems(view, clusters.patroni, members))
+    return Seen(members, clusters.patroni, problems, *(backups.result() if backups else ((), ())))
 
 
-def _backups(session: Session) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """How the stack's backups are, a sentence each, and what is wrong with them."""
-    if session.stack.backup is None or session.platform.kind == "memory":
+    if view.stack.backup is None or view.platform.kind == "memory":
         return (), ()
     from pgstead.operations import backup  # noqa: PLC0415 - only for stacks that have some
 
-    return backup.condition(session)
+    return backup.condition(view)
 
 
-def _shut_out(session: Session) -> Iterable[str]:
+def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:
+    """When the last alert was sent, in words, and why none can be sent now."""
+    if session.stack.alerts is None or session.platform.kind == "memory":
+        return "", ()
+    from pgstead.operations import alerts  # noqa: PLC0415 - only for stacks that have some
+
+    return alerts.condition(session)
+
+
+def _resting(seen: Seen, machines: Mapping[str, str]) -> Seen:
+    """What was seen, with one problem for each host in maintenance in place of its machines'."""
+    off = {one.machine for one in seen.members if one.machine in machines and not one.healthy}
+    members = tuple(
+        replace(one, state=MAINTENANCE, lag=None, reason="") if one.machine in off else one
+        for one in seen.members
+    )
+    others = tuple(one for one in seen.problems if about(one) not in off)
+    return replace(seen, members=members, problems=others)
+
+
+def _own(session: Session) -> Iterable[str]:
+    """Problems that only the state knows."""
+    for host, noted in session.state.maintenance().items():
+        yield (
+            f"host {host} is in maintenance since {noted['since']}; when it is done, run"
+            f" `pgstead maintenance {session.file} {host} --end`"
+        )
+    yield from session.of_another
+    if session.left_broken:
+        yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
+    restores = session.unfinished.values()
+    if (restores or session.filling.exists()) and session.is_idle:
+        yield from (f"{one.message}; {one.hint}" for one in restores)
+        if session.filling.exists():
+            words = f"{session.stack.name} does not have all of its data from the backups yet"
+            yield f"{words}; `pgstead restore {session.file}` brings it"
+
+
+def _shut_out(session: Session) -> tuple[str, ...]:
     """PostgreSQL roles that Patroni, standbys or pgstead can no longer log in as."""
     provider = session.providers["postgres"]
-    if isinstance(provider, PostgresProvider):
-        for role, why in provider.shut_out().items():
-            yield f"role {role}: {why}; `pgstead up {session.file}` repairs this"
+    if not isinstance(provider, PostgresProvider):
+        return ()
+    repairs = f"`pgstead up {session.file}` repairs this"
+    return tuple(f"role {role}: {why}; {repairs}" for role, why in provider.shut_out().items())
 
 
 def status_once_whole(session: Session, seconds: float) -> Status:
@@ -132,7 +257,9 @@ def await_serving(session: Session, names: Collection[str]) -> None:
         if all(one.healthy for one in others):
             return seen[0].whole
         named = (one for one in seen[0].members if one.machine in names)
-        return any(one.state == STOPPED for one in others) or all(one.healthy for one in named)
+        return any(one.state in (STOPPED, MAINTENANCE) for one in others) or all(
+            one.healthy for one in named
+        )
 
     wait(serve, deadline=SERVING, what="the stack to be healthy", error=lambda: _why(session, seen))
 
@@ -151,12 +278,26 @@ def _why(session: Session, seen: Collection[Status]) -> str:
 
 
 def _settings(session: Session) -> tuple[str, ...]:
-    """Settings that PostgreSQL did not accept."""
+    """Settings that PostgreSQL did not accept, unread slots, and indexes in an old order."""
     if session.platform.kind == "memory":
         return ()
     previous = session.materials.server_passwords
     found = postgres.targets(group(session.machines)).values()
-    return tuple(words for target in found for words in postgres.not_taken(target, previous))
+
+    def outdated(target: postgres.Target) -> Iterable[str]:
+        with suppress(ClientError):
+            yield from map(str, collations.outdated(target, previous))
+
+    def ask(question: Callable[[postgres.Target], Iterable[str]]) -> tuple[str, ...]:
+        return tuple(words for target in found for words in question(target))
+
+    questions: list[Callable[[postgres.Target], Iterable[str]]] = [
+        lambda target: postgres.not_in_effect(target, previous),
+        lambda target: postgres.unread(target, previous),
+        outdated,
+    ]
+    with ThreadPoolExecutor(len(questions)) as pool:  # each connects, which takes a while
+        return tuple(words for answer in pool.map(ask, questions) for words in answer)
 
 
 def _view(machines: Iterable[Machine]) -> ClusterView | None:
@@ -168,10 +309,9 @@ def _view(machines: Iterable[Machine]) -> ClusterView | None:
         return None
 
 
-def _etcd_roles(session: Session) -> dict[str, str]:
+def _etcd_roles(groups: Groups) -> dict[str, str]:
     """Each etcd member's role, as far as its cluster answers."""
     found: dict[str, str] = {}
-    groups = group(session.machines, session.materials.server_passwords)
     for cluster in groups.etcd.values():
         with suppress(ClientError):
             found.update(roles(cluster))
@@ -179,14 +319,14 @@ def _etcd_roles(session: Session) -> dict[str, str]:
 
 
 def _member(
-    machine: Machine, clusters: Clusters, session: Session, looking: Future[Any]
+    machine: Machine, clusters: Clusters, view: StackView, looking: Future[Any]
 ) -> MemberStatus:
     seen = _asked(machine, clusters)
-    if seen.healthy and not isinstance(machine.membership, Watcher):  # a sentinel has no API
+    if seen.healthy and not isinstance(machine.membership, _WITHOUT_API):
         return seen
     looking.exception()  # wait: its own processes there would make a machine look as if it were on
     try:
-        power = session.platform.power(machine.name)
+        power = view.platform.power(machine.name)
     except PgsteadError as error:  # unknown: assume that it is on
         return replace(seen, reason=error.message)
     return seen if power.on else replace(seen, state=STOPPED, lag=None, healthy=False)
@@ -203,6 +343,8 @@ def _asked(machine: Machine, clusters: Clusters) -> MemberStatus:
         return _balancer(machine, member, expires)
     if isinstance(member, Watcher):
         return MemberStatus(machine.name, "sentinel", "running", "")
+    if isinstance(member, AlertSender):
+        return MemberStatus(machine.name, "alerts", "running", "")
     return _standalone(machine, member, expires)
 
 
@@ -229,10 +371,12 @@ def _patroni(
     """A Patroni member, as its cluster sees it.
 
     The member itself must answer, too: the cluster still lists one that died a moment ago as
-    healthy. Without etcd, only the member's own answer is known.
+    healthy. Only without etcd does its own state matter, which takes Patroni seconds to tell while
+    PostgreSQL is down.
     """
-    own = told(member)
-    seen = view.member(member.name) if view and own else None
+    listed = view.member(member.name) if view else None
+    own = None if listed else status_of(member)
+    seen = listed if listed and api(member).answers() else None
     alone = f"{own.state}, without etcd" if own else SILENT
     return MemberStatus(
         machine.name,
@@ -259,6 +403,12 @@ def _balancer(machine: Machine, member: LoadBalancer, expires: datetime | None) 
             state = "to the leader" if healthy else f"{up} servers take writes"
         except ClientError:
             state, healthy = SILENT, False
+    if member.pooler_port is not None:
+        place = (member.address, member.pooler_port, POOLER, member.pooler_password)
+        try:
+            state = f"{state}; {pgbouncer.pools(Login(*place, member.operator.ca))}"
+        except ClientError:
+            state, healthy = "its connection pooler does not answer", False
     address = f"{member.address}:{member.port}"
     return MemberStatus(
         machine.name,
@@ -298,44 +448,54 @@ def _expiry(machine: Machine) -> datetime | None:
 
 
 def _problems(
-    session: Session, view: ClusterView | None, members: tuple[MemberStatus, ...]
+    view: StackView, patroni: ClusterView | None, members: tuple[MemberStatus, ...]
 ) -> Iterable[str]:
-    yield from session.of_another
     if all(member.state == STOPPED for member in members):
-        yield f"the stack is stopped; start it with `pgstead start {session.file}`"
+        yield f"the stack is stopped; start it with `pgstead start {view.file}`"
         return
-    if session.left_broken:
-        yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
-    if trouble := session.platform.trouble():
-        yield f"{trouble}; `pgstead up {session.file}` repairs this"
+    if trouble := view.platform.trouble():
+        yield f"{trouble}; `pgstead up {view.file}` repairs this"
     for member in members:
         if not member.healthy:
             reason = f" ({member.reason})" if member.reason else ""
-            yield f"{member.machine}: {member.state}{reason}"
-    yield from _ailing(members)
-    if view is None:
+            yield Problem(f"{member.machine}: {member.state}{reason}", member.machine)
+    yield from alike(members, lambda one, seen: seen.troubles(healthy=one.healthy))
+    if patroni is None:
         return
-    if view.leader is None:
-        yield "Patroni has no leader"
-    if view.paused:
+    if patroni.leader is None:
+        yield Problem("Patroni has no leader", LEADER)
+    if patroni.paused:
         yield "Patroni is paused: no failover will happen"
-    if _synchronous(session) and not any(m.is_synchronous for m in view.members):
+    synchronous = _set(view.machines, "synchronous_mode")
+    if synchronous and not any(member.is_synchronous for member in patroni.members):
         yield "there is no synchronous standby; in strict mode, writes wait for one"
 
 
-def _ailing(members: Iterable[MemberStatus]) -> Iterable[str]:
-    """Problems with disks, memory and servers; only once for machines that share a disk."""
-    alike: dict[str, list[str]] = {}
+def alike(
+    members: Iterable[MemberStatus], troubles: Callable[[MemberStatus, Condition], Iterable[str]]
+) -> Iterable[str]:
+    """Troubles with disks, memory and servers; only once for machines that share a disk."""
+    found: dict[str, list[str]] = {}
     for member in members:
         if member.condition and member.state != STOPPED:
-            for trouble in member.condition.troubles(healthy=member.healthy):
-                alike.setdefault(trouble, []).append(member.machine)
-    return (f"{', '.join(machines)}: {trouble}" for trouble, machines in alike.items())
+            for trouble in troubles(member, member.condition):
+                found.setdefault(trouble, []).append(member.machine)
+    for trouble, machines in found.items():
+        yield Problem(f"{', '.join(machines)}: {trouble}", f"{machines[0]} {about(trouble)}")
 
 
-def _synchronous(session: Session) -> bool:
+def _writes_wait(machines: Iterable[Machine], patroni: ClusterView | None) -> bool:
+    """Whether there is a leader in strict mode, and no standby to confirm what it writes."""
+    if patroni is None or patroni.leader is None:
+        return False
+    strict = _set(machines, "synchronous_mode") and _set(machines, "synchronous_mode_strict")
+    return strict and not any(one.serves for one in patroni.members if not one.is_leader)
+
+
+def _set(machines: Iterable[Machine], setting: str) -> bool:
+    """Whether a Patroni cluster among these machines has this setting."""
     return any(
-        machine.membership.settings.get("synchronous_mode")
-        for machine in session.machines
+        machine.membership.settings.get(setting)
+        for machine in machines
         if isinstance(machine.membership, PatroniMember)
     )

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
-from pgstead.clusters.deciding import first
+from pgstead.clusters.asking import first_answer
 from pgstead.clusters.groups import api
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.membership import PatroniMember
@@ -81,7 +81,7 @@ def view_of(members: Sequence[PatroniMember]) -> ClusterView:
             reasons.append(error.message)
         return None
 
-    view = first(ask, {member.name: member for member in members})
+    view = first_answer(ask, {member.name: member for member in members})
     if view is None:
         said = "; ".join(reasons)
         raise NotReady(f"no Patroni member answers: {said}", hint="see `pgstead status`")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from pgstead.errors import SpecError
 from pgstead.operations.session import open_session
 from pgstead.spec import Stack, Tree, TreePath
+from pgstead.spec.hosts import HostsPlatform
 from pgstead.timings.table import TABLE, Timing
 from pgstead.timings.targets import LEAST_TTL, TARGETS, calmest
 from pgstead.timings.worst_case import worst_cases
@@ -39,12 +40,16 @@ class SettingLine:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The timings of one Patroni cluster; `faults` are how long writes stop at most, by fault."""
+    """The timings of one Patroni cluster; `faults` are how long writes stop at most, by fault.
+
+    `sentinel` says what a sentinel changes about that on hosts; it is empty elsewhere.
+    """
 
     scope: str
     target: str | None
     settings: tuple[SettingLine, ...]
     faults: Mapping[str, Bound]
+    sentinel: str = ""
 
 
 def timings(file: Path) -> tuple[tuple[Report, ...], tuple[str, ...]]:
@@ -71,7 +76,35 @@ def _report(stack: Stack, cluster: ClusterTimings) -> Report:
         and (setting.module or stack.cluster is not None)
     )
     target = None if stack.cluster is None else stack.cluster.timings.target or "fast"
-    return Report(cluster.scope, target, lines, worst_cases(cluster.settings))
+    faults = worst_cases(cluster.settings)
+    return Report(cluster.scope, target, lines, faults, with_a_sentinel(stack))
+
+
+def with_a_sentinel(stack: Stack) -> str:
+    """What `pgstead sentinel` changes about that on hosts, in words; empty elsewhere."""
+    settings = stack.platform
+    if not isinstance(settings, HostsPlatform) or not stack.sentinel.enabled:
+        return ""
+    power = settings.power
+    if power is not None and power.off is not None and power.may_stop_everything:
+        silent = (
+            "A host that does not answer is switched off by platform.power.off, unless etcd would"
+            " lose its quorum: that takes some seconds more, and the time of your commands."
+        )
+    elif power is not None:
+        silent = (
+            "On a host that does not answer, the leader's lease has to end, unless"
+            " platform.power.state says that the host is off."
+        )
+    else:
+        silent = (
+            "On a host that does not answer, the leader's lease has to end, since there is no"
+            " platform.power."
+        )
+    return (
+        "This is without a sentinel. `pgstead sentinel` replaces a dead or frozen leader within"
+        f" seconds if its host answers by ssh. {silent}"
+    )
 
 
 def _with_round_trip(stack: Stack, cluster: ClusterTimings) -> ClusterTimings:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -63,8 +64,8 @@ def begin_anew(file: Path) -> Path | None:
         kept = _keep_aside(session.state)
         session.state.begin_anew()
         session.settle()
-        for copied in session.client_folder.glob("*"):
-            copied.unlink()
+        if session.client_folder.is_dir():
+            shutil.rmtree(session.client_folder)
         return kept
 
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 
+from pgstead.clusters import patroni_steps
+from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.rebuilding import BY_NAME
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
@@ -22,10 +25,15 @@ from pgstead.operations.recording import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
+from pgstead.operations.stored_state import store
 from pgstead.waiting import wait
 
 ROUNDS = 3
 """How often to plan and apply: what was down can be checked only after its repair."""
+
+ELECTION = 30.0
+"""Seconds for members to elect a leader again, e.g. once they can log in to etcd. Until then a
+standby that cannot serve may do so by itself."""
 
 ANSWERS = 240.0
 """Seconds for repaired servers to answer again: they may have to recover first, and an emulated
@@ -55,7 +63,8 @@ def up(
             return Up(session.stack.name, session.file, (), "nothing was changed", accepted=False)
         if made.pending and _claim_addresses(session):
             made = planning.make(session, recreate=recreate)
-        return _carried_out(session, made, asking, began + time.monotonic() - asked)
+        done = _carried_out(session, made, asking, began + time.monotonic() - asked)
+        return replace(done, left_to_do=(*done.left_to_do, *store(session)))
 
 
 def _claim_addresses(session: Session) -> bool:
@@ -108,6 +117,8 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
         )
         _settled(session, made)
         if _repairs(made) and session.platform.kind != "memory":
+            for scope in _with_new_etcd(session, made):
+                patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
         ready = time.monotonic() - began
         written = first.wait() if first else None
@@ -126,11 +137,22 @@ def _repairs(made: Plan) -> bool:
 
     That is true for whatever is started again, and for the Patroni of an etcd that lost its data.
     """
-    return any(
-        change.phase is Phase.REPAIR
-        or (change.kind == ETCD and change.action is Action.CREATE and change.recorded)
+    return bool(_new_etcd(made)) or any(change.phase is Phase.REPAIR for change in made.pending)
+
+
+def _new_etcd(made: Plan) -> set[str]:
+    """The etcd clusters that lost their data, and are made again."""
+    return {
+        change.address
         for change in made.pending
-    )
+        if change.kind == ETCD and change.action is Action.CREATE and change.recorded
+    }
+
+
+def _with_new_etcd(session: Session, made: Plan) -> list[PatroniScope]:
+    groups, new = group(session.machines), _new_etcd(made)
+    clusters = {name for name, one in groups.etcd.items() if one.address in new}
+    return [one for one in groups.patroni.values() if one.first.etcd_cluster in clusters]
 
 
 def _settled(session: Session, made: Plan) -> None:
@@ -184,10 +206,12 @@ def _users_own(made: Plan) -> tuple[Change, ...]:
 def _look_again(session: Session) -> Plan:
     """Plan again; what was just started gets time to answer."""
     seen: list[Plan] = []
+    elected = time.monotonic() + ELECTION
 
     def look() -> bool:
         seen.append(planning.make(session))
-        return bool(seen[-1].pending or not _unseen(session, seen[-1]) or _users_own(seen[-1]))
+        stuck = _users_own(seen[-1]) and time.monotonic() > elected
+        return bool(seen[-1].pending or not _unseen(session, seen[-1]) or stuck)
 
     def why() -> str:
         unseen = _unseen(session, seen[-1])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -22,12 +23,34 @@ KEPT = ".kept-"
 """Between the name of a data folder and the time stamp of an old copy kept beside it."""
 
 
+def stamp() -> str:
+    """The time now, in UTC, for the name of data that is kept."""
+    return time.strftime("%Y%m%dT%H%M%S", time.gmtime())
+
+
+@dataclass(frozen=True, slots=True)
+class SilentHost:
+    """A host that does not answer, and that can only be switched off and on as a whole.
+
+    `spared` says why it must not be switched off; it is empty if it may be. `can_start` is whether
+    it can be switched on again.
+    """
+
+    name: str
+    spared: str = ""
+    can_start: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class Power:
-    """Whether a machine is on, and which boot of it: `boot` differs after every start."""
+    """Whether a machine is on, and which boot of it: `boot` differs after every start.
+
+    With a silent `host`, that is all that is known: whether the host has power. It has no boot.
+    """
 
     on: bool
     boot: str = ""
+    host: SilentHost | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +116,41 @@ class ReportsPower(Protocol):
         Events may be missed, for example while a host cannot be reached, so `power` must be
         asked as well.
         """
+
+
+@runtime_checkable
+class HasHosts(Protocol):
+    """A platform whose hosts carry several machines, and are rebooted by their administrators."""
+
+    @property
+    def hosts(self) -> Collection[str]:
+        """Their names."""
+
+    def machines_on(self, host: str) -> tuple[str, ...]:
+        """The machines that were made on that host."""
+
+    def boot_of(self, host: str) -> str:
+        """Which boot the host is at: it differs after every start. Raises `PlatformError`."""
+
+    def reboot(self, host: str) -> None:
+        """Have the host reboot; returns at once."""
+
+
+@runtime_checkable
+class SwitchesHosts(Protocol):
+    """A platform that can switch whole hosts off and on, with everything on them: for sentinels."""
+
+    def power_from_outside(self, machine: str) -> Power:
+        """As `Platform.power`; of a silent host's machine, whether the host has power."""
+
+    def switch_host_off(self, machine: str) -> None:
+        """Take the power of the machine's host away, and verify that it is off.
+
+        Raises `Refused` if the host must not be switched off, or answers again.
+        """
+
+    def switch_host_on(self, machine: str) -> None:
+        """Switch the machine's host on; returns before it has booted."""
 
 
 class Platform(Protocol):

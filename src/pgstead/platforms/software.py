@@ -124,10 +124,9 @@ def _services(software: Software) -> Iterator[tuple[str, Attribute]]:
             f"service:{service.name}",
             Attribute(value, service.on_change, f"command of {service.name}", hidden=True),
         )
-        yield (
-            f"running:{service.name}",
-            Attribute(RUNNING, OnChange.RESTART, f"service {service.name}"),
-        )
+        aside = service.on_change is OnChange.RELOAD  # its start disturbs nobody either
+        effect = OnChange.RELOAD if aside else OnChange.RESTART
+        yield f"running:{service.name}", Attribute(RUNNING, effect, f"service {service.name}")
 
 
 def installed(machine: Machine) -> dict[str, Attribute]:
@@ -167,7 +166,11 @@ def actions(
     """
     services = {service.name: service for service in software.services}
     effects = _effects(software, changed)
-    restart = {name for name, effect in effects.items() if effect is not OnChange.RELOAD}
+    restart = {
+        name
+        for name, effect in effects.items()
+        if effect is not OnChange.RELOAD or f"running:{name}" in changed
+    }
     return Actions(
         push=tuple(_paths(software, changed)),
         remove=tuple(_removed(software, changed)),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from pgstead.machine import File
 
@@ -30,5 +30,23 @@ class Reach(Protocol):
     def read(self, path: str) -> str | None:
         """The text of a file, or None where there is none."""
 
-    def logs(self, service: str, *, follow: bool = False, lines: int = 100) -> Iterator[str]:
-        """The last lines of a service's log, then new ones as they come."""
+    def logs(
+        self,
+        service: str,
+        *,
+        follow: bool = False,
+        lines: int = 100,
+        since: float | None = None,
+    ) -> Iterator[str]:
+        """The last lines of a service's log, then new ones as they come.
+
+        Lines from before `since`, in seconds since 1970, may be left out, but need not be.
+        """
+
+
+@runtime_checkable
+class PushesMany(Protocol):
+    """A way on which many files go with one request."""
+
+    def push_all(self, files: Sequence[File]) -> None:
+        """Write each file whole or not at all, with its owner and mode."""

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from pgstead.errors import PlatformError
 from pgstead.machine import File
@@ -59,6 +59,18 @@ class Transport(Protocol):
         """Close the connection that is kept open between commands."""
 
 
+Text = tuple[str, str, str, int]
+"""A file to write: its path, its content, its owner's name and its mode."""
+
+
+@runtime_checkable
+class WritesMany(Protocol):
+    """A transport that writes many files with one request."""
+
+    def write_all(self, files: Sequence[Text]) -> None:
+        """As `Transport.write`, for each of them."""
+
+
 @dataclass(frozen=True, slots=True)
 class Seen:
     """A file of a guest: its text, its owner's name and its mode."""
@@ -83,6 +95,15 @@ class GuestReach:
         content = self.text(file.content)
         self.transport.write(file.path, content, owner=file.owner, mode=file.mode)
 
+    def push_all(self, files: Sequence[File]) -> None:
+        """As `push`, for many files, with one request where the transport can do that."""
+        texts = [(one.path, self.text(one.content), one.owner, one.mode) for one in files]
+        if isinstance(self.transport, WritesMany):
+            self.transport.write_all(texts)
+            return
+        for path, content, owner, mode in texts:
+            self.transport.write(path, content, owner=owner, mode=mode)
+
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         """Run a command as root; its words may hold tokens."""
         return self.transport.execute([self.text(word) for word in argv], timeout=timeout)
@@ -102,21 +123,29 @@ class GuestReach:
             raise self._odd(f"{len(lines)} files instead of {len(paths)}")
         return {path: _seen(line) for path, line in zip(paths, lines, strict=True)}
 
-    def logs(self, service: str, *, follow: bool = False, lines: int = 100) -> Iterator[str]:
+    def logs(
+        self,
+        service: str,
+        *,
+        follow: bool = False,
+        lines: int = 100,
+        since: float | None = None,
+    ) -> Iterator[str]:
         """The last lines of a service's log, then new ones as they come.
 
         Raises `PlatformError` if there is no such service.
         """
         if not _NAME.fullmatch(service):
             raise PlatformError(f"{service!r} is no name of a service")
-        found, cursor = self._journal(service, f"--lines={lines}")
+        begin = [] if since is None else [f"--since=@{int(since)}"]
+        found, cursor = self._journal(service, f"--lines={lines}", *begin)
         if not found:
             self._require_unit(service)
         yield from found
         while follow:
             pause(FOLLOW_SECONDS)
-            since = f"--after-cursor={cursor}" if cursor else "--lines=all"
-            found, new = self._journal(service, since)
+            which = f"--after-cursor={cursor}" if cursor else "--lines=all"
+            found, new = self._journal(service, which)
             cursor = new or cursor
             yield from found
 
@@ -124,11 +153,12 @@ class GuestReach:
         """Close the connection."""
         self.transport.close()
 
-    def _journal(self, service: str, which: str) -> tuple[list[str], str | None]:
+    def _journal(self, service: str, *which: str) -> tuple[list[str], str | None]:
         """Lines of the journal, and the cursor after them."""
         unit = f"--unit={service}.service"
-        words = ["journalctl", "--quiet", "--no-pager", "--output=short-iso", "--show-cursor"]
-        written = self.transport.execute([*words, unit, which], timeout=60.0).stdout.splitlines()
+        words = ["journalctl", "--quiet", "--no-pager", "--output=short-iso-precise"]
+        asked = [*words, "--show-cursor", unit, *which]
+        written = self.transport.execute(asked, timeout=60.0).stdout.splitlines()
         if written and written[-1].startswith(_CURSOR):
             return written[:-1], written[-1].removeprefix(_CURSOR)
         return written, None
@@ -213,6 +243,29 @@ sync -- "$part"
 mv -fT -- "$part" "$1"
 """
 """Renames `$part`, which must have `$size` bytes, to `$1`."""
+
+WRITE_ALL = """\
+import json, os, pwd, sys, tempfile
+for path, text, owner, mode in json.load(sys.stdin):
+    folder = os.path.dirname(path)
+    os.umask(0o022)
+    os.makedirs(folder, exist_ok=True)
+    os.umask(0o077)
+    user = pwd.getpwnam(owner)
+    handle, part = tempfile.mkstemp(prefix="." + os.path.basename(path) + ".", dir=folder)
+    try:
+        with open(handle, "wb") as file:
+            file.write(text.encode())
+            file.flush()
+            os.fchown(handle, user.pw_uid, user.pw_gid)
+            os.fchmod(handle, mode)
+            os.fsync(handle)
+        os.replace(part, path)
+    except BaseException:
+        os.unlink(part)
+        raise
+"""
+"""A Python program that writes files, given as JSON (`Text`) on standard input."""
 
 LOOK = script(
     """\

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import IO
 
@@ -80,7 +81,14 @@ class LocalReach:
         except OSError as error:
             raise PlatformError(f"{place} cannot be read: {error.strerror}") from error
 
-    def logs(self, service: str, *, follow: bool = False, lines: int = 100) -> Iterator[str]:
+    def logs(
+        self,
+        service: str,
+        *,
+        follow: bool = False,
+        lines: int = 100,
+        since: float | None = None,
+    ) -> Iterator[str]:
         """The last lines of a service's log, then new ones as they come.
 
         Raises `PlatformError` if there is no such log.
@@ -93,13 +101,24 @@ class LocalReach:
                 hint=f"it has logs of: {', '.join(self._services(path.parent)) or 'none'}",
             )
         with log:
-            yield from (line.rstrip("\n") for line in deque(log, maxlen=lines))
+            older = [] if since is None else self._older(path, since)
+            yield from (line.rstrip("\n") for line in deque(chain(older, log), maxlen=lines))
             if not follow:
                 return
             yield from _until_rotated(path, log)
         while True:
             with self._open(path) or io.StringIO() as log:
                 yield from _until_rotated(path, log)
+
+    def _older(self, path: Path, since: float) -> Iterator[str]:
+        """The lines of older logs (`platforms.local.rotation`) that were written to since then."""
+        with self.acting():
+            found = [(one.stat().st_mtime, one) for one in path.parent.glob(f"{path.name}.[0-9]")]
+        for changed, one in sorted(found):
+            log = self._open(one) if changed >= since else None
+            if log is not None:
+                with log:
+                    yield from log
 
     def _services(self, folder: Path) -> list[str]:
         with self.acting():

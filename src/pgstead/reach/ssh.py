@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
 import shlex
@@ -18,7 +19,9 @@ from pgstead.reach.guest import (
     PART,
     SAY_LATE,
     SETTLE,
+    WRITE_ALL,
     GuestReach,
+    Text,
     bounded,
     ending,
     is_late,
@@ -114,6 +117,13 @@ class SshTransport:
         if done.code != 0:
             raise write_failed(self.machine, path, done)
 
+    def write_all(self, files: Sequence[Text]) -> None:
+        """Write many files with one request; they go through standard input."""
+        words = ["python3", "-c", WRITE_ALL]
+        done = self._root(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
+        if done.code != 0:
+            raise write_failed(self.machine, f"one of {len(files)} files", done)
+
     def close(self) -> None:
         """Close the connection that is kept open, if there is one."""
         if self.target.control.exists():
@@ -121,7 +131,7 @@ class SshTransport:
 
     def _root(self, argv: Sequence[str], *, timeout: float, stdin: str = "") -> Finished:
         command = remote_command(argv, timeout, root=self.target.user == "root")
-        _own_folder(self.target.sockets)
+        own_folder(self.target.sockets)
         words = [*self._client(), self.target.machine, command]
         deadline = timeout + 2 * CONNECT_SECONDS
         try:
@@ -148,10 +158,10 @@ def options(target: SshTarget) -> list[str]:
         "Port": target.port,
         "User": target.user,
         "HostKeyAlias": target.machine,
-        "UserKnownHostsFile": _path(target.known_hosts),
+        "UserKnownHostsFile": option_path(target.known_hosts),
         "GlobalKnownHostsFile": "/dev/null",
         "StrictHostKeyChecking": "yes",
-        "IdentityFile": _path(target.identity),
+        "IdentityFile": option_path(target.identity),
         "IdentitiesOnly": "yes",
         "IdentityAgent": "none",
         "PreferredAuthentications": "publickey",
@@ -228,18 +238,25 @@ def _sharing(target: SshTarget) -> dict[str, object]:
         return {"ControlMaster": "no", "ControlPath": "none"}
     return {
         "ControlMaster": "auto",
-        "ControlPath": _path(target.control),
+        "ControlPath": option_path(target.control),
         "ControlPersist": PERSIST_SECONDS,
     }
 
 
-def _path(path: Path) -> str:
+def option_path(path: Path) -> str:
     """A path as ssh_config(5) takes it: quoted, and without its percent tokens."""
     return '"{}"'.format(str(path).replace("%", "%%"))
 
 
-def _own_folder(folder: Path) -> None:
-    """Make the folder. Its owner controls the connection, so it must be the user's own."""
+def sockets_folder() -> Path:
+    """A short folder, the user's own: a socket's path has 107 bytes at most."""
+    runtime = os.environ.get("XDG_RUNTIME_DIR")
+    base = Path(runtime) if runtime else Path(tempfile.gettempdir())
+    return base / f"pgstead-ssh-{os.geteuid()}"
+
+
+def own_folder(folder: Path) -> None:
+    """Make a folder for connections' sockets. Its owner controls them: it must be the user's."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     status = folder.stat(follow_symlinks=False)
     if status.st_uid != os.geteuid() or status.st_mode & 0o077 or not stat.S_ISDIR(status.st_mode):

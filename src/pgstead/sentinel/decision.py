@@ -22,6 +22,8 @@ from pgstead.sentinel.steps import (
     PowerOff,
     Start,
     Step,
+    SwitchHostOff,
+    SwitchHostOn,
     TakeKey,
 )
 
@@ -97,7 +99,7 @@ def _about_leader(evidence: Evidence, seen: Seen) -> Step:
 
 def _about_silent(evidence: Evidence, seen: Seen, key: LeaderKey) -> Step:
     """What to do about a leader that may be off or silent."""
-    machine = seen.machine_of[key.member]
+    machine, host = seen.machine_of[key.member], seen.leaders.host
     waits = _waits_on(evidence, seen) if seen.leaders.on else _waits_off(evidence, seen)
     if waits is not None and not _is_silent(evidence, seen):
         return waits
@@ -107,7 +109,9 @@ def _about_silent(evidence: Evidence, seen: Seen, key: LeaderKey) -> Step:
         return Note(machine, seen.leaders.boot)
     if waits is not None:
         return waits
-    return PowerOff(machine, seen.leaders.boot) if seen.leaders.on else TakeKey(machine, key)
+    if not seen.leaders.on:
+        return TakeKey(machine, key)
+    return SwitchHostOff(machine, host.name) if host else PowerOff(machine, seen.leaders.boot)
 
 
 def _waits_off(evidence: Evidence, seen: Seen) -> KeepWatching | None:
@@ -147,7 +151,7 @@ def _is_silent(evidence: Evidence, seen: Seen) -> bool:
 
 def _lives(evidence: Evidence, seen: Seen) -> str:
     """Why a silent leader may be alive, or not the one that was seen to lead; empty if neither."""
-    if not evidence.boot:
+    if not evidence.boot and not seen.leaders.host:
         return "but was not seen to lead since its start, so its lease has to expire"
     if streaming := ", ".join(one.name for one in seen.others if one.streams):
         return f"but still sends WAL to {streaming}"
@@ -166,7 +170,19 @@ def _forbids(seen: Seen) -> str:
         return "asking the other members"
     if any(one.paused for one in seen.others):
         return "Patroni is paused"
-    return obstacle(seen)
+    return obstacle(seen) or _spares(seen)
+
+
+def _spares(seen: Seen) -> str:
+    """Why the leader's silent host must stay on; empty if it may be switched off, or is off."""
+    host = seen.leaders.host
+    if host is None or not seen.leaders.on:
+        return ""
+    if host.spared:
+        return f"host {host.name} does not answer, and stays on: {host.spared}"
+    if not seen.quorum_without:
+        return f"etcd would have no quorum without host {host.name}"
+    return ""
 
 
 def _is_noted(seen: Seen, machine: str) -> bool:
@@ -184,12 +200,18 @@ def _about_missed(evidence: Evidence, seen: Seen) -> Step | None:
         return None
     if seen.at - since < seen.dcs.loop_wait + ELECTION_SECONDS:
         return None
-    return next((Start(name) for name in sorted(seen.dcs.fenced) if _can_start(seen, name)), None)
+    starts = (_start(seen, name) for name in sorted(seen.dcs.fenced))
+    return next((one for one in starts if one is not None), None)
 
 
-def _can_start(seen: Seen, name: str) -> bool:
+def _start(seen: Seen, name: str) -> Start | SwitchHostOn | None:
+    """How to start a machine again; None if it is on, or cannot be started now."""
     machine = seen.machines.get(name)
-    return machine is not None and machine.on is False and name not in seen.later
+    if machine is None or machine.on is not False or name in seen.later:
+        return None
+    if machine.host is None:
+        return Start(name)
+    return SwitchHostOn(name, machine.host.name) if machine.host.can_start else None
 
 
 def _about_fenced(seen: Seen) -> Step | None:
@@ -200,6 +222,10 @@ def _about_fenced(seen: Seen) -> Step | None:
         machine = seen.machines.get(name)
         if name not in seen.machine_of.values() or (machine and machine.on):
             return Forget(name)
-        if _can_start(seen, name) and name != seen.leader_machine:
-            return Start(name)
+        if name == seen.leader_machine:
+            continue
+        if start := _start(seen, name):
+            return start
+        if machine and machine.on is False and machine.host and not machine.host.can_start:
+            return Forget(name, machine.host.name)
     return None

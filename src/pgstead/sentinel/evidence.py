@@ -20,7 +20,8 @@ class Evidence:
     `boot` is the machine's boot that was seen to lead: after it had been seen to run, the lease
     was renewed. `ends` is when the lease ends at the latest, by what was read. `off` counts the
     last looks in a row that found the machine off and the lease not renewed, `silent` those in
-    which it ran, at that boot, and neither answered nor renewed; `silent_from` is when they began.
+    which it ran, at that boot or on a silent host, and neither answered nor renewed; `silent_from`
+    is when they began.
     `leaderless` is since when no look found a leader on a machine that may run.
     """
 
@@ -61,7 +62,7 @@ def _is_renewed(known: Evidence, seen: Seen) -> bool:
 def _watched(known: Evidence, seen: Seen) -> Evidence:
     """Add what this look tells about the machine's boot."""
     machine, lease = seen.leaders, seen.dcs.lease if seen.dcs else None
-    if not machine.on:
+    if not machine.on or machine.host:
         return known
     if machine.boot != known.running:
         return replace(known, boot="", running=machine.boot, running_from=seen.until)
@@ -77,7 +78,8 @@ def _counted(known: Evidence, seen: Seen, *, renewed: bool) -> Evidence:
     ends = known.ends if end is None else max(end, known.ends or end)
     off = known.off + 1 if machine.on is False and not renewed else 0
     quiet = seen.leader_answers is False and not renewed and is_overdue(seen)
-    if not (quiet and machine.on and machine.boot == known.boot):
+    same = machine.boot == known.boot or machine.host is not None
+    if not (quiet and machine.on and same):
         return replace(known, ends=ends, off=off, silent=0)
     begun = known.silent_from if known.silent else seen.at
     return replace(known, ends=ends, off=off, silent=known.silent + 1, silent_from=begun)

@@ -8,11 +8,20 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from pgstead.errors import PgsteadError, Refused
-from pgstead.platforms.base import Power
+from pgstead.platforms.base import Power, SwitchesHosts
 from pgstead.sentinel.events import Log
 from pgstead.sentinel.holding import Hold
 from pgstead.sentinel.observation import LeaderKey
-from pgstead.sentinel.steps import Forget, Intervention, Note, PowerOff, Start, TakeKey
+from pgstead.sentinel.steps import (
+    Forget,
+    Intervention,
+    Note,
+    PowerOff,
+    Start,
+    SwitchHostOff,
+    SwitchHostOn,
+    TakeKey,
+)
 
 REST_SECONDS = 10
 """Seconds after a fencing without another one: several times what a promotion takes."""
@@ -73,7 +82,7 @@ class Fencer:
             try:
                 self.log.done(self._do(step))
             except PgsteadError as error:
-                if isinstance(step, Start):
+                if isinstance(step, Start | SwitchHostOn):
                     self._failed[step.machine] = self.clock()
                 self.log.failed(error.message)
 
@@ -92,14 +101,26 @@ class Fencer:
         if isinstance(step, Start):
             self.platform.start(step.machine)
             return f"{step.machine} is running again"
+        if isinstance(step, SwitchHostOff | SwitchHostOn):
+            return self._switch(step)
         if isinstance(step, Note):
             return _guarded(
                 self.keys.note(step.machine, step.boot),
                 f"noted in etcd: {step.machine} is being fenced",
             )
-        return _guarded(
-            self.keys.forget(step.machine), f"removed the note about {step.machine} from etcd"
-        )
+        done = f"removed the note about {step.machine} from etcd"
+        if step.host:
+            done = f"host {step.host} stays off until somebody switches it on"
+        return _guarded(self.keys.forget(step.machine), done)
+
+    def _switch(self, step: SwitchHostOff | SwitchHostOn) -> str:
+        if not isinstance(self.platform, SwitchesHosts):
+            raise Refused("this platform switches no hosts")
+        if isinstance(step, SwitchHostOff):
+            self.platform.switch_host_off(step.machine)
+            return f"host {step.host} is off"
+        self.platform.switch_host_on(step.machine)
+        return f"host {step.host} was switched on; {step.machine} starts when it has booted"
 
     def _must_be_off(self, machine: str) -> None:
         if self.platform.power(machine).on:
@@ -115,12 +136,15 @@ def _guarded(done: bool, words: str) -> str:  # noqa: FBT001 - the result of a t
 def _words(step: Intervention) -> str:
     if isinstance(step, PowerOff):
         return f"power off {step.machine}, boot {step.boot}"
+    if isinstance(step, SwitchHostOff | SwitchHostOn):
+        why = f"off, with everything on it: {step.machine} is silent"
+        return f"switch host {step.host} {why if isinstance(step, SwitchHostOff) else 'on again'}"
     if isinstance(step, TakeKey):
         return f"take the leader's key from {step.key.member}: {step.machine} is off"
     if isinstance(step, Start):
         return f"start {step.machine} again"
     if isinstance(step, Note):
-        which = f"boot {step.boot}" if step.boot else "which is off"
-        return f"prepare to fence {step.machine}, {which}"
+        which = f", boot {step.boot}" if step.boot else ""
+        return f"prepare to fence {step.machine}{which}"
     assert isinstance(step, Forget)  # noqa: S101 - the last of them
     return f"end the fencing of {step.machine}"

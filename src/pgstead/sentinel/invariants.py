@@ -8,7 +8,16 @@ from pgstead.errors import Refused
 from pgstead.sentinel.evidence import Evidence, is_overdue
 from pgstead.sentinel.observation import Seen
 from pgstead.sentinel.promotion import obstacle
-from pgstead.sentinel.steps import Intervention, Note, PowerOff, Start, Step, TakeKey
+from pgstead.sentinel.steps import (
+    Intervention,
+    Note,
+    PowerOff,
+    Start,
+    Step,
+    SwitchHostOff,
+    SwitchHostOn,
+    TakeKey,
+)
 
 
 class Unsafe(Refused):
@@ -37,12 +46,12 @@ def _rules(
     yield "nothing is done while Patroni is paused", not dcs.paused
     yield "nothing is done while a command changes the stack", not seen.held
     yield "only one sentinel acts", dcs.active_sentinel == me
-    if isinstance(step, Start):
+    if isinstance(step, Start | SwitchHostOn):
         led = seen.leader_machine not in (None, step.machine)
         since = evidence.leaderless
         tried = since is not None and seen.at - since > dcs.loop_wait
         yield "a machine is started once another leads, or nobody could be elected", led or tried
-    if isinstance(step, Note | PowerOff | TakeKey):
+    if isinstance(step, Note | PowerOff | SwitchHostOff | TakeKey):
         yield "only the leader's machine is fenced", step.machine == seen.leader_machine
         yield "there is a pause after each fencing", not dcs.resting
         yield "Patroni's own rule lets another member take over", not obstacle(seen)
@@ -59,6 +68,17 @@ def _rules(
             "a machine is noted in etcd before it is powered off",
             dcs.fenced.get(step.machine) == step.boot,
         )
+    if isinstance(step, SwitchHostOff):
+        host = seen.leaders.host
+        silent = host is not None and host.name == step.host
+        yield "only a host that does not answer is switched off", silent
+        yield (
+            "a host is switched off only if the user agreed, and never the sentinel's own",
+            host is not None and not host.spared,
+        )
+        yield "etcd keeps its quorum without the host", seen.quorum_without is True
+        yield "a machine is noted in etcd before its host is off", step.machine in dcs.fenced
+    if isinstance(step, PowerOff | SwitchHostOff):
         lives = any(one.streams or one.failsafe for one in seen.others)
         yield "a leader that sends WAL, or leads in failsafe mode, is not powered off", not lives
     if isinstance(step, TakeKey):

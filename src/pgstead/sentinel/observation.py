@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
 
+from pgstead.platforms.base import SilentHost
+
 PATRONIS_LAG = 1048576
 """Patroni's `maximum_lag_on_failover` where none is given (patroni.global_config)."""
 
@@ -116,12 +118,13 @@ class Member:
 class Machine:
     """A machine as its platform sees it: `on` is None where the platform cannot tell.
 
-    `boot` differs after every start.
+    `boot` differs after every start. With a silent `host`, `on` is whether the host has power.
     """
 
     on: bool | None
     boot: str = ""
     reason: str = ""
+    host: SilentHost | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +135,8 @@ class Seen:
     was off with what etcd held then. `dcs` is None where etcd has no quorum, and `trouble` says
     why. `members` are the Patroni members by name where they were asked; `machine_of` names
     their machines. `held` says who else works on the stack, `later` which machines could not be
-    started a moment ago.
+    started a moment ago. `quorum_without` is whether etcd keeps its quorum without the leader's
+    host; None if that was not looked at.
     """
 
     at: float
@@ -144,6 +148,7 @@ class Seen:
     held: str = ""
     trouble: str = ""
     later: frozenset[str] = frozenset()
+    quorum_without: bool | None = None
 
     @property
     def key(self) -> LeaderKey | None:

@@ -26,7 +26,7 @@ The leader's is shorter, since it is asked several times before its silence coun
 POWER_SECONDS = 2.0
 """Timeout for asking a platform whether machines are on: a hypervisor's host may hang."""
 
-TOO_LATE = Machine(None, reason=f"its platform did not answer within {POWER_SECONDS:.0f} s")
+TOO_LATE = Machine(None, reason="its platform did not answer in time")
 
 T = TypeVar("T")
 
@@ -40,13 +40,17 @@ class PowerReader(Protocol):
 
 @dataclass(slots=True)
 class Observer:
-    """Looks at one cluster. `later` gives the machines that are not to be started yet."""
+    """Looks at one cluster. `later` gives the machines that are not to be started yet.
+
+    `power_seconds` is how long a look waits for the platform.
+    """
 
     target: Target
     store: Store
     platform: PowerReader
     hold: Hold
     later: Callable[[], frozenset[str]] = frozenset
+    power_seconds: float = POWER_SECONDS
     clock: Callable[[], float] = time.monotonic
     late: dict[str, Future[Machine]] = field(default_factory=dict, init=False)
     pool: ThreadPoolExecutor = field(init=False)
@@ -72,6 +76,7 @@ class Observer:
             held=self.hold.holder(),
             trouble=trouble,
             later=self.later(),
+            quorum_without=self._quorum_without(dcs, powers) if dcs else None,
         )
 
     def close(self) -> None:
@@ -112,7 +117,7 @@ class Observer:
         """
         late = {name for name, one in self.late.items() if not one.done()}
         asked = {n: self.pool.submit(self._power, n) for n in machines if n not in late}
-        wait_for(asked.values(), POWER_SECONDS)
+        wait_for(asked.values(), self.power_seconds)
         known = {name: one.result() for name, one in asked.items() if one.done()}
         self.late.update({name: one for name, one in asked.items() if not one.done()})
         return {name: known.get(name, TOO_LATE) for name in machines}
@@ -122,7 +127,17 @@ class Observer:
             power = self.platform.power(machine)
         except PgsteadError as error:
             return Machine(None, reason=error.message)
-        return Machine(power.on, power.boot)
+        return Machine(power.on, power.boot, host=power.host)
+
+    def _quorum_without(self, dcs: Dcs, powers: Mapping[str, Machine]) -> bool | None:
+        """Whether enough etcd members elsewhere know a leader; asked only if the host is silent."""
+        leader = next((one for one in self.target.members if _leads(one, dcs)), None)
+        machine = powers.get(leader.machine) if leader else None
+        if leader is None or machine is None or not machine.on or machine.host is None:
+            return None
+        elsewhere = [one for one in self.target.endpoints if one[0] != leader.address]
+        healthy = self.pool.map(lambda one: self.store.client.health(*one).ok, elsewhere)
+        return 2 * sum(healthy) > len(self.target.endpoints)
 
     def _gathered(
         self, ask: Callable[[str], T], names: Iterable[str]
@@ -130,6 +145,10 @@ class Observer:
         """Ask about all of them in parallel; calling the result waits for the answers."""
         asked = {name: self.pool.submit(ask, name) for name in names}
         return lambda: {name: one.result() for name, one in asked.items()}
+
+
+def _leads(place: Place, dcs: Dcs) -> bool:
+    return dcs.leader is not None and dcs.leader.member == place.name
 
 
 def _asked(place: Place, target: Target, *, leads: bool) -> Member:

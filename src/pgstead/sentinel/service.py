@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -45,6 +45,18 @@ class StackLocation:
     stack_id: str
     program: int = 0
 
+    @classmethod
+    def of(cls, platform: LocalPlatform, stack: str, stack_id: str) -> StackLocation:
+        """Where that platform has a stack."""
+        program = int(Path(__file__).stat().st_mtime)
+        return cls(str(platform.places.root.parent), stack, stack_id, program)
+
+    def platform(self) -> LocalPlatform:
+        """The stack's platform, for a service that runs as the servers' user."""
+        from pgstead.platforms.local import LocalPlatform  # noqa: PLC0415 - for services alone
+
+        return LocalPlatform(_Settings(Path(self.folder)), self.stack, self.stack_id)
+
 
 def machines(
     platform: LocalPlatform, members: Sequence[Machine], stack: str, stack_id: str
@@ -53,8 +65,7 @@ def machines(
     found = targets(group(members))
     if not found:
         return ()
-    program = int(Path(__file__).stat().st_mtime)
-    location = StackLocation(str(platform.places.root.parent), stack, stack_id, program)
+    location = StackLocation.of(platform, stack, stack_id)
     names = [NAME] if len(found) == 1 else [f"{NAME}-{one.scope}" for one in found]
     python = str(platform.python)
     return tuple(
@@ -79,16 +90,7 @@ def machine(
         address="",
         software=Software(
             directories=(Directory(STATE),),
-            files=(
-                File(
-                    CONFIG,
-                    json.dumps(content, indent=1) + "\n",
-                    mode=0o600,
-                    secret=True,
-                    on_change=OnChange.RESTART,
-                    service=NAME,
-                ),
-            ),
+            files=(settings_file(CONFIG, content, NAME),),
             services=(
                 Service(
                     name=NAME,
@@ -99,6 +101,12 @@ def machine(
         ),
         membership=Watcher(target.scope),
     )
+
+
+def settings_file(place: str, content: Mapping[str, Any], service: str) -> File:
+    """Everything that a service needs to know, as JSON; it restarts when that changes."""
+    text = json.dumps(content, indent=1) + "\n"
+    return File(place, text, mode=0o600, secret=True, on_change=OnChange.RESTART, service=service)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,12 +122,10 @@ class _Settings:
 
 def run(config: Path) -> None:
     """Watch the cluster of that file until told to stop. Raises `StateError` for a wrong file."""
-    from pgstead.platforms.local import LocalPlatform  # noqa: PLC0415 - for the service alone
-    from pgstead.sentinel.watching import watch  # noqa: PLC0415 - as above
+    from pgstead.sentinel.watching import watch  # noqa: PLC0415 - for the service alone
 
     said = _read(config)
-    location = StackLocation(**said["stage"])
-    platform = LocalPlatform(_Settings(Path(location.folder)), location.stack, location.stack_id)
+    platform = StackLocation(**said["stage"]).platform()
     hold, log = FileHold(Path(said["hold"])), Log(Path(said["events"]))
     watch(Target.from_json(said["target"]), platform, hold, log)
 

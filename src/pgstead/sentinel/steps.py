@@ -36,6 +36,14 @@ class PowerOff:
 
 
 @dataclass(frozen=True, slots=True)
+class SwitchHostOff:
+    """Take the power of the machine's silent host away, with everything on it, and verify that."""
+
+    machine: str
+    host: str
+
+
+@dataclass(frozen=True, slots=True)
 class TakeKey:
     """Delete the leader's key, since its machine is off; only if the key has not changed."""
 
@@ -51,11 +59,23 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
-class Forget:
-    """Remove the note about a machine that is running again, or left the stack."""
+class SwitchHostOn:
+    """Switch the host of a fenced machine on again; its servers start when it has booted."""
 
     machine: str
+    host: str
 
 
-Intervention = Note | PowerOff | TakeKey | Start | Forget
+@dataclass(frozen=True, slots=True)
+class Forget:
+    """Remove the note about a machine that is running again, or left the stack.
+
+    Also about one on a `host` that is off, and that only somebody else can switch on.
+    """
+
+    machine: str
+    host: str = ""
+
+
+Intervention = Note | PowerOff | SwitchHostOff | TakeKey | Start | SwitchHostOn | Forget
 Step = KeepWatching | Intervention

@@ -29,7 +29,7 @@ from pgstead.sentinel.events import Log
 from pgstead.sentinel.fencing import Fencer, PowerControl
 from pgstead.sentinel.holding import Hold
 from pgstead.sentinel.invariants import Unsafe
-from pgstead.sentinel.observer import Observer
+from pgstead.sentinel.observer import POWER_SECONDS, Observer
 from pgstead.sentinel.steps import KeepWatching
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Target
@@ -62,12 +62,25 @@ class Bell:
         pause(0)
 
 
-def watch(target: Target, platform: PowerControl, hold: Hold, log: Log) -> None:
+def name_of_this() -> str:
+    """A name for a sentinel, which no other one has."""
+    return f"{socket.gethostname()}-{secrets.token_hex(4)}"
+
+
+def watch(
+    target: Target,
+    platform: PowerControl,
+    hold: Hold,
+    log: Log,
+    name: str | None = None,
+    *,
+    power_seconds: float = POWER_SECONDS,
+) -> None:
     """Watch a cluster until `waiting.interruption` is set; then let another sentinel act."""
-    me = f"{socket.gethostname()}-{secrets.token_hex(4)}"
+    me = name or name_of_this()
     store = Store(target, me)
     fencer = Fencer(store, platform, hold, log)
-    observer = Observer(target, store, platform, hold, fencer.later)
+    observer = Observer(target, store, platform, hold, fencer.later, power_seconds)
     bell = Bell()
     log.done(f"the sentinel {me} watches {target.scope}")
     try:

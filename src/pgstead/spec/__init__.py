@@ -31,6 +31,7 @@ from pgstead.spec.models import (
     Setting,
     Text,
     Version,
+    VirtualIp,
 )
 from pgstead.spec.parsing import parse
 from pgstead.spec.settings import (
@@ -80,6 +81,7 @@ __all__ = [
     "TreePath",
     "UnknownName",
     "Version",
+    "VirtualIp",
     "expand",
     "from_tree",
     "interpolate",

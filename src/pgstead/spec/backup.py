@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Literal
+from urllib.parse import SplitResult, urlsplit
 
 from pydantic import AfterValidator, Field, model_validator
 
@@ -32,11 +34,37 @@ def _days(value: str) -> str:
 Pause = Annotated[Duration, AfterValidator(_minutes)]
 
 
+def _server(endpoint: str) -> SplitResult:
+    return urlsplit(endpoint if "//" in endpoint else f"https://{endpoint}")
+
+
+def _with_tls(endpoint: str) -> str:
+    server = _server(endpoint)
+    if server.scheme != "https" or not server.hostname or server.port == 0:
+        raise ValueError("must be the address of a server with TLS, e.g. https://s3.example.org")
+    return endpoint
+
+
+_BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
+_OLD_BUCKET = re.compile(r"[A-Za-z0-9._-]{3,255}")
+"""Amazon's first buckets, and those of some other servers, have such names. No host has."""
+
+
+def _bucket(value: str) -> str:
+    if "/" in value:
+        raise ValueError("must be the bucket's name alone; `prefix` is for a path in it")
+    if not _OLD_BUCKET.fullmatch(value):
+        raise ValueError("must have 3 to 63 lower-case letters, digits, dots and hyphens")
+    return value
+
+
 class S3(Model):
     """A bucket of S3, or of anything that speaks its language."""
 
-    bucket: Line = Field(description="The bucket; it must exist.")
-    endpoint: Line = Field(
+    bucket: Annotated[Line, AfterValidator(_bucket)] = Field(
+        description="The bucket; it must exist."
+    )
+    endpoint: Annotated[Line, AfterValidator(_with_tls)] = Field(
         description="The server, e.g. https://s3.example.org, with a port where it has its own."
     )
     region: Line = Field("us-east-1", description="The region; many other servers take any.")
@@ -52,6 +80,18 @@ class S3(Model):
         None,
         description="Certificate of the authority that the server's is checked against, in PEM.",
     )
+
+    @model_validator(mode="after")
+    def _is_a_host(self) -> S3:
+        if not self.path_style and not _BUCKET.fullmatch(self.bucket):
+            words = "must have 3 to 63 lower-case letters, digits, dots and hyphens"
+            raise Problems([(("bucket",), f"{words}, to be part of a host's name")])
+        return self
+
+    @property
+    def server(self) -> SplitResult:
+        """The parts of the server's address."""
+        return _server(self.endpoint)
 
 
 class Repository(Model):

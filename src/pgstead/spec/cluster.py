@@ -12,8 +12,10 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
 
-from pgstead.membership import API_PORT, READ_ONLY_PORT, STATISTICS_PORT
-from pgstead.spec import scalars
+from pgstead.membership import METRICS_PORT, POOLER, POOLER_PORT, STATISTICS_PORT
+from pgstead.spec import databases, scalars
+from pgstead.spec.access import AccessRule, shut_out
+from pgstead.spec.databases import Databases, Roles, Slots
 from pgstead.spec.machines import (
     BalancerMachine,
     Download,
@@ -32,10 +34,12 @@ from pgstead.spec.models import (
     Network,
     Port,
     PostgresName,
+    PostgresNames,
     Problems,
     Setting,
     Text,
     Version,
+    VirtualIp,
 )
 from pgstead.spec.parameters.known import PATRONIS_LEAST, fixed
 from pgstead.spec.parameters.lists import with_texts
@@ -155,9 +159,44 @@ class Postgres(Model):
             " that Patroni, the standbys and pgstead itself need before them."
         ),
     )
+    access: tuple[AccessRule, ...] = Field(
+        (),
+        description=(
+            "Who may connect, in place of allowed_networks; nobody else may. pgstead adds what"
+            " Patroni, the standbys and pgstead itself need."
+        ),
+    )
     application: Application = Field(
         default_factory=Application,
         description="The role and the database made for an application.",
+    )
+    roles: Roles = Field(
+        {},
+        description=(
+            "More roles, by name. One that leaves the file stays on the servers; `drop: true`"
+            " removes it."
+        ),
+    )
+    extensions: PostgresNames = Field(
+        (),
+        description=(
+            "Extensions to install on all members, e.g. [vector]; `databases` says where they are"
+            " created. Those of databases need not be repeated."
+        ),
+    )
+    databases: Databases = Field(
+        {},
+        description=(
+            "More databases, by name, or more about the application's. One that leaves the file"
+            " stays on the servers; `drop: true` removes it."
+        ),
+    )
+    slots: Slots = Field(
+        {},
+        description=(
+            "Logical replication slots, by name, which are made and kept when the primary changes."
+            " They need wal_level: logical, which is then the default."
+        ),
     )
     use_pg_rewind: bool = Field(
         True,
@@ -247,7 +286,9 @@ class ReadOnly(Model):
     """The endpoint for reading from standbys."""
 
     enabled: bool = Field(True, description="Whether it is served.")
-    port: Port = Field(READ_ONLY_PORT, description="Its port.")
+    port: Port | None = Field(
+        None, description="Its port. By default 5433, on the platform hosts 5001."
+    )
     fallback: Literal["none", "primary"] = Field(
         "none",
         description=(
@@ -264,7 +305,9 @@ class Api(Model):
     """The endpoint for the primary's Patroni API."""
 
     enabled: bool = Field(True, description="Whether it is served.")
-    port: Port = Field(API_PORT, description="Its port.")
+    port: Port | None = Field(
+        None, description="Its port. By default 4443, on the platform hosts 4444."
+    )
 
 
 class Statistics(Model):
@@ -274,14 +317,70 @@ class Statistics(Model):
     port: Port = Field(STATISTICS_PORT, description="Its port.")
 
 
+class Pooler(Model):
+    """A connection pooler, PgBouncer, in front of HAProxy."""
+
+    port: Port = Field(POOLER_PORT, description="Its port, which leads to the primary.")
+    mode: Literal["auto", "transaction", "session"] = Field(
+        "auto",
+        description=(
+            "How long a client keeps a server's connection. auto: for a transaction if the"
+            " installed PgBouncer is 1.21 or newer, else for its session."
+        ),
+    )
+    pool_size: int = Field(
+        20, ge=1, le=10_000, description="Connections to the server for each role and database."
+    )
+    max_clients: int = Field(
+        2000, ge=1, le=100_000, description="Maximum number of clients at the same time."
+    )
+
+
+class Metrics(Model):
+    """Metrics of all servers for Prometheus, through the load balancers."""
+
+    port: Port = Field(METRICS_PORT, description="Port of the load balancers that serves them.")
+
+
 class LoadBalancer(Model):
-    """The load balancers: port 5432 leads to the primary."""
+    """The load balancers, which lead clients to the primary."""
 
     members: int = Field(1, ge=0, le=9, description="Number of load balancers; 0 for none.")
+    port: Port | None = Field(
+        None,
+        description="Port that leads to the primary. By default 5432, on the platform hosts 5000.",
+    )
+    virtual_ip: VirtualIp | None = Field(
+        None,
+        description=(
+            "A free IPv4 address that one of the load balancers holds, and another takes"
+            " over if that fails, e.g. 10.0.0.100. It may have a prefix length. Not on the"
+            " platforms local and openstack."
+        ),
+    )
     read_only: ReadOnly = Field(default_factory=ReadOnly, description="The endpoint for reading.")
     api: Api = Field(default_factory=Api, description="The endpoint for the primary's Patroni API.")
     statistics: Statistics = Field(
         default_factory=Statistics, description="HAProxy's page of statistics."
+    )
+    allow_from: tuple[Network, ...] | None = Field(
+        None,
+        min_length=1,
+        description="Networks whose clients may connect, e.g. [10.0.0.0/8]. By default any.",
+    )
+    pooler: Pooler | None = Field(
+        None,
+        description=(
+            "A connection pooler beside each load balancer: `{}` for the defaults. Clients keep"
+            " their connection when the primary changes."
+        ),
+    )
+    metrics: Metrics | None = Field(
+        None,
+        description=(
+            "Metrics of all servers for Prometheus, for one password: `{}` for the defaults;"
+            " see `pgstead metrics`."
+        ),
     )
     max_connections: int | None = Field(
         None,
@@ -343,16 +442,16 @@ class Cluster(Model):
 Finding = tuple[TreePath, str]
 """The path of a field below `cluster`, and what is wrong with it."""
 
-PRIMARY_PORT = 5432
-
 _LEAST_KEPT = 16
 """For `wal_keep_size`, in MB. Lower values were always accepted, so that they cause a warning only.
 """
 
-_ROLES = ("postgres", "replicator", "rewind", "public", "none")
-"""The cluster's own roles, and words that PostgreSQL reserves (`IsReservedName`, roleSpecs)."""
+DEFAULT_CONNECTIONS = 100
+"""PostgreSQL's default for `max_connections`."""
 
-_DATABASES = ("postgres", "template0", "template1")
+OWN_ROLES = ("postgres", "replicator", "rewind")
+"""The roles that Patroni, the standbys and pgstead log in as."""
+
 _OFF = ("off", "false", "no", "0")
 
 
@@ -361,9 +460,14 @@ def refusals(cluster: Cluster) -> Iterator[Finding]:
     yield from _under("postgres", _replication(cluster.postgres))
     yield from _under("postgres", _parameters(cluster.postgres))
     yield from _under("postgres", _application(cluster.postgres))
+    yield from _under("postgres", _slots(cluster.postgres))
     yield from _under("timings", _timings(cluster))
     yield from _under("etcd", _compaction(cluster))
-    yield from _under("load_balancer", _ports(cluster.load_balancer))
+    yield from _under("load_balancer", _virtual_ip(cluster.load_balancer))
+    if cluster.load_balancer.metrics and not cluster.load_balancer.members:
+        yield ("load_balancer", "metrics"), "needs a load balancer, which serves them; members is 0"
+    if cluster.load_balancer.pooler and cluster.postgres.application.role == POOLER:
+        yield ("postgres", "application", "role"), f"{POOLER} is the connection pooler's own role"
 
 
 def risks(cluster: Cluster) -> Iterator[Finding]:
@@ -380,6 +484,8 @@ def risks(cluster: Cluster) -> Iterator[Finding]:
         if name.lower() == "wal_keep_size" and size.isdecimal() and int(size) < _LEAST_KEPT:
             words = f"is less than {_LEAST_KEPT}MB: Patroni uses its own default instead, 128MB"
             yield ("postgres", "parameters", name), words
+    yield from _under("load_balancer", _large_pools(cluster))
+    yield from _under("postgres", _rules(cluster))
     if cluster.postgres.replication and cluster.postgres.maximum_lag_on_failover is not None:
         words = (
             "has no effect while replication is synchronous: only a standby with every confirmed"
@@ -420,7 +526,7 @@ def _parameters(postgres: Postgres) -> Iterator[Finding]:
     for name, value in postgres.parameters.items():
         lower = name.lower()
         path = ("parameters", name)
-        reason = _managed(lower) or _unsafe(lower, value, postgres)
+        reason = _managed(lower, value) or _unsafe(lower, value, postgres)
         if lower in seen:
             yield path, "this parameter is given twice, in different case"
         elif reason:
@@ -428,9 +534,11 @@ def _parameters(postgres: Postgres) -> Iterator[Finding]:
         seen.add(lower)
 
 
-def _managed(name: str) -> str | None:
+def _managed(name: str, value: object) -> str | None:
     if not all(character.isalnum() or character in "_." for character in name) or not name:
         return "is not the name of a PostgreSQL parameter"
+    if (name, str(value).lower()) == ("password_encryption", "scram-sha-256"):
+        return None  # what holds anyway
     found = fixed(name)
     return None if found is None else f"is set by {found.owner}: {found.why}"
 
@@ -448,12 +556,23 @@ def _unsafe(name: str, value: object, postgres: Postgres) -> str | None:
     return None
 
 
+def _slots(postgres: Postgres) -> Iterator[Finding]:
+    for name, value in postgres.parameters.items():
+        if postgres.slots and name.lower() == "wal_level" and str(value).lower() != "logical":
+            yield ("parameters", name), "must be logical: slots need it"
+
+
 def _application(postgres: Postgres) -> Iterator[Finding]:
     role, database = postgres.application.role, postgres.application.database
-    if role in _ROLES or role.startswith("pg_"):
+    if databases.is_reserved(role, OWN_ROLES):
         yield ("application", "role"), f"the role {role} is reserved for PostgreSQL and the cluster"
-    if database in _DATABASES:
+    if database in databases.OWN_DATABASES:
         yield ("application", "database"), f"the database {database} is reserved for PostgreSQL"
+    yield from databases.refusals(postgres.roles, postgres.databases, (*OWN_ROLES, POOLER))
+    if role in postgres.roles and postgres.roles[role].drop:
+        yield ("roles", role, "drop"), "`application` wants this role"
+    if database in postgres.databases and postgres.databases[database].drop:
+        yield ("databases", database, "drop"), "`application` wants this database"
 
 
 def _timings(cluster: Cluster) -> Iterator[Finding]:
@@ -485,15 +604,15 @@ def _compaction(cluster: Cluster) -> Iterator[Finding]:
         yield ("auto_compaction_retention",), "must be a time span, e.g. 1h"
 
 
-def _ports(balancer: LoadBalancer) -> Iterator[Finding]:
-    taken = {PRIMARY_PORT: "the primary's"}
-    for key in ("read_only", "api", "statistics"):
-        part = getattr(balancer, key)
-        if not part.enabled:
-            continue
-        if part.port in taken:
-            yield (key, "port"), f"{part.port} is already {taken[part.port]} port"
-        taken.setdefault(part.port, f"{key}'s")
+def _virtual_ip(balancer: LoadBalancer) -> Iterator[Finding]:
+    if balancer.virtual_ip is not None and balancer.members < 2:  # noqa: PLR2004 - one and another
+        yield (
+            ("virtual_ip",),
+            (
+                "needs at least 2 load balancers, so that another one can take the address over;"
+                f" members is {balancer.members}"
+            ),
+        )
 
 
 def _few_etcd(members: int) -> Iterator[Finding]:
@@ -522,6 +641,48 @@ def _small_disk(etcd: Etcd) -> Iterator[Finding]:
                 " etcd; use twice the quota, since defragmenting makes a copy"
             ),
         )
+
+
+def _rules(cluster: Cluster) -> Iterator[Finding]:
+    """Roles that cannot connect, and networks that a load balancer hides."""
+    postgres, balancer = cluster.postgres, cluster.load_balancer
+    roles = [name for name, role in postgres.roles.items() if role.login and not role.drop]
+    if not postgres.pg_hba:
+        for role in shut_out(postgres.access, [postgres.application.role, *roles]):
+            yield ("access",), f"no rule lets the role {role} in"
+    if balancer.members and balancer.allow_from is None:
+        for at, rule in enumerate(postgres.access):
+            if rule.networks:
+                yield (
+                    ("access", at, "from"),
+                    (
+                        "holds for direct connections alone: through a load balancer, clients come"
+                        " from anywhere; see load_balancer.allow_from"
+                    ),
+                )
+
+
+def _large_pools(cluster: Cluster) -> Iterator[Finding]:
+    """One role and one database fill a pool on each load balancer."""
+    balancer = cluster.load_balancer
+    if balancer.pooler is None:
+        return
+    limit = given_connections(cluster.postgres.parameters.items())
+    needed = balancer.pooler.pool_size * balancer.members
+    if limit.isdecimal() and needed >= int(limit):
+        yield (
+            ("pooler", "pool_size"),
+            (
+                f"{needed} connections by {balancer.members} load balancers are more than"
+                f" PostgreSQL takes: max_connections is {limit}"
+            ),
+        )
+
+
+def given_connections(parameters: Iterable[tuple[str, object]]) -> str:
+    """`max_connections` as those parameters have it, or PostgreSQL's default."""
+    given = (str(value) for name, value in parameters if name.lower() == "max_connections")
+    return next(given, str(DEFAULT_CONNECTIONS))
 
 
 def _few_senders(postgres: Postgres) -> Iterator[Finding]:

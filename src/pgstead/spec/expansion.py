@@ -6,13 +6,21 @@ of the others as they are.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from pydantic import BaseModel
+from pydantic import BaseModel, SecretStr
 
-from pgstead.spec.cluster import Cluster, LoadBalancer
+from pgstead.membership import API_PORT, ETCD_PORT, NUMBERS_PORT, POSTGRES_PORT, READ_ONLY_PORT
+from pgstead.spec.cluster import (
+    DEFAULT_CONNECTIONS,
+    Cluster,
+    Finding,
+    LoadBalancer,
+    given_connections,
+)
+from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.machines import EtcdMachine, PostgresMachine, Sizes, data_size, os_size
 from pgstead.spec.models import Setting
@@ -26,9 +34,22 @@ NAMESPACE = "/service/"
 ETCD_USER = "patroni"
 SENTINEL = "sentinel"
 SENTINEL_PASSWORD = "etcd-sentinel"  # noqa: S105 - a name
+POOLER_PASSWORD = "pooler"  # noqa: S105 - a name
+METRICS_PASSWORD = "metrics"  # noqa: S105 - a name
 DEFAULT_LAG = 1_048_576
-DEFAULT_CONNECTIONS = 100
-"""PostgreSQL's default for `max_connections`."""
+SHARING = frozenset({"hosts"})
+"""Kinds of platforms where load balancers share their hosts with PostgreSQL and etcd."""
+
+_SERVERS = {
+    ETCD_PORT: "etcd's",
+    2380: "etcd's",
+    POSTGRES_PORT: "PostgreSQL's",
+    API_PORT: "Patroni's",
+}
+"""The ports of the servers that may share a load balancer's host."""
+
+MOST_BALANCERS = 9
+"""The limit of `load_balancer.members`."""
 
 SESSIONS = 1000
 SPARE_SESSIONS = 100
@@ -38,6 +59,38 @@ SPARE_SESSIONS = 100
 def is_watched(cluster: Cluster, sentinel: Sentinel) -> bool:
     """Whether a sentinel may watch the cluster: it needs another member that can lead."""
     return sentinel.enabled and cluster.postgres.members > 1
+
+
+def fitted(cluster: Cluster, platform: Platform) -> Cluster:
+    """The cluster with the defaults that depend on the platform: a load balancer on each host."""
+    balancer = cluster.load_balancer
+    if not isinstance(platform, HostsPlatform) or "members" in balancer.model_fields_set:
+        return cluster
+    members = min(len(platform.hosts), MOST_BALANCERS)
+    wider = balancer.model_copy(update={"members": members})
+    return cluster.model_copy(update={"load_balancer": wider})
+
+
+def crowded(cluster: Cluster, platform: Platform) -> Iterator[tuple[TreePath, str]]:
+    """Which members, by their path below `cluster`, have no host of their own, in words."""
+    if not isinstance(platform, HostsPlatform):
+        return
+    hosts = len(platform.hosts)
+    there = "there is 1" if hosts == 1 else f"there are {hosts}"
+    parts = {
+        "postgres": (cluster.postgres.members, "PostgreSQL servers"),
+        "etcd": (cluster.etcd.members, "etcd members"),
+        "load_balancer": (cluster.load_balancer.members, "load balancers"),
+    }
+    for part, (members, what) in parts.items():
+        if members > hosts:
+            yield (
+                (part, "members"),
+                (
+                    f"{members} {what} need {members} hosts, and {there} in platform.hosts: two of"
+                    " a kind on one host would fail together"
+                ),
+            )
 
 
 def modules_of(
@@ -157,6 +210,8 @@ def _sentinel(stack: str) -> dict[str, Tree]:
 
 def _patroni(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[str, Tree]:
     balancers = [_output(one, "ip") for one in balancer_names(cluster)]
+    if cluster.load_balancer.virtual_ip is not None:
+        balancers.append(_output(balancer_names(cluster)[0], "virtual_ip"))
     return {
         "source": "patroni-server",
         "name": name,
@@ -170,6 +225,7 @@ def _patroni(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[st
             "password": _password("etcd-patroni"),
         },
         "patroni": {**_patroni_settings(cluster, stack, name), **guests.patroni()},
+        **({"metrics": True} if cluster.load_balancer.metrics else {}),
     }
 
 
@@ -189,13 +245,32 @@ def _postgres(cluster: Cluster) -> dict[str, Tree]:
             "password": _password("application"),
         },
     }
+    if cluster.load_balancer.pooler is not None:
+        tree["pooler_password"] = _password(POOLER_PASSWORD)
     if client := cluster.timings.client.model_dump(exclude_none=True):
         tree["client"] = client
     for key in ("allowed_networks", "pg_hba"):
         lines = getattr(postgres, key)
         if lines is not None:
             tree[key] = list(lines)
+    if postgres.access:
+        tree["access"] = [rule.model_dump(exclude_unset=True) for rule in postgres.access]
+        tree["balancers"] = [_output(one, "ip") for one in balancer_names(cluster)]
+    if postgres.extensions:
+        tree["extensions"] = list(postgres.extensions)
+    for key in ("roles", "databases", "slots"):
+        if declared := getattr(postgres, key):
+            tree[key] = {name: _written(one) for name, one in declared.items()}
     return tree
+
+
+def _written(declared: BaseModel) -> dict[str, Tree]:
+    """What the stack file says, with references as they stand there."""
+    given = declared.model_dump(exclude_unset=True, exclude_none=True)
+    return {
+        key: value.get_secret_value() if isinstance(value, SecretStr) else value
+        for key, value in given.items()
+    }
 
 
 def _guc(value: Setting) -> str:
@@ -276,18 +351,39 @@ def _replication(cluster: Cluster) -> dict[str, Tree]:
 
 
 def _balancer(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[str, Tree]:
+    virtual_ip = cluster.load_balancer.virtual_ip
     return {
         "source": "postgres-load-balancer",
         "name": name,
         "ca": stack,
         **guests.balancer(name),
+        **({"virtual_ip": virtual_ip} if virtual_ip is not None else {}),
+        **_pooler(cluster),
         "haproxy": {
             "members": _addresses(postgres_names(cluster)),
             **_times(cluster),
             "max_connections": _sessions(cluster),
-            **_endpoints(cluster.load_balancer),
+            **_endpoints(cluster.load_balancer, shares_host=guests.platform.kind in SHARING),
+            **_metrics(cluster),
         },
     }
+
+
+def _metrics(cluster: Cluster) -> dict[str, Tree]:
+    metrics = cluster.load_balancer.metrics
+    if metrics is None:
+        return {}
+    members = _addresses(etcd_names(cluster))
+    password = _password(METRICS_PASSWORD)
+    return {"metrics": {**metrics.model_dump(), "password": password, "etcd": members}}
+
+
+def _pooler(cluster: Cluster) -> dict[str, Tree]:
+    pooler = cluster.load_balancer.pooler
+    if pooler is None:
+        return {}
+    names = {"certificate_names": list(cluster.postgres.names)} if cluster.postgres.names else {}
+    return {"pooler": {**pooler.model_dump(), **names, "password": _password(POOLER_PASSWORD)}}
 
 
 def _times(cluster: Cluster) -> dict[str, Tree]:
@@ -316,24 +412,74 @@ def _sessions(cluster: Cluster) -> int:
 
 def connections_of(parameters: Iterable[tuple[str, object]]) -> int:
     """How many sessions a PostgreSQL server with these parameters takes."""
-    given = (str(value) for name, value in parameters if name.lower() == "max_connections")
-    value = next(given, "")
+    value = given_connections(parameters)
     return int(value) if value.isdecimal() else DEFAULT_CONNECTIONS
 
 
-def _endpoints(balancer: LoadBalancer) -> dict[str, Tree]:
+def _endpoints(balancer: LoadBalancer, *, shares_host: bool) -> dict[str, Tree]:
+    """What a load balancer serves.
+
+    Its usual ports are those of the servers behind it, unless they listen on the same host.
+    """
+    primary, read_only, api = POSTGRES_PORT, READ_ONLY_PORT, API_PORT
+    if shares_host:
+        primary, read_only, api = 5000, 5001, 4444
     return {
-        "read_only": balancer.read_only.model_dump(exclude_none=True),
-        "api": balancer.api.model_dump(),
+        **({} if balancer.allow_from is None else {"allow_from": list(balancer.allow_from)}),
+        "port": balancer.port or primary,
+        "read_only": {"port": read_only, **balancer.read_only.model_dump(exclude_none=True)},
+        "api": {"port": api, **balancer.api.model_dump(exclude_none=True)},
         "statistics": balancer.statistics.model_dump(),
     }
 
 
+def port_conflicts(balancer: LoadBalancer, *, shares_host: bool) -> Iterator[Finding]:
+    """Ports of a load balancer that are used twice on its host."""
+    endpoints = _endpoints(balancer, shares_host=shares_host)
+    ports: dict[TreePath, int] = {("port",): endpoints["port"]}
+    for key in ("read_only", "api", "statistics"):
+        if endpoints[key]["enabled"]:
+            ports[key, "port"] = endpoints[key]["port"]
+    if balancer.pooler is not None:
+        ports["pooler", "port"] = balancer.pooler.port
+    taken = dict(_SERVERS) if shares_host else {}
+    if balancer.metrics is not None:
+        ports["metrics", "port"] = balancer.metrics.port
+        taken |= {NUMBERS_PORT: "PostgreSQL's metrics'"} if shares_host else {}
+    for path, port in ports.items():
+        if port in taken:
+            yield path, f"{port} is already {taken[port]} port"
+        taken.setdefault(port, "the primary's" if path == ("port",) else f"{path[0]}'s")
+
+
+def ports_per_host(cluster: Cluster | None) -> list[int]:
+    """The ports that a host serves which has one of each kind of machine."""
+    if cluster is None:
+        return list(_SERVERS)
+    found = _endpoints(cluster.load_balancer, shares_host=True)
+    parts = (found[key] for key in ("read_only", "api", "statistics"))
+    pooler, metrics = cluster.load_balancer.pooler, cluster.load_balancer.metrics
+    return [
+        *_SERVERS,
+        found["port"],
+        *(one["port"] for one in parts if one["enabled"]),
+        *([] if pooler is None else [pooler.port]),
+        *([] if metrics is None else [metrics.port, NUMBERS_PORT]),
+    ]
+
+
 def with_passwords(
-    given: dict[str, Password], generated: Password, *, watched: bool
+    given: dict[str, Password],
+    generated: Password,
+    *,
+    watched: bool,
+    pooled: bool = False,
+    monitored: bool = False,
 ) -> dict[str, Password]:
     """The passwords of a cluster, then those that only the stack file names."""
     names = (*PASSWORDS, SENTINEL_PASSWORD) if watched else PASSWORDS
+    names = (*names, POOLER_PASSWORD) if pooled else names
+    names = (*names, METRICS_PASSWORD) if monitored else names
     ours = {name: given.get(name, generated) for name in names}
     return ours | {name: value for name, value in given.items() if name not in ours}
 

@@ -27,7 +27,7 @@ from pgstead.spec.nearest import suggestion
 from pgstead.spec.parsing import Collected, parse
 from pgstead.spec.reader import read
 from pgstead.spec.scalars import SCALARS
-from pgstead.spec.settings import FORMAT, Password, StackSettings
+from pgstead.spec.settings import FORMAT, Password, Platform, StackSettings
 from pgstead.spec.source import SourceMap, Tree, TreePath
 from pgstead.spec.stack import ModuleSource, Stack
 
@@ -156,12 +156,23 @@ def _checked(
     misspelt = "name" not in tree and found.any
     settings = None if misspelt else found.attempt(lambda: _settings(tree, full))
     cluster = found.attempt(lambda: _cluster(tree, full))
+    if settings is not None and cluster is not None:
+        found.attempt(lambda: _check_hosts(cluster, settings.platform, full))
     found.tell()
     assert settings is not None  # noqa: S101 - else there was something to tell
     return full, settings, cluster
 
 
-_PLAIN = ("version", "name", "platform", "state", "production", "sentinel", "backup")
+_PLAIN = (
+    "version",
+    "name",
+    "platform",
+    "state",
+    "production",
+    "sentinel",
+    "backup",
+    "alerts",
+)
 
 
 def _check_format(tree: dict[str, Tree], source: SourceMap) -> None:
@@ -215,6 +226,17 @@ def _settings(tree: dict[str, Tree], source: SourceMap) -> StackSettings:
     return settings
 
 
+def _check_hosts(cluster: Cluster, platform: Platform, source: SourceMap) -> None:
+    """Raise `SpecError` for members or ports that collide on the platform's hosts."""
+    shares_host = platform.kind in expansion.SHARING
+    found = expansion.port_conflicts(cluster.load_balancer, shares_host=shares_host)
+    lines = [source.line((*_AT, "load_balancer", *path), words) for path, words in found]
+    crowded = expansion.crowded(cluster, platform)
+    lines += [source.line((*_AT, *path), words) for path, words in crowded]
+    if lines:
+        raise SpecError("\n".join(lines))
+
+
 class _Content(NamedTuple):
     cluster: Cluster | None
     modules: dict[str, ModuleSource]
@@ -236,13 +258,20 @@ def _content(
     if cluster is None:
         modules = _modules(tree["modules"], source)
         return _Content(None, modules, passwords, authorities, source)
+    cluster = expansion.fitted(cluster, settings.platform)
     watched = expansion.is_watched(cluster, settings.sentinel)
     trees = expansion.modules_of(cluster, settings.name, settings.platform, watched=watched)
     modules = _modules(trees, source)
     return _Content(
         cluster,
         modules,
-        expansion.with_passwords(passwords, Password(), watched=watched),
+        expansion.with_passwords(
+            passwords,
+            Password(),
+            watched=watched,
+            pooled=cluster.load_balancer.pooler is not None,
+            monitored=cluster.load_balancer.metrics is not None,
+        ),
         expansion.with_authority(authorities, settings.name),
         replace(source, aliases=expansion.aliases_of(cluster)),
     )

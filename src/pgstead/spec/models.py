@@ -39,6 +39,7 @@ _LOCALE = re.compile(
     r"|(?P<language>C|[a-z]{2,3}(_[A-Z]{2})?)\.(?i:utf-?8)(?P<modifier>@[a-z]+)?"
 )
 _DURATION = re.compile(r"[1-9][0-9]{0,8}(us|ms|s|m|h|d)")
+_NO_TIME = re.compile(r"0+(us|ms|s|m|h|d)?")
 
 
 class Model(BaseModel):
@@ -135,6 +136,8 @@ def _version_text(value: str) -> str:
 
 def duration(value: str) -> str:
     """A `Duration` as it is; raises `ValueError` for what is none."""
+    if _NO_TIME.fullmatch(value):
+        raise ValueError("must be more than 0")
     if not _is_template(value) and not _DURATION.fullmatch(value):
         raise ValueError("must be a number with a unit (us, ms, s, m, h or d), e.g. 300ms")
     return value
@@ -155,10 +158,30 @@ def _network(value: str) -> str:
     return value
 
 
+def _virtual_ip(value: str) -> str:
+    if _is_template(value):
+        return value
+    try:
+        found = ipaddress.IPv4Interface(value)
+    except ValueError:
+        raise ValueError("must be an IPv4 address such as 10.0.0.100 or 10.0.0.100/24") from None
+    ip, network = found.ip, found.network
+    ends = (network.network_address, network.broadcast_address)
+    is_end = network.prefixlen < 31 and ip in ends  # noqa: PLR2004 - a /31 has no ends (RFC 3021)
+    if is_end or ip.is_loopback or ip.is_multicast or ip.is_unspecified:
+        raise ValueError(f"{value} is not an address that a machine can have in a network")
+    return value
+
+
 def _line(value: str) -> str:
     if re.search(r"[\x00-\x1f\x7f]", value):
         raise ValueError("must be one line, without control characters")
     return value
+
+
+def one_or_many(value: Any) -> Any:
+    """A single text where a list may stand."""
+    return (value,) if isinstance(value, str) else value
 
 
 def _postgres_name(value: str) -> str:
@@ -251,6 +274,9 @@ Line = Annotated[str, AfterValidator(_line)]
 PostgresName = Annotated[str, AfterValidator(_postgres_name)]
 """The name of a role or a database: any text of one line, as PostgreSQL takes it in quotes."""
 
+PostgresNames = Annotated[tuple[PostgresName, ...], BeforeValidator(one_or_many)]
+"""Such names; a single one needs no list."""
+
 Locale = Annotated[str, AfterValidator(_locale)]
 """A locale of the system, in UTF-8 and spelled as it lists them, or `icu:` and one of ICU's."""
 
@@ -264,6 +290,9 @@ Host = Annotated[str, AfterValidator(_host)]
 
 Network = Annotated[str, AfterValidator(_network)]
 """An IPv4 or IPv6 network, as `10.20.0.0/16`."""
+
+VirtualIp = Annotated[str, AfterValidator(_virtual_ip)]
+"""An IPv4 address that moves between machines; it may have a prefix length."""
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 """A TCP port."""

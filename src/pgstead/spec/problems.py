@@ -179,9 +179,12 @@ def _kind(value: Any) -> str:
 def _path(location: tuple[str | int, ...], tree: Tree, *, keep_last: bool) -> TreePath:
     """The location without pydantic's additions: names of union members and of validators."""
     path: list[str | int] = []
+    tagged: Tree = None
     for at, key in enumerate(location):
         last = at == len(location) - 1
-        if _holds(tree, key):
+        if isinstance(tree, Mapping) and tree is not tagged and key == tree.get("kind"):
+            tagged = tree  # the platform `hosts` has a key of that name as well
+        elif _holds(tree, key):
             path.append(key)
             tree = tree[key]
         elif last and keep_last:

@@ -8,7 +8,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
 
+from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
+from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.models import Location, Model, Problems, Secret, Text
 from pgstead.spec.openstack import OpenStackPlatform
@@ -59,12 +61,19 @@ class Binaries(Model):
     """Where the servers' programs are; those that are left out are searched for."""
 
     postgresql: Location | None = Field(
-        None, description="The folder that holds postgres, initdb and pg_ctl."
+        None,
+        description=(
+            "The folder that holds postgres, initdb and pg_ctl; /opt/postgresql-*/bin stands for"
+            " several versions."
+        ),
     )
     etcd: Location | None = Field(None, description="The program etcd.")
     etcdctl: Location | None = Field(None, description="The program etcdctl.")
     haproxy: Location | None = Field(None, description="The program haproxy.")
     pgbackrest: Location | None = Field(None, description="The program pgbackrest, for backups.")
+    pgbouncer: Location | None = Field(
+        None, description="The program pgbouncer, for a connection pooler."
+    )
     patroni: Location | None = Field(None, description="The program patroni, 4.0 or newer.")
 
 
@@ -108,7 +117,7 @@ class MemoryPlatform(Model):
 
 
 Platform = Annotated[
-    LocalPlatform | LibvirtPlatform | OpenStackPlatform | MemoryPlatform,
+    LocalPlatform | HostsPlatform | LibvirtPlatform | OpenStackPlatform | MemoryPlatform,
     Field(discriminator="kind"),
 ]
 
@@ -210,6 +219,10 @@ class StackSettings(Model):
         None,
         description="Backups of the stack's PostgreSQL servers; {} is a good start. None without "
         "this key.",
+    )
+    alerts: Alerts | None = Field(
+        None,
+        description="Who is told when something is wrong with the stack. Nobody without this key.",
     )
     certificate_authorities: dict[
         str,

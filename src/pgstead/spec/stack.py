@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
 from pgstead.spec.cluster import Cluster
+from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.openstack import OpenStackPlatform
 from pgstead.spec.settings import (
@@ -46,11 +48,12 @@ class Stack:
 
     version: int
     name: str
-    platform: LibvirtPlatform | LocalPlatform | MemoryPlatform | OpenStackPlatform
+    platform: HostsPlatform | LibvirtPlatform | LocalPlatform | MemoryPlatform | OpenStackPlatform
     state: State
     production: bool
     sentinel: Sentinel
     backup: Backup | None
+    alerts: Alerts | None
     certificate_authorities: Mapping[str, CertificateAuthority]
     passwords: Mapping[str, Password]
     modules: Mapping[str, ModuleSource]

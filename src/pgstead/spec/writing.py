@@ -17,7 +17,10 @@ _BASE: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _BLOCK = re.compile(r"(?:[!-~](?:[ -~]*[!-~])?\n)+")
 """Lines that stay as they are in a literal block: printable, no spaces at either end."""
 
-_SETTINGS = ("platform", "state", "production", "sentinel", "backup")
+_ODD_BLANK = re.compile(r"[^\S ]")
+"""Blanks other than a space, which are read as one where a text has no quotes."""
+
+_SETTINGS = ("platform", "state", "production", "sentinel", "backup", "alerts")
 _FLAT_LENGTH = 60
 
 
@@ -35,7 +38,7 @@ def _text(dumper: Any, value: str) -> Any:
 def _style(value: str) -> str | None:
     if _BLOCK.fullmatch(value):
         return "|"
-    if "${" in value or "\n" in value or scalars.resolve(value) != value:
+    if "${" in value or _ODD_BLANK.search(value) or scalars.resolve(value) != value:
         return '"'
     return None
 
@@ -76,6 +79,11 @@ def expand(stack: Stack) -> str:
             head[key] = _as_written(stack.written.get(key), names)
     modules = "\n".join(textwrap.indent(_dump(one), "  ") for one in _module_trees(stack))
     return _dump(head) + ("modules:\n" + modules if modules else "modules: {}\n")
+
+
+def renamed(stack: Stack, name: str) -> str:
+    """The stack file, as YAML, for another stack with the same content. References stay."""
+    return _dump({**stack.written, "name": name})
 
 
 def _as_written(written: Tree, names: Mapping[str, Any]) -> dict[str, Tree]:

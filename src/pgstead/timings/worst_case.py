@@ -134,7 +134,7 @@ def seen_up(balancer: Balancer | None) -> Iterator[Term]:
 
 def marked_down(balancer: Balancer) -> Term:
     """The load balancer notices a silent member and sends it no more sessions."""
-    attempt = min(balancer.connect, balancer.inter) + balancer.check_timeout
+    attempt = min(balancer.check_timeout, balancer.inter) + balancer.check_timeout
     seconds = balancer.inter + attempt + (balancer.fall - 1) * (balancer.fastinter + attempt)
     return Term(seconds, "the load balancer marks the old one down (inter, fall)", HAPROXY)
 
@@ -390,6 +390,11 @@ def _disk_full(settings: Settings, patroni: Patroni) -> Bound:
     )
 
 
+def _restore(settings: Settings, patroni: Patroni) -> Bound:
+    del settings, patroni
+    return no_outage("the copy is a server of its own, with the lowest priority")
+
+
 def _clock_ahead(settings: Settings, patroni: Patroni) -> Bound:
     del settings, patroni
     return no_outage("leases and checks go by clocks that only go forward")
@@ -434,6 +439,7 @@ FAULTS: Mapping[str, Formula] = MappingProxyType(
         "bulk-load": _bulk_load,
         "bulk-load-frozen": _bulk_load_frozen,
         "switchover": _switchover,
+        "restore": _restore,
         "etcd-down": _etcd_down,
         "etcd-and-replica-down": _without_etcd,  # failsafe_mode needs every member
         **{f"{cut}{way}": _CUTS[cut] for cut in _CUTS for way in ("", "-sent", "-received")},

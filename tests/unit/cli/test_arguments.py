@@ -7,7 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from pgstead.cli.app import app
-from pgstead.cli.arguments import as_called, find_file, split_file
+from pgstead.cli.arguments import as_called, find_file, moment_or_age, split_file
 from pgstead.errors import SpecError
 
 STACK = "name: a\nplatform: {kind: memory}\ncluster: {postgres: {members: 1}}\n"
@@ -76,3 +76,18 @@ def test_a_program_on_the_path_goes_by_its_name(
     monkeypatch.setenv("PATH", str(here))
     monkeypatch.setattr(sys, "argv", [str(program)])
     assert as_called("up") == "pgstead up"
+
+
+def test_a_moment_may_be_an_age(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pgstead.cli.arguments.time.time", lambda: 100_000.0)
+    assert moment_or_age("10m") == 99_400
+    assert moment_or_age("1 d") == 13_600
+    assert moment_or_age("1970-01-02T00:00Z") == 86_400
+
+
+@pytest.mark.parametrize(
+    ("given", "words"), [("14x", "'14x' is no time"), ("9999-01-01", "is in the future")]
+)
+def test_a_wrong_moment_is_named(given: str, words: str) -> None:
+    with pytest.raises(SpecError, match=words):
+        moment_or_age(given)

@@ -88,6 +88,7 @@ def test_a_reason_that_cannot_be_had_ends_no_wait(impatient: None) -> None:
             "waiting for db-1: FATAL: a (times out in 10 min)",
         ),
         (Wait("a copy", 30 * module.DAY, "copying"), "waiting for a copy: copying"),
+        (Wait("an answer", 0.4), "waiting for an answer"),
     ],
 )
 def test_words(one: Wait, words: str) -> None:

@@ -28,7 +28,7 @@ def drive(steps: Generator[Step, None, Next]) -> tuple[list[str], Next]:
 def settled(*said: Next, deadline: float = 5.0) -> tuple[list[str], Next]:
     following = decisions(*said)
     return drive(
-        deciding.settled(lambda: next(following), what="x", hint="do y", deadline=deadline)
+        deciding.decided(lambda: next(following), what="x", hint="do y", deadline=deadline)
     )
 
 
@@ -53,25 +53,3 @@ def test_a_refusal_ends_it_at_once_or_after_a_wait() -> None:
 def test_a_wait_has_a_deadline_and_gives_the_last_reason() -> None:
     with pytest.raises(NotReady, match="the last reason"):
         settled(Next(Do.WAIT, "the first"), Next(Do.WAIT, "the last reason"), deadline=0.0)
-
-
-def test_asked_side_by_side() -> None:
-    assert deciding.together(lambda text: text.upper(), {"a": "x", "b": "y"}) == {
-        "a": "X",
-        "b": "Y",
-    }
-    assert deciding.together(str, {}) == {}
-
-
-def test_the_first_is_asked_alone_and_all_others_only_if_it_says_nothing() -> None:
-    asked: list[str] = []
-
-    def ask(value: str) -> str | None:
-        asked.append(value)
-        return value if value in "bc" else None
-
-    assert deciding.first(ask, {"x": "b", "y": "c"}) == "b"
-    assert asked == ["b"]
-    assert deciding.first(ask, {"x": "a", "y": "c", "z": "d"}) == "c"
-    assert deciding.first(ask, {"x": "a"}) is None
-    assert deciding.first(ask, {}) is None

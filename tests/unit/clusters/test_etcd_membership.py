@@ -57,6 +57,11 @@ class TestJoin:
     def test_not_while_a_member_is_ill(self) -> None:
         assert join(view(seat(1), seat(2), seat(3, healthy=False))) is Do.WAIT
 
+    def test_it_leaves_its_former_address_first(self) -> None:
+        moved = replace(MINE, peer_url="https://former:2380", healthy=False)
+        assert join(view(seat(1), seat(2), moved)) is Do.REMOVE
+        assert join(view(seat(1), seat(2, healthy=False), moved)) is Do.WAIT
+
     def test_namesake_without_data_is_removed(self) -> None:
         assert join(view(seat(1), seat(2), replace(MINE, healthy=False))) is Do.REMOVE
 
@@ -258,3 +263,18 @@ def test_leaving_and_restarting_never_cost_the_quorum(
     decided = membership.restart(seen, chosen.peer_url)
     if decided.do is Do.GO and chosen.healthy and len(seen.voters) > 2:
         assert sum(s.healthy for s in rest) >= quorum(len(seen.voters))
+
+
+class TestRest:
+    """Stopping a member for longer, for its host's maintenance."""
+
+    def test_only_while_the_others_keep_a_quorum(self) -> None:
+        assert membership.rest(view(seat(1), seat(2), MINE), ME).do is Do.GO
+        assert membership.rest(view(seat(1), MINE), ME).do is Do.REFUSE
+        assert membership.rest(view(MINE), ME).do is Do.REFUSE
+
+    def test_waits_for_the_others(self) -> None:
+        assert membership.rest(view(seat(1, healthy=False), seat(2), MINE), ME).do is Do.WAIT
+
+    def test_what_is_stopped_already_may_stay_so(self) -> None:
+        assert membership.rest(view(seat(1), replace(MINE, healthy=False)), ME).do is Do.GO

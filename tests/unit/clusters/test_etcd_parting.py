@@ -7,10 +7,11 @@ from typing import cast
 
 import pytest
 
-from pgstead.clusters import etcd_machine
+from pgstead.clusters import etcd_machine, recorded_members
 from pgstead.clusters.etcd_machine import EtcdMachines
 from pgstead.clusters.etcd_membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, group
+from pgstead.engine.resource import Recorded
 from pgstead.errors import Refused
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, TlsClient
@@ -19,8 +20,8 @@ from pgstead.platforms.base import Platform
 TLS = TlsClient("ca", "crt", "key")
 
 
-def member(number: int) -> Machine:
-    name, address = f"etcd-{number}", f"10.0.0.{number}"
+def member(number: int, address: str = "") -> Machine:
+    name, address = f"etcd-{number}", address or f"10.0.0.{number}"
     return Machine(name, name, address, Software(), EtcdMember("main", name, address, TLS))
 
 
@@ -40,10 +41,16 @@ class FakePlatform:
 
 
 def titles(
-    count: int, monkeypatch: pytest.MonkeyPatch, *seen: Seat, data: bool | None
+    count: int,
+    monkeypatch: pytest.MonkeyPatch,
+    *seen: Seat,
+    data: bool | None,
+    address: str = "",
 ) -> list[str]:
     """What the replacement of etcd-2, one of so many machines, begins with."""
     machines = [member(number + 1) for number in range(count)]
+    place = recorded_members.of(machines[1])
+    machines[1] = member(2, address)
 
     def look(others: EtcdCluster) -> View:
         assert "etcd-2" not in others.members, "it may be gone already"
@@ -52,9 +59,8 @@ def titles(
     monkeypatch.setattr(etcd_machine, "look", look)
     platform = cast("Platform", FakePlatform(data))
     known = EtcdMachines(platform, group(machines), {}, lambda _: ())
-    membership = machines[1].membership
-    assert isinstance(membership, EtcdMember)
-    return [step.title for step in known.part("etcd-2", membership)]
+    recorded = Recorded("machine.etcd-2", "machine", {}, place=place)
+    return [step.title for step in known.leave_before_replacement(machines[1], recorded)]
 
 
 @pytest.mark.parametrize("count", [2, 3])
@@ -62,6 +68,11 @@ def test_it_leaves_while_it_serves(count: int, monkeypatch: pytest.MonkeyPatch) 
     seats = (seat(number + 1) for number in range(count))
     expected = ["remove etcd-2 from etcd cluster main"]
     assert titles(count, monkeypatch, *seats, data=False) == expected
+
+
+def test_it_leaves_the_address_that_it_had(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = titles(2, monkeypatch, seat(1), seat(2), data=False, address="10.0.0.9")
+    assert found == ["remove etcd-2 from etcd cluster main"]
 
 
 @pytest.mark.parametrize("data", [True, None])

@@ -8,8 +8,15 @@ from typing import Any
 import pytest
 
 from pgstead.clusters import etcd
-from pgstead.clusters.groups import OPERATOR, ROOT, EtcdCluster, administrator
-from pgstead.membership import EtcdAccess, EtcdMember, TlsClient
+from pgstead.clusters.groups import EtcdCluster
+from pgstead.membership import (
+    OPERATOR,
+    ROOT,
+    EtcdAccess,
+    EtcdMember,
+    TlsClient,
+    administrator,
+)
 
 BY_PASSWORD = EtcdAccess("root-secret")
 BY_CERTIFICATE = EtcdAccess(None, operator_password="own-secret")

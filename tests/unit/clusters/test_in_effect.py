@@ -130,19 +130,19 @@ SERVERS = {
 
 def test_a_plan_names_who_runs_otherwise() -> None:
     wanted = {"work_mem": "64MB"}
-    seen = dict(content.taken(SERVERS, wanted, {"work_mem": "65536kB"}))
+    seen = dict(content.in_use(SERVERS, wanted, {"work_mem": "65536kB"}))
     assert seen == {"runs:work_mem": "4MB on pg-1", "refused": "none"}
     nothing = {"runs:work_mem": "64MB", "refused": "none"}
-    assert dict(content.taken({}, wanted, {"work_mem": "64MB"})) == nothing
-    yet_to_be_told = content.taken(SERVERS, wanted, {"work_mem": "4MB"})
-    assert dict(yet_to_be_told) == nothing, "Patroni's settings change first, and tell of it"
+    assert dict(content.in_use({}, wanted, {"work_mem": "64MB"})) == nothing
+    yet_to_be_given = content.in_use(SERVERS, wanted, {"work_mem": "4MB"})
+    assert dict(yet_to_be_given) == nothing, "Patroni's settings change first, and tell of it"
 
 
 def test_a_server_of_its_own_is_judged_by_its_files() -> None:
     (seen,) = (replace(SERVERS["pg-1"], lines={"work_mem": Line("64MB")}),)
-    assert dict(content.taken({"db": seen}, {"work_mem": "64MB"}, None)) == {
+    assert dict(content.in_use({"db": seen}, {"work_mem": "64MB"}, None)) == {
         "runs:work_mem": "4MB on db",
         "refused": "none",
     }
-    assert content.is_taken("runs:work_mem")
+    assert content.is_in_use("runs:work_mem")
     assert content.is_by_hand(content.REFUSED)

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from typing import Any
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pgstead.clients import scram
-from pgstead.clients.postgres import RoleSeen
+from pgstead.clients.postgres import DatabaseSeen, RoleSeen
 from pgstead.clusters import postgres_content as content
 from pgstead.membership import Database, PostgresAccess, Role
 
@@ -28,6 +28,7 @@ class Server:
     def __init__(self, **passwords: str) -> None:
         self.there = {name: self._role(name, word) for name, word in passwords.items()}
         self.owners: dict[str, str] = {}
+        self.made: dict[str, Mapping[str, str]] = {}
         self.done: list[str] = []
         self.granted = {"postgres", *content.REWIND_FUNCTIONS}
 
@@ -42,20 +43,41 @@ class Server:
     def roles(self) -> dict[str, RoleSeen]:
         return dict(self.there)
 
-    def databases(self) -> dict[str, str]:
-        return dict(self.owners)
+    version = 170004
+
+    def databases(self) -> dict[str, DatabaseSeen]:
+        locales = {name: options.get("builtin_locale", "C") for name, options in self.made.items()}
+        return {
+            name: DatabaseSeen(owner, locales.get(name, "C")) for name, owner in self.owners.items()
+        }
 
     def create_role(self, name: str) -> None:
         self.done.append(f"create {name}")
         self.there[name] = RoleSeen(name, False, False, False)
 
-    def alter_role(
-        self, name: str, *, superuser: bool, replication: bool, unbound: bool = False
-    ) -> None:
+    def alter_role(self, name: str, *, unbound: bool = False, **rights: Any) -> None:
         self.done.append(f"alter {name}")
         role = self.there[name]
-        bounds = "" if unbound else role.bounds
-        self.there[name] = RoleSeen(name, True, superuser, replication, role.verifier, bounds)
+        self.there[name] = replace(role, bounds="" if unbound else role.bounds, **rights)
+
+    def limit_connections(self, name: str, limit: int) -> None:
+        self.there[name] = replace(self.there[name], connection_limit=limit)
+
+    def grant_role(self, group: str, name: str) -> None:
+        role = self.there[name]
+        self.there[name] = replace(role, member_of=tuple(sorted((*role.member_of, group))))
+
+    def revoke_role(self, group: str, name: str) -> None:
+        role = self.there[name]
+        kept = tuple(one for one in role.member_of if one != group)
+        self.there[name] = replace(role, member_of=kept)
+
+    def drop_role(self, name: str) -> None:
+        assert name not in self.owners.values()
+        del self.there[name]
+
+    def drop_database(self, name: str) -> None:
+        del self.owners[name]
 
     def may(self, role: str, database: str, functions: Collection[str]) -> bool:
         return self.granted >= {database, *functions}
@@ -73,9 +95,9 @@ class Server:
         self.done.append(f"grant {role}")
         self.granted.add(function)
 
-    def create_database(self, name: str, owner: str) -> None:
+    def create_database(self, name: str, owner: str, options: Mapping[str, str]) -> None:
         self.done.append(f"create database {name}")
-        self.owners[name] = owner
+        self.owners[name], self.made[name] = owner, options
 
     def alter_database_owner(self, name: str, owner: str) -> None:
         self.done.append(f"owner of {name}")
@@ -134,6 +156,39 @@ def test_from_nothing_to_everything_and_then_nothing_more() -> None:
     content.converge(server, ACCESS)
     assert server.done == []
     assert server.flushed
+
+
+def converged(server: Any, access: PostgresAccess) -> dict[str, Any]:
+    """What is there in the end, which is what was wanted."""
+    content.converge(server, access)
+    found = dict(content.seen(server, access, str.upper, lambda _: ()))
+    wanted = content.attributes(access, str.upper, parameters={})
+    assert found == {key: one.value for key, one in wanted.items() if key != content.REFUSED}
+    return found
+
+
+def test_declared_roles_and_databases_are_made_changed_and_removed() -> None:
+    server: Any = Server(postgres="super", old="old")
+    server.owners["old"] = "old"
+    first = PostgresAccess(
+        (
+            Role("postgres", "super", superuser=True),
+            Role("reader", "a", member_of=("pg_read_all_data", "team"), connection_limit=5),
+            Role("team", "", login=False),
+            Role("old", "", drop=True),
+        ),
+        (Database("old", "old", drop=True), Database("Büro", "reader", locale="C.UTF-8")),
+    )
+    found = converged(server, first)
+    assert found["member_of:reader"] == "pg_read_all_data, team"
+    assert (found["rights:team"], found["database:old"]) == ("none", "not there")
+    assert server.made["Büro"]["builtin_locale"] == "C.UTF-8"
+    assert "password team" not in server.done
+    reader = Role("reader", "b", member_of=("team",), connection_limit=0)
+    second = PostgresAccess((first.superuser, reader), (Database("Büro", "postgres"),))
+    found = converged(server, second)
+    assert found["member_of:reader"] == "team"
+    assert "team" in server.there, "what leaves the file stays"
 
 
 def test_the_superusers_password_changes_last() -> None:

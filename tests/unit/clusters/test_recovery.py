@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import json
+from dataclasses import dataclass, field, replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pgstead.clusters.recovery import Taken, Timeline, choose, parse_timelines
-from pgstead.errors import Refused
+from pgstead.clusters.recovery import (
+    Archived,
+    Hole,
+    TakenBackup,
+    Timeline,
+    choose,
+    holes,
+    parse_backups,
+    parse_timelines,
+)
+from pgstead.errors import NotReady, Refused
 
 HISTORIES = """\
 00000002.history 100
@@ -19,18 +29,22 @@ HISTORIES = """\
 1\t0/5000000\tno recovery target specified
 2\t0/7000000\tbefore 2026-12-18 12:00:00+00
 
+wal 1 16777216 67108864 90.5
+wal 3 117440512 134217728 0
 """
 
 
 def test_histories_tell_what_a_recovery_left_behind() -> None:
-    second, third = parse_timelines(HISTORIES)
+    first, second, third = parse_timelines(HISTORIES)
+    assert first == Timeline(1, 0.0, archived=(Archived(0x1000000, 0x4000000, 90.5),))
     assert second == Timeline(2, 100.0, {1: 0x5000000})
-    assert third == Timeline(3, 200.0, {1: 0x5000000, 2: 0x7000000}, abandons=True)
+    left = {1: 0x5000000, 2: 0x7000000}
+    assert third == Timeline(3, 200.0, left, True, (Archived(0x7000000, 0x8000000),))
 
 
 @dataclass
 class Cluster:
-    """A cluster whose rows are numbers, written one a second; each event takes a second as well."""
+    """A cluster whose rows are the seconds when they were written; each event takes a second."""
 
     now: float = 1.0
     position: int = 1
@@ -39,24 +53,67 @@ class Cluster:
     """Those that a client sees now."""
     wal: dict[int, list[tuple[int, float, int]]] = field(default_factory=lambda: {1: []})
     """By timeline: position, time and row of each commit, those of its ancestors included."""
-    taken: list[Taken] = field(default_factory=list)
+    taken: list[TakenBackup] = field(default_factory=list)
     timelines: list[Timeline] = field(default_factory=list)
     seen: list[tuple[float, tuple[int, ...]]] = field(default_factory=list)
+    lost: set[tuple[int, float, int]] = field(default_factory=set)
+    """Commits of which the archive has no WAL."""
 
     def write(self) -> None:
         self.position += 1
-        self.rows = (*self.rows, self.position)
-        self.wal[self.timeline].append((self.position, self.now, self.position))
+        row = int(self.now)
+        self.rows = (*self.rows, row)
+        self.wal[self.timeline].append((self.position, self.now, row))
+
+    def lose(self) -> None:
+        self.write()
+        self.lost.add(self.wal[self.timeline][-1])
+
+    def archived(self) -> list[Timeline]:
+        """The timelines, with their WAL: a commit's begins where the last one's ends."""
+        found = []
+        for one in (Timeline(1, 0.0), *self.timelines):
+            at = max(one.left.values(), default=0)
+            rows: list[Archived] = []
+            for commit in self.wal[one.number]:
+                end, written, _ = commit
+                if end <= at:
+                    continue
+                if commit not in self.lost:
+                    begin = rows.pop().begin if rows and rows[-1].end == at else at
+                    rows.append(Archived(begin, end, written))
+                at = end
+            found.append(replace(one, archived=tuple(rows)))
+        return found
+
+    def is_whole(self, moment: float) -> bool:
+        """Whether some backup leads to the first commit after that moment, or to the end of all."""
+        after = [one.since for one in self.timelines if one.abandons and one.since > moment]
+        number = next((one.number - 1 for one in self.timelines if one.since in after), 0)
+        number = number or self.timeline
+        left = next((one.left for one in self.timelines if one.number == number), {})
+        for backup in self.taken:
+            leads = backup.position <= left.get(backup.timeline, -1) or backup.timeline == number
+            if backup.end > moment or not leads:
+                continue
+            path = [one for one in self.wal[number] if one[0] > backup.position]
+            while path and path[-1] in self.lost:
+                path.pop()  # what nothing follows may yet be archived
+            later = [one for one in path if one[1] > moment][:1]
+            if not self.lost.intersection([*(one for one in path if one[1] <= moment), *later]):
+                return True
+        return False
 
     def back_up(self) -> None:
         at = (self.now, self.now, 1, 1)
-        self.taken.append(Taken(str(self.now), "full", *at, self.timeline, self.position))
+        self.taken.append(TakenBackup(str(self.now), "full", *at, self.timeline, self.position))
 
     def promote(self, *, end: int, abandons: bool) -> None:
         before = self.timeline
         left = next((one.left for one in self.timelines if one.number == before), {})
         number = len(self.wal) + 1
-        self.timelines.append(Timeline(number, self.now, {**left, before: end}, abandons))
+        left = {one: min(at, end) for one, at in left.items()} | {before: end}
+        self.timelines.append(Timeline(number, self.now, left, abandons))
         self.wal[number] = [one for one in self.wal[before] if one[0] <= end]
         self.timeline = number
 
@@ -69,6 +126,7 @@ class Cluster:
         self.timeline = line
         end = max([choice.backup.position, *(position for position, _, _ in commits)])
         self.promote(end=end, abandons=True)
+        self.position = end
         self.rows = tuple(row for _, _, row in commits)
         return self.rows
 
@@ -99,7 +157,69 @@ def test_the_rows_of_any_moment_come_back(events: list[str], random: object) -> 
         cluster.seen.append((cluster.now, cluster.rows))
 
 
+LOSSES = st.lists(
+    st.sampled_from(["write", "write", "lose", "back up", "fail over", "restore"]), max_size=30
+)
+
+
+@settings(max_examples=500)
+@given(LOSSES, st.randoms(use_true_random=False))
+def test_what_cannot_be_restored_is_told_and_nothing_else(
+    events: list[str], random: object
+) -> None:
+    cluster = Cluster()
+    cluster.back_up()
+    choice = getattr(random, "choice")  # noqa: B009 - hypothesis gives a random.Random
+    for event in events:
+        cluster.now += 1
+        whole = [seen for seen in cluster.seen if cluster.is_whole(seen[0] + 0.5)]
+        if event == "write":
+            cluster.write()
+        elif event == "lose":
+            cluster.lose()
+        elif event == "back up":
+            cluster.back_up()
+        elif event == "fail over":
+            cluster.promote(end=cluster.position, abandons=False)
+        elif whole:
+            moment, rows = choice(whole)
+            assert cluster.restore(moment + 0.5) == rows
+        cluster.seen.append((cluster.now, cluster.rows))
+    missing = holes(cluster.taken, cluster.archived())
+    for moment, _ in cluster.seen:
+        told = any(one.begin <= moment + 0.5 < (one.end or 1e9) for one in missing)
+        assert told != cluster.is_whole(moment + 0.5), (moment, missing)
+
+
+def test_wal_is_read_across_the_file_in_which_a_timeline_ended() -> None:
+    backup = TakenBackup("one", "full", 90.0, 100.0, 1, 1, 1, 25, 21)
+    ended = Timeline(1, 0.0, archived=(Archived(20, 40, 110.0),))
+    follows = Timeline(2, 120.0, {1: 47}, archived=(Archived(40, 80),))
+    assert holes([backup], [ended, follows]) == ()
+    later = replace(follows, archived=(Archived(50, 80),))
+    assert holes([backup], [ended, later]) == (Hole(110.0, None),)
+    with pytest.raises(Refused, match=r"nothing after .* can be restored: WAL is missing"):
+        choose([backup], [ended, later], 115.0)
+    assert choose([backup], [ended, later], 105.0).backup is backup
+    second = replace(backup, label="two", end=130.0, timeline=2, position=65, first=61)
+    assert holes([backup, second], [ended, later]) == (Hole(110.0, 130.0),)
+
+
+def test_a_backup_whose_own_wal_is_missing_brings_nothing_back() -> None:
+    backup = TakenBackup("one", "full", 90.0, 100.0, 1, 1, 1, 35, 21)
+    wal = Timeline(1, 0.0, archived=(Archived(20, 30, 95.0), Archived(40, 80)))
+    assert holes([backup], [wal]) == (Hole(100.0, None),)
+
+
+def test_a_repository_that_cannot_be_read_is_not_an_empty_one() -> None:
+    repository = {"status": {"code": 1, "message": "missing stanza path"}}
+    assert parse_backups(json.dumps([{"backup": [], "repo": [repository]}])) == ()
+    repository = {"status": {"code": 99, "message": "[13] Permission denied"}}
+    with pytest.raises(NotReady, match="Permission denied"):
+        parse_backups(json.dumps([{"backup": [], "repo": [repository]}]))
+
+
 def test_a_moment_before_the_first_backup_is_refused() -> None:
-    first = Taken("one", "full", 90.0, 100.0, 1, 1, 1, 1)
+    first = TakenBackup("one", "full", 90.0, 100.0, 1, 1, 1, 1)
     with pytest.raises(Refused, match="no backup from before"):
         choose([first], [], 99.0)

@@ -114,6 +114,7 @@ def test_patroni(resources: dict[str, Resource]) -> None:
         "setting:postgresql.parameters.shared_buffers": ("1GB", OnChange.RESTART),
         "waiting_for_restart": ("none", OnChange.RESTART),
         "damaged": ("none", OnChange.IN_PLACE),
+        "full": ("none", OnChange.IN_PLACE),
     }
 
 
@@ -148,8 +149,9 @@ def test_machines_are_annotated() -> None:
     assert place is not None
     assert (place.kind, place.group, place.prefix) == ("patroni", "main", "/service/main/")
     assert (lb.place, recorded_members.read(lb.place)) == ({"id": "x"}, None)
-    (refused,) = annotate(made[:1], [replace(STACK[0], refused=("why",))])
-    assert (pg.refused, refused.refused) == ((), ("why",))
+    by_platform = replace(made[0], refused=("port in use",))
+    (refused,) = annotate([by_platform], [replace(STACK[0], refused=("why",))])
+    assert (pg.refused, refused.refused) == ((), ("port in use", "why"))
 
 
 def test_passwords_by_attribute() -> None:

@@ -111,6 +111,36 @@ def test_the_role_is_not_left_to_one_that_goes_too() -> None:
     assert rolling.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
 
 
+class TestRest:
+    """Stopping a member for longer, for its host's maintenance."""
+
+    def test_a_standby_while_another_one_stays(self) -> None:
+        nodes = LEADER, standby("b"), standby("c")
+        assert rolling.rest(view(*nodes), "b").do is Do.GO
+
+    def test_a_leader_hands_over_first(self) -> None:
+        nodes = LEADER, standby("b"), standby("c")
+        assert rolling.rest(view(*nodes), "a") == Next(Do.SWITCHOVER, "", "a", "")
+
+    def test_never_the_last_synchronous_standby(self) -> None:
+        nodes = LEADER, standby("b")
+        assert rolling.rest(view(*nodes), "b").do is Do.REFUSE
+        assert rolling.rest(view(*nodes), "a").do is Do.REFUSE
+        assert rolling.rest(view(*nodes, synchronous=False), "b").do is Do.GO
+
+    def test_never_the_only_member(self) -> None:
+        assert rolling.rest(view(LEADER), "a").do is Do.REFUSE
+
+    def test_waits_for_the_others(self) -> None:
+        nodes = LEADER, standby("b"), standby("c", serving=False)
+        assert rolling.rest(view(*nodes), "b").do is Do.WAIT
+
+    def test_what_is_stopped_already_may_stay_so(self) -> None:
+        nodes = LEADER, standby("b", serving=False)
+        assert rolling.rest(view(*nodes), "b").do is Do.GO
+        assert rolling.rest(None, "b").do is Do.GO
+
+
 class TestRemove:
     def test_standby_of_three(self) -> None:
         assert rolling.remove(view(LEADER, standby("b"), standby("c")), "c").do is Do.GO

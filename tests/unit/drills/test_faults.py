@@ -36,7 +36,8 @@ def test_every_fault_has_a_name_and_a_title_of_its_own() -> None:
 
 def test_none_is_refused_where_everything_is_there(platform: Breakable) -> None:
     cluster = cluster_of(platform)
-    assert {name: why for name, one in ALL.items() if (why := one.refused(cluster))} == {}
+    refused = {name: why for name, one in ALL.items() if (why := one.refused(cluster))}
+    assert refused == {"restore": "there are no backups"}
 
 
 @pytest.mark.parametrize(
@@ -268,7 +269,7 @@ def noting(tmp_path: Path) -> Path:
 NEEDS_A_SERVER = {"bulk-load", "bulk-load-frozen"}
 BREAKS = sorted(
     ALL.keys()
-    - {"switchover", "postgres-killed", "patroni-killed", "load-balancer-killed"}
+    - {"switchover", "restore", "postgres-killed", "patroni-killed", "load-balancer-killed"}
     - NEEDS_A_SERVER
 )
 

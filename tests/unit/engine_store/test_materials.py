@@ -193,6 +193,12 @@ def test_addresses_are_reserved_in_one_go(store: Memory) -> None:
     assert second.address("d") == "127.5.0.4"
 
 
+def test_no_machine_gets_an_address_that_is_kept_free(store: Memory) -> None:
+    materials = opened(store)
+    materials.reserve("ab", besides=["127.5.0.1"])
+    assert [materials.address(name) for name in "ab"] == ["127.5.0.2", "127.5.0.3"]
+
+
 def test_a_wanted_address_is_not_given_to_another(store: Memory) -> None:
     materials = opened(store)
     materials.address("a", "127.5.0.1")

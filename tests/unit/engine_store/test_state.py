@@ -98,6 +98,17 @@ def test_paths_with_unusual_characters(tmp_path: Path) -> None:
     opened.close()
 
 
+def test_hosts_in_maintenance_until_they_are_back_or_nothing_is_left(state: State) -> None:
+    assert state.maintenance() == {}
+    state.note_maintenance({"db1": {"since": "today"}})
+    assert state.maintenance() == {"db1": {"since": "today"}}
+    state.note_maintenance({})
+    assert state.maintenance() == {}
+    state.note_maintenance({"db1": {"since": "today"}})
+    state.wipe()
+    assert state.maintenance() == {}
+
+
 def test_wipe_keeps_the_history(state: State) -> None:
     state.record(RECORDED)
     state.put_materials({"a": b"1"}, key_check=b"check", expected=None)
@@ -201,7 +212,7 @@ def test_an_older_schema_is_migrated_once(url: str, state: State) -> None:
     assert schema.prepare(database, create=False, migrations=newer)
     with database.reading() as connection:
         assert connection.exec_driver_sql("SELECT colour FROM pgstead_stacks").all() == [(None,)]
-    with pytest.raises(StateError, match=r"newer pgstead \(its schema is 3, this one knows 2\)"):
+    with pytest.raises(StateError, match=r"newer pgstead \(its schema is 4, this one knows 3\)"):
         open_state(url, "demo", create=False)
     database.close()
 

@@ -123,7 +123,8 @@ def test_a_machine_says_what_it_has(tmp_path: Path) -> None:
 
 def test_a_setup_command_runs_as_its_user(open_folder: Path) -> None:
     class Guest:
-        def run(self, argv: Sequence[str], *, timeout: float) -> None:
+        def install(self, script: str, *words: str, timeout: float) -> None:
+            argv = ["sh", "-c", script, *words]
             done = subprocess.run(argv, capture_output=True, text=True, check=False)
             assert done.returncode == 0, done.stderr
 

@@ -14,9 +14,9 @@ LOCK = Lock("bookworm", 5, 1, ("etcd-server",), {"etcd-server": "3.4.23-4"}, {"p
 
 
 def test_packages_are_named_once_and_in_a_stable_order() -> None:
-    chosen = packages(containers=True, more=("curl", "pgbackrest"))
+    chosen = packages(containers=True, more=("curl", "rsync"))
     assert len(chosen) == len(set(chosen))
-    assert chosen[-1] == "pgbackrest"
+    assert chosen[-1] == "rsync"
     assert {"postgresql", "etcd-server", "haproxy", "cloud-init", "qemu-guest-agent"} <= {*chosen}
 
 

@@ -61,6 +61,6 @@ def test_a_pool_whose_volumes_cannot_grow_is_told_with_the_way_out(
     host: Any = type("Host", (), {"name": "kvm-1"})()
     for kind, said in (("logical", "`lvextend -L 20G /dev/vg0/pg-data`"), ("dir", "")):
         monkeypatch.setattr(volumes, "pool", lambda *_, k=kind: Described(f"<pool type='{k}'/>"))
-        reason = volumes.stays(host, volume, 20)
+        reason = volumes.why_not_growable(host, volume, 20)
         assert said in reason
         assert bool(reason) is bool(said)

@@ -44,12 +44,12 @@ class Two:
 
     card = SimpleNamespace(machine="two")
 
-    def mine(self) -> list[Process]:
+    def processes(self) -> list[Process]:
         pids = [self.parent, *(one.pid for one in psutil.Process(self.parent).children())]
         return [found for pid in pids if (found := processes.find(pid))]
 
     def states(self) -> str:
-        return "".join(one.state for one in self.mine())
+        return "".join(one.state for one in self.processes())
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def two() -> Iterator[tuple[Two, subprocess.Popen[bytes]]]:
             wait(lambda: machine.states() == "DS", deadline=60, what="one to be held")
             yield machine, process
         finally:
-            for one in machine.mine():
+            for one in machine.processes():
                 os.kill(one.pid, 9)
 
 

@@ -13,7 +13,7 @@ from pgstead.platforms.local.services import Services
 
 
 def of(*processes: Process) -> Power:
-    return power(cast(Services, SimpleNamespace(mine=lambda: list(processes))))
+    return power(cast(Services, SimpleNamespace(processes=lambda: list(processes))))
 
 
 def process(pid: int, service: str) -> Process:

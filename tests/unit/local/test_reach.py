@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -75,3 +76,16 @@ def test_a_log_is_followed_through_growth_truncation_and_rotation(
     assert next(followed) == "four"
     log.write_text("5\n")
     assert next(followed) == "5"
+
+
+def test_older_logs_are_read_if_they_were_written_to_since(
+    reach: LocalReach, tmp_path: Path
+) -> None:
+    log = tmp_path / "log/app.log"
+    for number, text in (("", "new\n"), (".1", "old\n"), (".2", "ancient\n")):
+        write_file(log.with_name(f"app.log{number}"), text)
+    os.utime(log.with_name("app.log.1"), (1000, 1000))
+    os.utime(log.with_name("app.log.2"), (500, 500))
+    assert list(reach.logs("app", since=900.0)) == ["old", "new"]
+    assert list(reach.logs("app", since=900.0, lines=1)) == ["new"]
+    assert list(reach.logs("app")) == ["new"]

@@ -100,7 +100,7 @@ def test_an_upgrade_that_is_done_is_the_base_of_the_next() -> None:
         ("3.6.1", "3.5.16", "etcd 3.6 cannot follow 3.5.16: removed members could come back"),
         ("3.6.1", "3.5.25", "run etcd 3.5.32 or a newer 3.5 first, with one `up`"),
         ("3.6.1", "3.5.26", ""),
-        ("3.6.1", None, "cannot follow a release of 3.5 that nobody tells"),
+        ("3.6.1", None, "cannot follow an unknown release of 3.5"),
         ("3.7.0", "3.6.10", "run etcd 3.6.11 or a newer 3.6 first"),
         ("3.7.0", "3.6.11", ""),
     ],

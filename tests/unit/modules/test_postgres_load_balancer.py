@@ -8,7 +8,7 @@ import pytest
 
 from pgstead.certificates import Authority
 from pgstead.errors import SpecError
-from pgstead.machine import Machine, OnChange
+from pgstead.machine import Machine, OnChange, Probe
 from pgstead.membership import LoadBalancer
 from pgstead.modules.build import Blueprint
 from pgstead.modules.fake import FakeMaterials
@@ -54,9 +54,13 @@ def test_the_primary_is_asked_for_by_its_present_name(make: Make, balancer: Tree
         "check-ssl port 4443 verify required ca-file '@{path:/etc/haproxy/tls/ca.crt}'"
         " crt '@{path:/etc/haproxy/tls/patroni-client.pem}'"
     )
-    primary = _sections(make({**balancer, "ip": "10.1.0.9"}))["listen primary"]
-    assert primary == [
+    sections = _sections(make({**balancer, "ip": "10.1.0.9"}))
+    assert sections["listen primary"] == [
         "bind 10.1.0.9:5432",
+        "server postgres-1 10.1.0.5:5432 track primary_checks/postgres-1",
+    ]
+    assert sections["backend primary_checks"] == [
+        "timeout connect 15s",
         "option httpchk",
         "http-check send meth OPTIONS uri /primary",
         "http-check expect status 200",
@@ -121,22 +125,31 @@ def test_members_by_dns(make: Make, balancer: Tree) -> None:
     assert _member(machine).members == ()
 
 
+def test_a_check_may_take_longer_than_a_clients_connection(make: Make, balancer: Tree) -> None:
+    read_only, timeouts = {"enabled": True}, {"connect": "300ms", "check": "2s", "idle": "24h"}
+    sections = _sections(make(_with(balancer, read_only=read_only, timeouts=timeouts)))
+    assert "timeout connect 300ms" in sections["defaults"]
+    for name in ("primary_checks", "read_only_checks"):
+        assert "timeout connect 2s" in sections[f"backend {name}"]
+
+
 def test_known_members_are_checked_once_for_two_ports(make: Make, balancer: Tree) -> None:
     api = _sections(make(balancer))["listen api"]
-    assert "server postgres-1 10.1.0.5:4443 track primary/postgres-1" in api
-    assert not any("check" in line for line in api)
+    assert "server postgres-1 10.1.0.5:4443 track primary_checks/postgres-1" in api
+    assert not any("check " in line for line in api)
 
 
 def test_reads_go_to_replicas_and_only_if_told_to_the_primary(make: Make, balancer: Tree) -> None:
     none = make(_with(balancer, read_only={"enabled": True}))
-    lines = _sections(none)["listen read_only"]
-    assert "http-check send meth OPTIONS uri /replica" in lines
-    assert not any("use_backend" in line for line in lines)
+    sections = _sections(none)
+    assert "http-check send meth OPTIONS uri /replica" in sections["backend read_only_checks"]
+    assert not any("use_backend" in line for line in sections["listen read_only"])
     assert _member(none).read_only_port == 5433
     read_only = {"enabled": True, "port": 6000, "fallback": "primary", "maximum_lag": "16 MB"}
-    lines = _sections(make(_with(balancer, read_only=read_only)))["listen read_only"]
+    sections = _sections(make(_with(balancer, read_only=read_only)))
+    lines, checks = sections["listen read_only"], sections["backend read_only_checks"]
     assert "use_backend primary if { nbsrv(read_only) eq 0 }" in lines
-    assert "http-check send meth OPTIONS uri /replica?lag=16MB" in lines
+    assert "http-check send meth OPTIONS uri /replica?lag=16MB" in checks
     assert lines[0].endswith(":6000")
 
 
@@ -146,6 +159,69 @@ def test_outputs_name_the_endpoints(build_all: Build, balancer: Tree) -> None:
     assert outputs["endpoint"].value == "10.0.0.1:5432"
     assert outputs["read_only_endpoint"].value == "10.0.0.1:6000"
     assert build_all({"l": balancer}).outputs["l"]["read_only_endpoint"].value is None
+
+
+def test_the_primarys_port_can_be_chosen(build_all: Build, balancer: Tree) -> None:
+    made = build_all({"l": _with(balancer, port=5000)})
+    (machine,) = made.machines
+    primary = _sections(machine)["listen primary"]
+    assert primary[0] == "bind 10.0.0.1:5000"
+    assert primary[-1].startswith("server postgres-1 10.1.0.5:5432 ")
+    (service,) = machine.software.services
+    assert service.ready == Probe(5000)
+    assert _member(machine).port == 5000
+    assert made.outputs["l"]["endpoint"].value == "10.0.0.1:5000"
+
+
+def _pair(balancer: Tree, **values: Any) -> dict[str, Tree]:
+    tree = {**balancer, "virtual_ip": "10.1.0.100/24", **values}
+    names = {"lb-1": "10.1.0.11", "lb-2": "10.1.0.12"}
+    return {name: {**tree, "name": name, "ip": address} for name, address in names.items()}
+
+
+def test_load_balancers_share_a_virtual_address(build_all: Build, balancer: Tree) -> None:
+    made = build_all(_pair(balancer), platform="memory")
+    first, second = made.machines
+    sections = _sections(first)
+    assert sections["listen primary"][:2] == [
+        "bind 10.1.0.11:5432",
+        "bind 10.1.0.100:5432 transparent",
+    ]
+    assert "bind 10.1.0.100:4443 transparent" in sections["listen api"]
+    assert _member(first).virtual_ip == "10.1.0.100"
+    assert made.outputs["lb-1"]["virtual_ip"].value == "10.1.0.100"
+    texts = [
+        next(file.content for file in one.software.files if file.path.endswith("keepalived.conf"))
+        for one in (first, second)
+    ]
+    for text in texts:
+        assert "virtual_router_id 100\n" in text
+        assert "    10.1.0.100/24\n" in text
+    assert "priority 200\n" in texts[0]
+    assert "unicast_peer {\n    10.1.0.12\n  }" in texts[0]
+    assert "priority 180\n" in texts[1]
+    assert "unicast_peer {\n    10.1.0.11\n  }" in texts[1]
+
+
+@pytest.mark.parametrize(
+    ("platform", "values", "words"),
+    [
+        ("local", {}, "l.virtual_ip: is not possible on this platform: .* loopback addresses"),
+        ("openstack", {}, "l.virtual_ip: is not possible on this platform: a cloud's port"),
+        ("memory", {}, "l.virtual_ip: needs another load balancer with the same virtual_ip"),
+        ("memory", {"virtual_ip": "here"}, "l.virtual_ip: must be an IPv4 address"),
+    ],
+)
+def test_a_virtual_address_that_cannot_move_is_refused(
+    build_all: Build, balancer: Tree, platform: str, values: Tree, words: str
+) -> None:
+    with pytest.raises(SpecError, match=words):
+        build_all({"l": {**balancer, "virtual_ip": "10.1.0.100", **values}}, platform=platform)
+
+
+def test_a_machines_own_address_is_no_virtual_one(build_all: Build, balancer: Tree) -> None:
+    with pytest.raises(SpecError, match=r"lb-1.virtual_ip: 10.1.0.12 is the address of .* lb-2"):
+        build_all(_pair(balancer, virtual_ip="10.1.0.12"), platform="memory")
 
 
 def test_statistics_want_a_client_certificate(make: Make, balancer: Tree) -> None:

@@ -56,9 +56,9 @@ def test_another_one_is_refused_installed_or_not(
     assert major.runs == "15", "what runs goes on as it is"
     reason, way = major.refused
     assert f"PostgreSQL {wanted} cannot open its data, which PostgreSQL 15 made" in reason
-    assert "pg_upgrade" in reason
+    assert major.next == ("16" if wanted == 16 else None)
+    assert ("`pgstead upgrade`" if major.next else "pg_dumpall") in way
     assert "go back to version 15" in way
-    assert "pg_dumpall" in way
     assert materials.remembered == {"postgresql/patroni.main": "15"}
 
 

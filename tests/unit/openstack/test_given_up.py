@@ -101,7 +101,7 @@ def disks_of(cinder: Cinder, known: dict[str, Recorded] | None = None) -> Machin
 def test_what_was_never_made_is_made_anew(use: str, status: str) -> None:
     other = a_volume("available", use={"os": "data", "data": "os"}[use])
     cinder = Cinder(a_volume(status, use=use), other)
-    disks_of(cinder, recorded("creating")).ask()
+    disks_of(cinder, recorded("creating")).request()
     assert cinder.deleted == [f"v-{use}"]
     assert set(cinder.there) == {"v-new", other.id}
 
@@ -111,7 +111,7 @@ def test_what_is_being_deleted_is_waited_for_and_made_anew() -> None:
     cinder = Cinder(going, a_volume("available", use="os"))
     answers = iter([going])
     cinder.proxy.get_volume.side_effect = lambda _: next(answers, None) or cinder.end(going)
-    disks_of(cinder).ask()
+    disks_of(cinder).request()
     assert (cinder.deleted, "v-new" in cinder.there) == ([], True), "cinder refuses a second time"
 
 
@@ -125,8 +125,8 @@ def test_what_is_being_made_has_its_time() -> None:
 
     cinder.proxy.get_volume.side_effect = look
     disks = disks_of(cinder, recorded("creating"))
-    disks.ask()
-    assert disks.must().data is not None
+    disks.request()
+    assert disks.require().data is not None
     assert (cinder.deleted, set(cinder.there)) == ([], {"v-data", "v-os"})
 
 
@@ -145,7 +145,7 @@ def test_what_is_being_made_has_its_time() -> None:
 )
 def test_what_may_hold_data_stays(there: Any, status: str) -> None:
     cinder = Cinder(there, a_volume("available", use="os"))
-    disks_of(cinder, recorded(status)).ask()
+    disks_of(cinder, recorded(status)).request()
     assert cinder.deleted == []
     assert "v-new" not in cinder.there
 
@@ -154,7 +154,7 @@ def test_what_the_cloud_does_not_let_go_of_is_told() -> None:
     cinder = Cinder(a_volume("creating"), a_volume("available", use="os"))
     cinder.proxy.delete_volume.side_effect = BadRequestException("Invalid volume: status")
     with pytest.raises(PlatformError, match="never finished the volume thing-1-data") as told:
-        disks_of(cinder).ask()
+        disks_of(cinder).request()
     assert "status creating since 20" in told.value.message
     assert "--force v-data" in str(told.value.hint)
 
@@ -164,7 +164,7 @@ def test_a_volume_that_is_not_made_in_time_is_made_anew_by_the_next_run(
 ) -> None:
     cinder = Cinder(a_volume("available", use="os"))
     disks = disks_of(cinder)
-    disks.ask()
+    disks.request()
     monkeypatch.setattr(volumes, "wait", in_vain)
     with pytest.raises(NotReady, match="to be available, in vain") as told:
         disks.wait_usable()

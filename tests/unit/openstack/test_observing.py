@@ -129,5 +129,5 @@ def test_only_what_nobody_ever_began_is_not_looked_for_before_it_is_made() -> No
     there = platform(cloud_with([], [kept]), {begun.address: begun})
     wanted = {one.address: one for one in there.resources_of([plain(n) for n in names], digest)}
     there.observe(wanted, digest)
-    assert [name for name in names if there.deployment.begins(name)] == ["thing-3"]
-    assert not there.deployment.begins("thing-3"), "by now it was begun"
+    assert [name for name in names if there.deployment.begin(name)] == ["thing-3"]
+    assert not there.deployment.begin("thing-3"), "by now it was begun"

@@ -14,7 +14,7 @@ from pgstead.membership import (
     StandaloneServer,
     TlsClient,
 )
-from pgstead.platforms.openstack.roles import Wanted, cluster, rules
+from pgstead.platforms.guests.roles import Wanted, cluster, rules
 from support.machines import machine
 
 TLS = TlsClient("", "", "")
@@ -88,3 +88,17 @@ def test_the_members_of_one_cluster_are_kept_apart() -> None:
     assert cluster(POSTGRES) == "postgres-shop"
     alone = of("one", StandaloneServer("one", "10.0.0.4", "", ACCESS))
     assert cluster(alone) is None, "there is nobody to be kept apart from"
+
+
+def test_metrics_are_for_load_balancers_and_those_for_users() -> None:
+    member = PatroniMember(
+        "shop", "/", "postgres-1", "10.0.0.2", TLS, {}, ACCESS, numbers_port=4445
+    )
+    balancer = LoadBalancer("lb-1", "10.0.0.3", TLS, read_only_port=None, metrics_port=8405)
+    before = rules([ETCD, POSTGRES, BALANCER], [OFFICE], ssh=False)
+    after = rules([ETCD, of("postgres-1", member, 4443), of("lb-1", balancer)], [OFFICE], ssh=False)
+    assert {name: after[name] - before[name] for name in after} == {
+        "etcd": {Wanted(2379, role="load-balancer")},
+        "postgres": {Wanted(4445, role="load-balancer")},
+        "load-balancer": {Wanted(8405, network=OFFICE)},
+    }

@@ -8,6 +8,7 @@ import pytest
 from pgstead.cli import status_view
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, Memory
+from pgstead.engine.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.operations import status as module
@@ -123,3 +124,28 @@ def test_a_stack_is_waited_for(
     session = cast("Session", object())
     assert module.status_once_whole(session, seconds).problems == end
     assert asked == [session] * looks
+
+
+def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK)
+    up(file, ASKING)
+    monkeypatch.setattr(module, "_view", lambda machines: None)
+    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(
+        module, "_asked", lambda machine, _: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+    )
+    with open_session(file) as session:
+        assert module.status(session).whole
+        session.client_folder.mkdir(parents=True, exist_ok=True)
+        for note in (session.restoring_etcd, session.restoring, session.filling):
+            note.write_text("{}")
+        with lock(session.state, "restore"):  # which is still at work
+            assert module.status(session).whole
+        etcd, postgres, data = module.status(session).problems
+        assert f"`pgstead etcd restore {file}` finishes it" in etcd
+        assert f"`pgstead restore {file}` finishes it" in postgres
+        assert f"`pgstead restore {file}` brings it" in data

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from pgstead.cli.app import app
 from pgstead.errors import SpecError
-from pgstead.operations.timings import Report, timings
+from pgstead.operations.timings import Report, timings, with_a_sentinel
 from pgstead.spec import expand, load
 
 CLUSTER = """\
@@ -98,3 +98,18 @@ def test_the_command_prints_tables_and_one_json_document(tmp_path: Path) -> None
     dead = faults["leader-dead"]
     assert dead["seconds"] == pytest.approx(sum(term["seconds"] for term in dead["terms"]))
     assert faults["cut-standbys"]["seconds"] is None
+
+
+@pytest.mark.parametrize(
+    ("power", "words"),
+    [
+        ("", "the leader's lease has to end, since there is no platform.power."),
+        ("power: {state: s}", "has to end, unless platform.power.state says"),
+        ("power: {state: s, off: o, may_stop_everything: false}", "has to end, unless"),
+        ("power: {state: s, off: o, may_stop_everything: true}", "is switched off by"),
+    ],
+)
+def test_on_hosts_it_says_what_a_sentinel_changes(tmp_path: Path, power: str, words: str) -> None:
+    hosts = "hosts: {db1: 192.0.2.1, db2: 192.0.2.2, db3: 192.0.2.3}"
+    text = f"name: x\nplatform:\n  kind: hosts\n  {hosts}\n  {power}\ncluster: {{}}\n"
+    assert words in with_a_sentinel(load(write(tmp_path, text)))

@@ -132,9 +132,9 @@ def test_a_log_is_followed_from_where_it_ended(monkeypatch: pytest.MonkeyPatch) 
         journal("four", cursor="c3"),
     ]
     shell = Shell(answers={"journalctl": answers})
-    logs = GuestReach(shell).logs("patroni", follow=True, lines=2)
+    logs = GuestReach(shell).logs("patroni", follow=True, lines=2, since=17.5)
     assert list(itertools.islice(logs, 4)) == ["one", "two", "three", "four"]
-    assert "--lines=2" in shell.asked[0]
+    assert {"--lines=2", "--since=@17"} <= set(shell.asked[0])
     assert "--unit=patroni.service" in shell.asked[0]
     assert [words[-1] for words in shell.asked[1:]] == [
         "--after-cursor=c1",

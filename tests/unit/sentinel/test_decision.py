@@ -2,12 +2,16 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from pgstead.errors import PgsteadError
+from pgstead.platforms.base import SilentHost
+from pgstead.sentinel import invariants
 from pgstead.sentinel.decision import decide
-from pgstead.sentinel.observation import Seen
+from pgstead.sentinel.evidence import Evidence
+from pgstead.sentinel.observation import Machine, Seen
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,
@@ -16,6 +20,8 @@ from pgstead.sentinel.steps import (
     PowerOff,
     Start,
     Step,
+    SwitchHostOff,
+    SwitchHostOn,
     TakeKey,
 )
 from support.sentinel_world import World
@@ -83,6 +89,98 @@ def test_a_frozen_leader_is_powered_off_at_that_boot_before_its_key_is_taken() -
     assert done[1] == PowerOff("a", "a-boot-1")
     assert world.writers() == ["b"]
     assert kinds(done)[3:] == [Start, Forget]
+
+
+def test_the_silent_host_of_a_leader_is_switched_off_and_on_again() -> None:
+    world, steps = healthy()
+    world.unplug("a")
+    done = acts(world, steps, 9)
+    assert kinds(done)[:3] == [Note, SwitchHostOff, TakeKey]
+    assert done[1] == SwitchHostOff("a", "host-a")
+    assert world.writers() == ["b"]
+    assert kinds(done)[3:] == [SwitchHostOn, Forget]
+    assert world.servers["a"].on
+
+
+def test_a_sentinel_that_was_just_started_fences_a_silent_host() -> None:
+    world, _ = healthy()
+    world.unplug("a")
+    assert SwitchHostOff("a", "host-a") in acts(world, decide(world.look, "me"), 9)
+
+
+def test_somebody_is_asked_to_switch_a_host_on_that_the_sentinel_cannot_start() -> None:
+    world, steps = healthy()
+    world.can_start = False
+    world.unplug("a")
+    assert acts(world, steps, 9)[3:] == [Forget("a", "host-a")]
+    assert world.servers["a"].host_off
+    assert acts(world, steps, 9) == []
+
+
+def test_a_host_that_lost_its_power_is_not_waited_for() -> None:
+    world, steps = healthy()
+    world.power_off("a")
+    world.servers["a"].host_off = True
+    world.spared, world.quorum_without = "nobody agreed", False  # nothing is switched off
+    assert kinds(acts(world, steps, 3))[:2] == [Note, TakeKey]
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"spared": "this sentinel runs on it"}, "stays on: this sentinel runs on it"),
+        ({"quorum_without": False}, "etcd would have no quorum without host host-a"),
+    ],
+)
+def test_a_silent_host_stays_on(change: dict[str, object], words: str) -> None:
+    world, steps = healthy()
+    for name, value in change.items():
+        setattr(world, name, value)
+    world.unplug("a")
+    assert words in reason(world, steps)
+
+
+def test_a_silent_host_stays_on_while_its_leader_still_sends_wal_or_answers() -> None:
+    world, steps = healthy()
+    world.servers["a"].paced = False  # its lease is not renewed, and only its host is silent
+
+    def look(closely: bool) -> Seen:  # noqa: FBT001 - `decision.Look`
+        seen = world.look(closely)
+        machine = Machine(on=True, host=SilentHost("host-a"))
+        return replace(seen, machines={**seen.machines, "a": machine})
+
+    steps = decide(look, "me")
+    assert "but it answers" in reason(world, steps)
+    world.servers["a"].deaf = True
+    assert kinds(acts(world, steps, 8)) == [Note]  # it still sends WAL
+
+
+@pytest.mark.parametrize(
+    ("change", "rule"),
+    [
+        ({"host": SilentHost("host-a", "nobody agreed")}, "only if the user agreed"),
+        ({"host": None}, "only a host that does not answer"),
+        ({"host": SilentHost("other")}, "only a host that does not answer"),
+        ({"quorum_without": None}, "etcd keeps its quorum"),
+    ],
+)
+def test_no_step_may_break_a_rule_about_hosts(change: dict[str, Any], rule: str) -> None:
+    world, _ = healthy()
+    world.unplug("a")
+    evidence = Evidence()
+    for _ in range(6):
+        world.second()
+        evidence = evidence.after(world.look(True))
+    world.fenced["a"] = ""
+    seen, step = world.look(True), SwitchHostOff("a", "host-a")
+    invariants.check(step, evidence, seen, "me")
+    if "host" in change:
+        machine = replace(seen.machines["a"], **change)
+        seen = replace(seen, machines={**seen.machines, "a": machine})
+    else:
+        seen = replace(seen, **change)
+    with pytest.raises(invariants.Unsafe, match=rule):
+        invariants.check(step, evidence, seen, "me")
 
 
 def test_a_leader_that_is_frozen_is_left_alone_until_standbys_receive_no_more() -> None:

@@ -21,7 +21,15 @@ from pgstead.sentinel import invariants
 from pgstead.sentinel.decision import judge
 from pgstead.sentinel.evidence import Evidence
 from pgstead.sentinel.observation import Dcs
-from pgstead.sentinel.steps import Intervention, KeepWatching, Note, PowerOff, Step, TakeKey
+from pgstead.sentinel.steps import (
+    Intervention,
+    KeepWatching,
+    Note,
+    PowerOff,
+    Step,
+    SwitchHostOff,
+    TakeKey,
+)
 from support.sentinel_world import LOAD, NAMES, NO_LIMIT, TTL, World
 
 LEADS_WITHIN = 10
@@ -89,6 +97,14 @@ def it_loses_etcd_and_us(world: World, name: str) -> None:
     world.servers[name].cut_off = world.servers[name].deaf = True
 
 
+def its_host_is_unplugged(world: World, name: str) -> None:
+    world.unplug(name)
+
+
+def its_host_is_plugged_in(world: World, name: str) -> None:
+    world.servers[name].unplugged = False
+
+
 def its_platform_is_lost(world: World, name: str) -> None:
     world.servers[name].unseen = True
 
@@ -142,6 +158,7 @@ def all_is_well(world: World, name: str) -> None:
     world.quorum, world.paused, world.held, world.active_sentinel = True, False, "", "one"
     for server in world.servers.values():
         server.unseen = server.deaf = server.cut_off = server.slow = False
+        server.unplugged = server.host_off = False
         server.paced = True
         world.thaw(server.name)
         world.start(server.name)
@@ -153,6 +170,7 @@ STRIKES: tuple[Event, ...] = (
     it_restarts_and_boots_yet,
     it_is_late_and_silent,
     it_loses_etcd_and_us,
+    its_host_is_unplugged,
 )
 BETWEEN: tuple[Event, ...] = (
     nothing,
@@ -167,6 +185,7 @@ BETWEEN: tuple[Event, ...] = (
     a_load_ends,
     it_falls_behind,
     it_catches_up,
+    its_host_is_plugged_in,
     its_platform_is_lost,
     a_command_begins,
     patroni_is_paused,
@@ -264,7 +283,7 @@ class Cluster(RuleBasedStateMachine):
         for _ in range(4 * LEADS_WITHIN):
             self._read("one")
             self._decide("one")
-            if isinstance(self.sentinels["one"].step, PowerOff | TakeKey):
+            if isinstance(self.sentinels["one"].step, PowerOff | SwitchHostOff | TakeKey):
                 self.happen(events)
                 self._act("one")
                 return
@@ -292,16 +311,17 @@ class Cluster(RuleBasedStateMachine):
     def _must_be_right(self, sentinel: Sentinel) -> None:
         """What the sentinel cannot know, but must have got right at that moment."""
         step = sentinel.step
-        if isinstance(step, Note | PowerOff | TakeKey):
+        if isinstance(step, Note | PowerOff | SwitchHostOff | TakeKey):
             server = self.world.servers[step.machine]
-            answers = server.lives and not server.deaf
-            lives = answers if isinstance(step, Note) else server.lives
+            answers = server.connected and not server.deaf
+            reached = isinstance(step, PowerOff | TakeKey)
+            lives = server.lives if reached else answers
             assert not lives, f"{step} is about a leader that lives"
             assert not self.world.held
             assert sentinel.dcs
             assert sentinel.dcs.leader
             assert not sentinel.dcs.paused
-            if server.on:
+            if server.on and not server.unplugged:  # no boot can be seen there
                 lease = sentinel.dcs.leader.lease
                 assert server.session == lease, f"{step} is about a machine that came back"
 
@@ -311,7 +331,7 @@ class Cluster(RuleBasedStateMachine):
         if isinstance(step, Intervention) and not self.world.held:
             with suppress(PgsteadError):
                 self.world.act(step, name)
-                if isinstance(step, PowerOff | TakeKey):
+                if isinstance(step, PowerOff | SwitchHostOff | TakeKey):
                     self._must_lead_to_a_leader(name)
 
     def _must_lead_to_a_leader(self, name: str) -> None:
@@ -325,7 +345,7 @@ class Cluster(RuleBasedStateMachine):
             world = after.world
             world.quorum, world.paused, world.held, world.active_sentinel = True, False, "", name
             for server in world.servers.values():
-                server.unseen = server.deaf = server.cut_off = False
+                server.unseen = server.deaf = server.cut_off = server.unplugged = False
             for _ in range(LEADS_WITHIN):
                 after.watch_on(name)
             assert world.writers(), f"nobody leads {LEADS_WITHIN} s after a fencing: {world}"

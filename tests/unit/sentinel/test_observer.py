@@ -122,9 +122,9 @@ def test_a_platform_that_cannot_tell(fakes: Fakes, observer: Observer) -> None:
 
 
 def test_a_platform_that_hangs_keeps_nobody_waiting_and_its_late_answer_does_not_count(
-    fakes: Fakes, observer: Observer, monkeypatch: pytest.MonkeyPatch
+    fakes: Fakes, observer: Observer
 ) -> None:
-    monkeypatch.setattr(module, "POWER_SECONDS", 0.05)
+    observer.power_seconds = 0.05
     fakes.hangs = threading.Event()
     assert observer.look(False).leaders == TOO_LATE
     asked = observer.late["m-a"]
@@ -133,7 +133,7 @@ def test_a_platform_that_hangs_keeps_nobody_waiting_and_its_late_answer_does_not
     fakes.hangs.set()
     asked.result(10)
     fakes.powers["m-a"] = Power(False)
-    monkeypatch.setattr(module, "POWER_SECONDS", 10.0)
+    observer.power_seconds = 10.0
     assert observer.look(False).leaders == Machine(False)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.spec import Stack, loads
+from pgstead.spec import Stack, expansion, loads
 
 
 def stack(cluster: str) -> Stack:
@@ -66,6 +66,17 @@ def refusal_of(cluster: str) -> str:
         ("etcd: {auto_compaction_retention: 5}", "must be a time span"),
         ("load_balancer: {api: {port: 5433}}", "5433 is already read_only's port"),
         ("load_balancer: {statistics: {port: 5432}}", "5432 is already the primary's port"),
+        (
+            "load_balancer: {port: 6000, read_only: {port: 6000}}",
+            "cluster.load_balancer.read_only.port: 6000 is already the primary's port",
+        ),
+        (
+            "load_balancer: {virtual_ip: 10.0.0.100}",
+            "virtual_ip: needs at least 2 load balancers, so that another one can take the address",
+        ),
+        ("load_balancer: {virtual_ip: 10.0.0.300}", "must be an IPv4 address such as 10.0.0.100"),
+        ("load_balancer: {virtual_ip: 10.0.0.0/24}", "is not an address that a machine can have"),
+        ("load_balancer: {virtual_ip: 127.0.0.9}", "is not an address that a machine can have"),
     ],
 )
 def test_an_impossible_cluster_is_refused_with_the_reason(cluster: str, words: str) -> None:
@@ -101,6 +112,28 @@ def test_a_risky_cluster_is_warned_about(cluster: str, words: str) -> None:
     (warning,) = stack(cluster).warnings
     assert warning.startswith("pgstead.yaml:2: cluster.")
     assert words in warning
+
+
+def ports(cluster: str) -> list[int]:
+    found = stack(cluster).modules["load-balancer-1"].variables["haproxy"]
+    return [found["port"], *(found[key]["port"] for key in ("read_only", "api", "statistics"))]
+
+
+def test_load_balancers_have_other_ports_where_they_share_a_host_with_postgresql(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    chosen = "load_balancer: {port: 6000, read_only: {port: 6001}, api: {port: 6002}}"
+    assert ports("") == [5432, 5433, 4443, 8404]
+    assert ports(chosen) == [6000, 6001, 6002, 8404]
+    monkeypatch.setattr(expansion, "SHARING", frozenset({"local"}))
+    assert ports("") == [5000, 5001, 4444, 8404]
+    assert ports(chosen) == [6000, 6001, 6002, 8404]
+    assert "load_balancer.port: 5432 is already PostgreSQL's port" in refusal_of(
+        "load_balancer: {port: 5432}"
+    )
+    assert "api.port: 2379 is already etcd's port" in refusal_of(
+        "load_balancer: {api: {port: 2379}}"
+    )
 
 
 def test_the_default_is_three_of_each_and_loses_nothing() -> None:

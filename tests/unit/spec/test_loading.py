@@ -21,7 +21,7 @@ from pgstead.spec.cluster import Postgres
 
 PEM = "-----BEGIN CERTIFICATE-----\nMII\n-----END CERTIFICATE-----"
 KEY = "-----BEGIN PRIVATE KEY-----\nMII\n-----END PRIVATE KEY-----"
-KINDS = "local or libvirt or openstack or memory"
+KINDS = "local or hosts or libvirt or openstack or memory"
 
 
 def stack(text: str, **environ: str) -> Stack:

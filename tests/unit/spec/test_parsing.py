@@ -123,6 +123,7 @@ def test_values_are_frozen_and_of_their_type() -> None:
         ("shape: {kind: square, side: x}", '1: shape.side: expected a whole number, given "x"'),
         ("port: 70000", "1: port: must be at most 65535, given 70000"),
         ("wait: 3", "1: wait: must have a unit (us, ms, s, m, h or d), e.g. 300ms, given 3"),
+        ("wait: 0d", '1: wait: must be more than 0, given "0d"'),
         ("host: a_b", '1: host: must be a DNS name or an IP address, given "a_b"'),
         ("limits: {a: [1, x]}", '1: limits.a[1]: expected a whole number, given "x"'),
         ("name: [" + "x" * 70 + "]", "1: name: expected text, given a list"),

@@ -70,6 +70,7 @@ def test_no_secret_and_no_variable_is_written_out() -> None:
         "line\n\n  indented\n",
         "line",
         "tab\there",
+        "odd blanks\u2003\xa0",
         "-----BEGIN X-----\nMII=\n-----END X-----\n",
         "no break at the end\nof this",
         "\n",

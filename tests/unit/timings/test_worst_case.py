@@ -136,7 +136,7 @@ def test_a_session_that_is_not_cut_hangs_until_it_is_idle_for_too_long(clock: Cl
 def test_a_balancer_slower_than_the_lease_is_what_is_waited_for(clock: Clock) -> None:
     slow = {"connect": "1s", "checks": {"inter": "20s", "timeout": "10s", "fall": 3}}
     reason = worst_cases(clock(slow))["leader-dead"].reason
-    assert reason.startswith("53.6 s the load balancer marks the old one down")
+    assert reason.startswith("80.6 s the load balancer marks the old one down")
 
 
 def test_without_a_balancer_clients_find_the_primary_themselves(clock: Clock) -> None:

@@ -12,6 +12,7 @@ from types import MappingProxyType
 
 from pgstead.drills.fault import Fault
 from pgstead.drills.faults import (
+    backup,
     clock,
     cut,
     disk,
@@ -31,6 +32,7 @@ _EVERY: tuple[Fault, ...] = (
     *freezing.FAULTS,
     *load.FAULTS,
     *planned.FAULTS,
+    *backup.FAULTS,
     *etcd.FAULTS,
     *cut.FAULTS,
     *disk.FAULTS,

@@ -22,7 +22,7 @@ from pgstead.machine import (
     binary,
     path,
 )
-from pgstead.membership import EtcdAccess, EtcdMember, EtcdUser, TlsClient
+from pgstead.membership import ETCD_PORT, EtcdAccess, EtcdMember, EtcdUser, TlsClient
 from pgstead.modules.base import Context
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
@@ -39,7 +39,7 @@ from pgstead.modules.parts.etcd_versions import next_minor_cautions, refused_min
 from pgstead.modules.parts.fluentbit import fluentbit_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.software import combine
+from pgstead.modules.parts.software import combine, numbers
 from pgstead.render import render
 
 __all__ = ["OUTPUTS", "cautions", "machine", "outputs_of_a_member", "shared"]
@@ -47,12 +47,12 @@ __all__ = ["OUTPUTS", "cautions", "machine", "outputs_of_a_member", "shared"]
 CONFIGURATION = "/etc/etcd/conf.yml"
 TLS = "/etc/etcd/tls"
 DATA = "/var/lib/etcd"
-CLIENT_PORT = 2379
+CLIENT_PORT = ETCD_PORT
 PEER_PORT = 2380
 
 STAGGER = 0.08
-"""Seconds between the starts of members. If all start together, each finds the others' ports open
-but not yet served, and waits for two seconds."""
+"""Seconds between the starts of members. If all start at once, each connects to ports that are open
+but do not answer yet, and then waits for two seconds."""
 
 
 def machine(variables: EtcdServer, context: Context) -> Machine:
@@ -158,9 +158,15 @@ def _programs(variables: EtcdServer, context: Context) -> Software:
     """Install etcd and etcdctl from packages or an archive."""
     archive = _fetched(variables, context)
     if archive is not None:
-        return download_software(archive, "etcd", ("etcd", "etcdctl"))
+        return download_software(archive, "etcd", _names(_version(variables, context)))
     names = ("etcd-server", "etcd-client") if variables.install_dependencies else ()
     return Software(packages=tuple(map(Package, names)))
+
+
+def _names(version: str | None) -> tuple[str, ...]:
+    """The programs of a release; since 3.6 snapshots are restored by one of their own."""
+    both = ("etcd", "etcdctl")
+    return (*both, "etcdutl") if version and numbers(version) >= (3, 6) else both
 
 
 def _program(variables: EtcdServer, context: Context, name: str) -> str:
@@ -197,7 +203,7 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
     cluster = variables.cluster
     client_url = f"https://{address}:{CLIENT_PORT}"
     listen = [client_url]
-    if not context.facts.shares_kernel:
+    if context.facts.alone:
         listen.append(f"https://127.0.0.1:{CLIENT_PORT}")
     # The file names the clients' authority only if they need a certificate: with one, etcd
     # asks for it whatever client-cert-auth says (ServerConfig of 3.4 and 3.5's transport).
@@ -310,7 +316,7 @@ def outputs_of_a_member(bootstraps: Callable[[Source], bool]) -> Mapping[str, Ou
         return output
 
     return {
-        "endpoint": endpoint(2379),
+        "endpoint": endpoint(CLIENT_PORT),
         "root_ca_certificate": of_root(lambda pair: pair.ca),
         "root_certificate": of_root(lambda pair: pair.certificate),
         "root_key": of_root(lambda pair: pair.key, secret=True),

@@ -9,7 +9,7 @@ from pydantic import AfterValidator, Field, model_validator
 from pgstead.modules.parts.downloads import Download
 from pgstead.modules.parts.fluentbit import EtcdFluentBit
 from pgstead.modules.parts.fluentbit_dynamic import DynamicConfiguration
-from pgstead.modules.parts.guest import DataGuest
+from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import (
     Address,
     Blank,
@@ -157,7 +157,7 @@ class Tls(Model):
     server_key: Secret = Field(description="Private key of server_cert, in PEM.")
 
 
-class EtcdServer(DataGuest):
+class EtcdServer(DataMachineVariables):
     """Variables of the module `etcd-server`."""
 
     source: Literal["etcd-server", "kvm-etcd-server"] = Field(

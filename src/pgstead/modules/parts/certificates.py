@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Literal, cast
@@ -15,6 +14,7 @@ from pgstead.machine import File, OnChange
 from pgstead.membership import TlsClient
 from pgstead.modules.base import Context
 from pgstead.modules.parts.model import Hours, Model, Secret, reveal
+from pgstead.spec.models import is_address
 
 __all__ = ["Issuing", "SigningAuthority", "issue", "lifetime_cautions", "operator", "tls_files"]
 
@@ -89,8 +89,8 @@ def issue(
         authority=_authority(context, variables.ca),
         common_name=common_name,
         organization=variables.organization,
-        addresses=tuple(host for host in hosts if _is_address(host)),
-        names=tuple(host for host in hosts if not _is_address(host)),
+        addresses=tuple(host for host in hosts if is_address(host)),
+        names=tuple(host for host in hosts if not is_address(host)),
         server=server,
         client=client,
         validity_hours=variables.certificate_validity_period,
@@ -170,11 +170,3 @@ def _authority(context: Context, ca: str | SigningAuthority | None) -> str:
 
 def _key_kind(length: int | None) -> KeyKind:
     return "ecdsa-p256" if length is None else cast("KeyKind", f"rsa-{length}")
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

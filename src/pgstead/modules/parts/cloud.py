@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from pgstead.machine import Cloud, Nic, Port
+from pgstead.machine import Cloud
 from pgstead.modules.parts.model import (
     Line,
     Mac,
@@ -19,7 +17,7 @@ from pgstead.modules.parts.model import (
     problem,
 )
 
-__all__ = ["CloudServer", "NetworkPort", "RequiredPort", "cloud", "existing_port", "on_port"]
+__all__ = ["CloudServer", "NetworkPort", "RequiredPort", "cloud"]
 
 
 class NetworkPort(Model):
@@ -137,27 +135,3 @@ def cloud(variables: CloudServer, flavor: str | None) -> Cloud:
         boot_from_volume=variables.boot_from_volume,
         volume_type=variables.volume_type,
     )
-
-
-def on_port(card: Nic, variables: CloudServer) -> Nic:
-    """The interface with the port that these variables describe, if they do."""
-    given, groups = variables.network_port, variables.security_groups
-    if given is None:
-        return card if groups is None else replace(card, port=Port(security_groups=groups))
-    groups = given.security_group_ids if groups is None else groups
-    return replace(
-        card,
-        network_id=given.network_id,
-        mac=given.mac,
-        port=Port(given.id, given.name, given.subnet_id, groups, given.admin_state_up),
-    )
-
-
-def existing_port(get: Callable[[str], Any]) -> str | None:
-    """The existing port that a module's variables name, by `get(variable)`, if they do.
-
-    It is asked for before the variables are checked.
-    """
-    given = get("network_port")
-    named = given.get("id") if isinstance(given, Mapping) else given
-    return named if isinstance(named, str) and named else None

@@ -14,7 +14,7 @@ from pgstead.machine import (
     path,
 )
 from pgstead.modules.base import Context
-from pgstead.modules.parts.guest import Guest
+from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.machines import Chrony, NodeExporter
@@ -27,8 +27,10 @@ NODE_EXPORTER = "prometheus-node-exporter"
 """The name of the package, of the program, and of the systemd unit that pgstead replaces."""
 
 
-def common_software(variables: Guest, context: Context, address: str) -> Software:
+def common_software(variables: MachineVariables, context: Context, address: str) -> Software:
     """Time synchronisation by chrony, and metrics by Prometheus' node exporter."""
+    if context.facts.shares_host:  # whoever set the host up sees to both
+        return Software()
     install = variables.install_dependencies
     return combine(
         _chrony(variables.chrony, install=install),

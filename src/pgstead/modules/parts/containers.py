@@ -31,7 +31,7 @@ __all__ = [
     "run_in",
 ]
 
-# Docker starts no container where the kernel has AppArmor, but the machine no program for it.
+# If the kernel has AppArmor, docker needs its programs to start a container.
 PACKAGES = {"podman": ("podman",), "docker": ("docker.io", "apparmor")}
 FOLDER = "/etc/pgstead-containers"
 CREDENTIALS = f"{FOLDER}/config.json"
@@ -43,15 +43,15 @@ AUTHORITIES = {"podman": "/etc/containers/certs.d", "docker": "/etc/docker/certs
 HUB = "docker.io"
 HUBS = frozenset((HUB, "index.docker.io", "registry-1.docker.io", "hub.docker.com"))
 HUB_LOGIN = "https://index.docker.io/v1/"
-"""Where docker looks for its login to Docker Hub, whatever the image's name says (docker/cli,
-`config/configfile`: the key of the official registry); podman looks under `docker.io`."""
+"""The key under which docker looks for its login to Docker Hub, whatever the image's name says
+(docker/cli, `config/configfile`); podman looks under `docker.io`."""
 
 STOPS = ("INT", "QUIT", "TERM")
 TELLS = {"HUP": 1, "USR1": 10, "USR2": 12}
-"""Signals that end a server, and those that do not, with their numbers (signal(7))."""
+"""Signals that end a server, and others that it handles, with their numbers (signal(7))."""
 
 READY_SECONDS = 300.0
-"""Within which a server in a container accepts; on a slow host, its runtime takes a minute."""
+"""For a server in a container to accept connections; on a slow host the runtime takes a minute."""
 
 Runtime = Literal["podman", "docker"]
 
@@ -157,7 +157,7 @@ def container_software(
     **values: object,
 ) -> Software:
     """Runtime, credentials, and the script that pulls and runs the image (`run_in`)."""
-    # Another image is fetched while the old one serves on.
+    # Named by the image: a new one is pulled while the old one still runs.
     image = hashlib.sha256(container.image.encode()).hexdigest()[:12]
     pulled = f"{DONE}/{container.name}-image-{image}"
     file = script(
@@ -190,7 +190,7 @@ def run_in(name: str, *words: str) -> tuple[str, ...]:
 
 
 def afterwards(name: str) -> tuple[str, ...]:
-    """The command line that ends what is left of that container once its service has ended."""
+    """The command line that removes what is left of that container after its service has ended."""
     return call(_script(name), "end")
 
 
@@ -211,7 +211,7 @@ def registry_cautions(registry: ContainerRegistry) -> Iterator[str]:
 
 
 def first_start(name: str) -> tuple[str, ...]:
-    """The command line that has the image make what it makes at its first start."""
+    """The command line that has the image create its data, as at its first start."""
     return call(_script(name), "initialize")
 
 
@@ -230,7 +230,7 @@ def _credentials(container: Container) -> tuple[File, ...]:
     places = (HUB, HUB_LOGIN) if registry.host in HUBS else (registry.host,)
     auths = {place: {"auth": reveal(registry.login)} for place in places}
     text = json.dumps({"auths": auths}, indent=2) + "\n"
-    # Read when an image is pulled, and then only.
+    # Only read when an image is pulled, so that a change disturbs nothing.
     return (File(CREDENTIALS, text, mode=0o600, secret=True, on_change=OnChange.RELOAD),)
 
 

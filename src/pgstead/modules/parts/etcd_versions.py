@@ -98,9 +98,9 @@ def _too_early(
         return ()
     runs = _runs(context, member)
     if numbers(runs or "") >= before.required or (runs is None and wanted in known):
-        return ()  # one that was let through already may be on its way, and silent
+        return ()  # an upgrade that was allowed may be under way
     former = _text(before.advised[:2])
-    last = runs or f"a release of {former} that nobody tells"
+    last = runs or f"an unknown release of {former}"
     return (
         f"etcd {wanted} cannot follow {last}: {before.otherwise}",
         f"run etcd {_text(before.advised)} or a newer {former} first, with one `up`",
@@ -163,7 +163,7 @@ def _words(wanted: Minor, data: Minor, *, sure: bool) -> tuple[str, str]:
         return f"{reason}: etcd does not go back", f"use etcd {data} or {step}"
     return (
         f"{reason}: etcd is upgraded one minor version at a time",
-        f"go to etcd {step} first, with one `up`, and on from there",
+        f"go to etcd {step} first, with an `up` of its own",
     )
 
 

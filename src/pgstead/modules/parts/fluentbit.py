@@ -137,7 +137,7 @@ def fluentbit_software(
 
     The default configuration is always there, since a dynamic one may refer to it.
     """
-    if not variables.enabled or context.facts.shares_kernel:
+    if not variables.enabled or not context.facts.alone:
         return Software()
     if isinstance(variables, EtcdFluentBit):
         dynamic = dynamic.or_store(variables.etcd)
@@ -178,15 +178,15 @@ def _files(
         _service_file(defaults[0], variables),
         _inputs_file(defaults[1], logs),
         _output_file(defaults[2], variables.forward, machine),
-        *(_referred(variables, machine, logs) if dynamic else ()),
+        *(_terraform_files(variables, machine, logs) if dynamic else ()),
         *_ca(DEFAULTS, "forward-ca.crt", variables.forward),
     )
 
 
-def _referred(
+def _terraform_files(
     variables: FluentBit, machine: str, logs: Sequence[tuple[str, str]]
 ) -> tuple[File, ...]:
-    """The same files under the names that configurations for the Terraform modules include."""
+    """The default files again, under the names that the Terraform modules gave them."""
     forward = variables.forward
     key = plain(reveal(forward.shared_key))
     tags = "|".join(re.escape(plain(tag)) for tag, _ in logs)

@@ -72,7 +72,7 @@ def fluentd_software(
     variables: Fluentd, context: Context, machine: str, *, service: str, install: bool
 ) -> Software:
     """Install and configure fluentd, for the logs of `service` and the node exporter."""
-    if not variables.enabled or context.facts.shares_kernel:
+    if not variables.enabled or not context.facts.alone:
         return Software()
     owned = Software(
         directories=(Directory(FOLDER, mode=0o755), Directory(POSITIONS, mode=0o700)),

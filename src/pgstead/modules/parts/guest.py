@@ -7,19 +7,32 @@ from typing import Self
 
 from pydantic import Field, model_validator
 
-from pgstead import machine
-from pgstead.machine import Admin, Disk, Size
+from pgstead.machine import Admin, Disk, Guest, Size
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.cloud import CloudServer, cloud
-from pgstead.modules.parts.interfaces import Interfaces, network_cards
+from pgstead.modules.parts.interfaces import Interfaces, nics_of
 from pgstead.modules.parts.model import HostName, MaybeLine, Model, Secret, problem, reveal
 from pgstead.spec.machines import Chrony, NodeExporter
 
-__all__ = ["DataDisk", "DataGuest", "Furnished", "Guest", "guest", "without_effect"]
+__all__ = [
+    "DataDisk",
+    "DataMachineVariables",
+    "MachineVariables",
+    "SystemVariables",
+    "guest",
+    "without_effect",
+]
 
-_NOT_OF_A_GUEST = ("name", "ip", "ca", "chrony", "install_dependencies")
-_OF_HOSTS = (
+_NOT_OF_VIRTUAL_MACHINES = ("name", "ip", "ca", "chrony", "install_dependencies")
+_OF_A_WHOLE_SYSTEM = (
+    "container_registry",
+    "container_runtime",
+    "fluentbit",
+    "fluentbit_dynamic_config",
+    "fluentd",
+)
+_ON_LIBVIRT_ONLY = (
     "vcpus",
     "memory",
     "pool",
@@ -29,7 +42,7 @@ _OF_HOSTS = (
 )
 
 
-class Furnished(Model):
+class SystemVariables(Model):
     """Variables about the software and the first user of every machine."""
 
     ssh_admin_user: MaybeLine = Field(
@@ -80,7 +93,7 @@ class DataDisk(Model):
         return self
 
 
-class Guest(Interfaces, Furnished, Issuing):
+class MachineVariables(Interfaces, SystemVariables, Issuing):
     """Keys of every module's machine.
 
     On the platform local, machines share one kernel: size, disks, interfaces and the first user
@@ -138,7 +151,7 @@ class Guest(Interfaces, Furnished, Issuing):
         return None, None
 
 
-class DataGuest(DataDisk, Guest):
+class DataMachineVariables(DataDisk, MachineVariables):
     """Variables of every machine with a data disk."""
 
     @model_validator(mode="after")
@@ -154,21 +167,23 @@ class DataGuest(DataDisk, Guest):
 
 
 def guest(
-    variables: Guest,
+    variables: MachineVariables,
     context: Context,
     address: str,
     *,
     data: Disk | None = None,
     watchdog: str | None = None,
-) -> machine.Guest:
+) -> Guest:
     """The hardware of a virtual machine; empty where machines share a kernel.
 
     `data` describes the data disk: its mount, owner and mode. `watchdog` is the model of a virtual
     device.
     """
     if context.facts.shares_kernel:
-        return machine.Guest()
-    return machine.Guest(
+        return Guest()
+    if context.facts.shares_host:
+        return Guest(install=variables.install_dependencies)
+    return Guest(
         size=Size(variables.vcpus, variables.memory),
         os_disk=Disk(
             "os",
@@ -178,7 +193,7 @@ def guest(
             pool=variables.pool,
         ),
         data_disk=None if data is None else _data_disk(variables, data),
-        nics=network_cards(variables, address),
+        nics=nics_of(variables, address),
         admin=_admin(variables),
         seed_pool=variables.cloud_init_volume_pool,
         seed_name=variables.cloud_init_volume_name or f"{variables.name}-cloud-init.iso",
@@ -190,7 +205,7 @@ def guest(
     )
 
 
-def without_effect(variables: Guest, context: Context, *others: str) -> tuple[str, ...]:
+def without_effect(variables: MachineVariables, context: Context, *others: str) -> tuple[str, ...]:
     """A warning about variables that have no effect on this platform.
 
     `others` are the module's own variables that are only for machines with their own kernel.
@@ -205,18 +220,23 @@ def without_effect(variables: Guest, context: Context, *others: str) -> tuple[st
 
 def _idle(facts: Facts, others: Collection[str]) -> tuple[set[str], str]:
     """The variables without effect on the platform, and why."""
+    used = {*Issuing.model_fields, *_NOT_OF_VIRTUAL_MACHINES}
     if facts.shares_kernel:
-        idle = {*DataGuest.model_fields, *others} - {*Issuing.model_fields, *_NOT_OF_A_GUEST}
+        idle = {*DataMachineVariables.model_fields, *others} - used
         return idle, "machines of this platform share one kernel"
+    if facts.shares_host:
+        idle = {*DataMachineVariables.model_fields} - used
+        idle |= {"chrony"} | {one for one in others if one in _OF_A_WHOLE_SYSTEM}
+        return idle, "whoever set up the hosts sees to that"
     if facts.platform == "libvirt":
         return {*CloudServer.model_fields, "flavor"}, "this platform is not a cloud"
     if facts.platform == "openstack":
-        interfaces = {*Interfaces.model_fields} - {*CloudServer.model_fields, *_NOT_OF_A_GUEST}
-        return interfaces | {*_OF_HOSTS}, "in a cloud, use flavor, network_port and image"
+        interfaces = {*Interfaces.model_fields} - {*CloudServer.model_fields} - used
+        return interfaces | {*_ON_LIBVIRT_ONLY}, "in a cloud, use flavor, network_port and image"
     return set(), ""
 
 
-def _data_disk(variables: Guest, data: Disk) -> Disk:
+def _data_disk(variables: MachineVariables, data: Disk) -> Disk:
     volume_id, size = variables.own_data_disk
     return Disk(
         "data",
@@ -229,7 +249,7 @@ def _data_disk(variables: Guest, data: Disk) -> Disk:
     )
 
 
-def _admin(variables: Guest) -> Admin:
+def _admin(variables: MachineVariables) -> Admin:
     return Admin(
         user=variables.ssh_admin_user,
         public_key=variables.ssh_admin_public_key,

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import ip_address, ip_network
 
+from pgstead.membership import POOLER
 from pgstead.modules.base import Facts
+from pgstead.spec.access import Rule
 
-__all__ = ["hba_lines"]
+__all__ = ["ANYWHERE", "hba_lines"]
 
 ANYWHERE = ("0.0.0.0/0", "::/0")
 LOOPBACK = ("127.0.0.0/8",)
@@ -22,28 +24,34 @@ def hba_lines(
     rewind: str | None = None,
     members: Collection[str] = (),
     own: Sequence[str] = (),
+    rules: Sequence[Rule] = (),
+    balancers: Sequence[str] = (),
+    pooled: bool = False,
 ) -> list[str]:
     """Lines that allow logins from those networks, with TLS and a password, and no others.
 
     If `networks` is None, any address may log in, or the loopback network where machines share one.
-    A user's `own` lines replace these, except those for the superuser, `replication` and `rewind`:
-    Patroni, the standbys and pgstead need them, so that they come first. `members` are the
-    addresses of the cluster's members, which may always log in.
+    A user's `rules` and `own` lines replace these, except those for the superuser, `replication`,
+    `rewind` and where it is `pooled` the connection pooler: Patroni, the standbys and pgstead need
+    them, so they come first. `members` are the addresses of the cluster's members, which may always
+    log in. Clients of `balancers` have their addresses: the rules hold for them, from wherever they
+    come.
     """
     if networks is None:
         networks = LOOPBACK if facts.shares_kernel else ANYWHERE
     lacking = list(_lacking(facts, networks, members))
-    vital = [*networks, *lacking] if own else lacking
-    first = [
-        line
-        for net in vital
-        for line in _vital(net, replication, [superuser, *filter(None, [rewind])])
-    ]
-    # The system's user postgres proves itself to its role of the same name.
+    chosen = bool(own or rules)
+    vital = [*networks, *lacking] if chosen else lacking
+    needed = [superuser, *filter(None, [rewind]), *([POOLER] if pooled else [])]
+    first = [line for net in vital for line in _vital(net, replication, needed)]
+    # The system user postgres may log in as the role postgres without a password.
     peer = superuser == "postgres" and not facts.shares_kernel
     local = f"local all {_word(superuser)} {'peer' if peer else 'scram-sha-256'}"
-    if own:
-        return [local, *first, *own]
+    if chosen:
+        through = LOOPBACK if facts.shares_kernel else [_alone(one) for one in balancers]
+        ruled = [line for rule in rules for line in _ruled(rule, through)]
+        last = [] if own else ["host all all all reject"]
+        return [local, *first, *ruled, *own, *last]
     lines = [*first, *([local] if peer else []), "local all all scram-sha-256"]
     if replication is not None:
         lines += [
@@ -51,6 +59,15 @@ def hba_lines(
         ]
     lines += [f"hostssl all all {net} scram-sha-256" for net in networks]
     return [*lines, "host replication all all reject", "host all all all reject"]
+
+
+def _ruled(rule: Rule, through: Iterable[str]) -> Iterator[str]:
+    """The lines of one rule; a list in them has no blanks."""
+    databases = ",".join(map(_word, rule.databases)) or "all"
+    roles = ",".join(map(_word, rule.roles)) or "all"
+    method = "cert" if rule.by == "certificate" else "scram-sha-256"
+    for net in dict.fromkeys((*(rule.networks or ANYWHERE), *through)):
+        yield f"hostssl {databases} {roles} {net} {method}"
 
 
 def _vital(network: str, replication: str | None, roles: Sequence[str]) -> Iterator[str]:
@@ -69,8 +86,17 @@ def _lacking(facts: Facts, networks: Sequence[str], members: Collection[str]) ->
     for place in LOOPBACK if facts.shares_kernel else members:
         address = ip_address(place.partition("/")[0])
         if not any(address in net for net in given):
-            yield place if "/" in place else f"{place}/{address.max_prefixlen}"
+            yield _alone(place)
+
+
+def _alone(place: str) -> str:
+    """An address as a network; a network as it is."""
+    return place if "/" in place else f"{place}/{ip_address(place).max_prefixlen}"
+
+
+_KEYWORDS = ("all", "replication", "samegroup", "samerole", "sameuser")
 
 
 def _word(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"' if not name.isalnum() or not name.islower() else name
+    plain = name.isalnum() and name.islower() and name not in _KEYWORDS
+    return name if plain else '"' + name.replace('"', '""') + '"'

@@ -1,30 +1,45 @@
-"""Network interfaces of virtual machines, in all the forms that the Terraform modules have.
+"""The network interfaces of a machine, in every form that a stack file may give them.
 
-Only this module knows these forms: `network_cards` translates them to `Nic`.
+All modules take all forms: one interface by keys such as `network_id`, lists such as
+`libvirt_networks`, or a cloud's `network_port`. They are translated here, and only here:
+`nics_of` makes `Nic`s of them, which is all that other code sees.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from pgstead.machine import Nic
-from pgstead.modules.parts.cloud import CloudServer, on_port
+from pgstead.machine import Nic, Port
+from pgstead.modules.parts.cloud import CloudServer
 from pgstead.modules.parts.model import (
     Address,
+    Blank,
     Line,
     Mac,
     Many,
     MaybeAddress,
     MaybeLine,
     Model,
-    PrefixLength,
     problem,
 )
 
-__all__ = ["Interfaces", "LibvirtNetwork", "MacvtapInterface", "network_cards", "wanted_address"]
+__all__ = ["LISTS", "Interfaces", "existing_port", "nics_of", "wanted_address"]
+
+LISTS = ("libvirt_network", "libvirt_networks", "macvtap_interfaces")
+"""The variables that are lists of interfaces; services bind to the first one of the first list."""
+
+
+def _number(value: object) -> object:
+    return int(value) if isinstance(value, str) and value.isdecimal() else value
+
+
+PrefixLength = Annotated[Annotated[int, Field(ge=1, le=32)] | None, BeforeValidator(_number), Blank]
+"""Length of a network's prefix, in bits; may be written as a text, and an empty one is none."""
 
 
 class _Interface(Model):
@@ -66,14 +81,13 @@ class MacvtapInterface(_Interface):
     interface: Line = Field(min_length=1, description="Interface of the host.")
 
 
-def _one_or_many(value: Any) -> Any:
+def _as_list(value: Any) -> Any:
     if isinstance(value, dict):
         return (value,) if value else ()
     return () if value is None else value
 
 
-def _schema(schema: dict[str, Any]) -> None:
-    """One mapping, or a list of them."""
+def _mapping_or_list(schema: dict[str, Any]) -> None:
     items = schema.pop("items")
     schema.pop("type")
     schema["anyOf"] = [items, {"type": "array", "items": items}]
@@ -114,10 +128,10 @@ class Interfaces(CloudServer):
     macvtap_dns_servers: Many[Address] = Field(
         default=(), description="DNS servers; only with macvtap_interface."
     )
-    libvirt_network: Annotated[Many[LibvirtNetwork], BeforeValidator(_one_or_many)] = Field(
+    libvirt_network: Annotated[Many[LibvirtNetwork], BeforeValidator(_as_list)] = Field(
         default=(),
         description="Interfaces on libvirt networks: one, or a list.",
-        json_schema_extra=_schema,
+        json_schema_extra=_mapping_or_list,
     )
     libvirt_networks: Many[LibvirtNetwork] = Field(
         default=(), description="Another name of libvirt_network."
@@ -128,14 +142,14 @@ class Interfaces(CloudServer):
 
     @property
     def listed(self) -> tuple[LibvirtNetwork | MacvtapInterface, ...]:
-        """The interfaces of the lists; services bind to the first one."""
+        """The interfaces of all lists."""
         return (*self.libvirt_network, *self.libvirt_networks, *self.macvtap_interfaces)
 
     @property
     def wanted_ip(self) -> str | None:
-        """The address that these variables give; see also `wanted_address`."""
-        port = self.network_port
-        return self.ip or (self.listed[0].ip if self.listed else port.ip if port else None)
+        """The machine's address, if these variables give one."""
+        found: str | None = wanted_address(partial(getattr, self))
+        return found
 
     @model_validator(mode="after")
     def _one_form(self) -> Self:
@@ -160,7 +174,8 @@ class Interfaces(CloudServer):
             "macvtap_gateway_ip",
             "macvtap_dns_servers",
         )
-        given = [name for name in about if getattr(self, name) != _default(name)]
+        fields = type(self).model_fields
+        given = [name for name in about if getattr(self, name) != fields[name].default]
         if given and self.macvtap_interface is None:
             raise problem("needs macvtap_interface", given[0])
         return self
@@ -180,45 +195,46 @@ class Interfaces(CloudServer):
 def wanted_address(get: Callable[[str], Any]) -> Any:
     """The address that a module's variables give, by `get(variable)`; None if they give none.
 
-    The variables are not checked yet, so that the result may be anything.
+    Other modules may refer to it before the variables are checked: then it may be anything.
     """
-    names = ("libvirt_network", "libvirt_networks", "macvtap_interfaces", "network_port")
-    lists = (get(name) for name in names)
-    return get("ip") or next((_first(one) for one in lists if one), None) or None
+    if ip := get("ip"):
+        return ip
+    for name in (*LISTS, "network_port"):
+        if given := get(name):
+            is_list = isinstance(given, Sequence) and not isinstance(given, str)
+            first = given[0] if is_list else given
+            found = first.get("ip") if isinstance(first, Mapping) else getattr(first, "ip", None)
+            return found or None
+    return None
 
 
-def _first(interfaces: Any) -> Any:
-    many = isinstance(interfaces, Sequence) and not isinstance(interfaces, str)
-    first = interfaces[0] if many else interfaces
-    return first.get("ip") if isinstance(first, Mapping) else None
+def existing_port(get: Callable[[str], Any]) -> str | None:
+    """The cloud's existing port that a module's variables name, by `get(variable)`, if they do.
+
+    Its address is the machine's. The variables may not be checked yet.
+    """
+    given = get("network_port")
+    named = given.get("id") if isinstance(given, Mapping) else given
+    return named if isinstance(named, str) and named else None
 
 
-def network_cards(variables: Interfaces, address: str) -> tuple[Nic, ...]:
+def nics_of(variables: Interfaces, address: str) -> tuple[Nic, ...]:
     """The machine's interfaces; the first one has its address."""
-    return tuple(_cards(variables, address))
-
-
-def _cards(variables: Interfaces, address: str) -> Iterator[Nic]:
-    if not variables.listed:
-        yield on_port(_flat(variables, address), variables)
-    for one in variables.listed:
-        libvirt = one if isinstance(one, LibvirtNetwork) else None
-        yield Nic(
-            address=one.ip or address,
-            prefix_length=one.prefix_length,
-            network_id=libvirt.network_id if libvirt else None,
-            network_name=libvirt.network_name if libvirt else None,
-            macvtap=None if isinstance(one, LibvirtNetwork) else one.interface,
-            mac=one.mac,
-            gateway=one.gateway,
-            dns_servers=one.dns_servers,
+    if variables.listed:
+        return tuple(_listed_nic(one, one.ip or address) for one in variables.listed)
+    port, groups = variables.network_port, variables.security_groups
+    if port is not None:
+        groups = port.security_group_ids if groups is None else groups
+        nic = Nic(
+            address,
+            network_id=port.network_id,
+            mac=port.mac,
+            port=Port(port.id, port.name, port.subnet_id, groups, port.admin_state_up),
         )
-
-
-def _flat(variables: Interfaces, address: str) -> Nic:
+        return (nic,)
     macvtap = variables.macvtap_interface
-    return Nic(
-        address=address,
+    nic = Nic(
+        address,
         prefix_length=variables.macvtap_subnet_prefix_length,
         network_id=variables.network_id,
         macvtap=macvtap,
@@ -226,8 +242,19 @@ def _flat(variables: Interfaces, address: str) -> Nic:
         gateway=variables.macvtap_gateway_ip,
         dns_servers=variables.macvtap_dns_servers,
         match=None if macvtap is None else variables.macvtap_vm_interface_name_match,
+        port=None if groups is None else Port(security_groups=groups),
     )
+    return (nic,)
 
 
-def _default(name: str) -> Any:
-    return Interfaces.model_fields[name].default
+def _listed_nic(one: LibvirtNetwork | MacvtapInterface, address: str) -> Nic:
+    nic = Nic(
+        address,
+        prefix_length=one.prefix_length,
+        mac=one.mac,
+        gateway=one.gateway,
+        dns_servers=one.dns_servers,
+    )
+    if isinstance(one, MacvtapInterface):
+        return replace(nic, macvtap=one.interface)
+    return replace(nic, network_id=one.network_id, network_name=one.network_name)

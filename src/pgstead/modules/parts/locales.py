@@ -6,16 +6,19 @@ It is kept with the materials, like the major version. Data from before locales 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 
 from pgstead.errors import MissingSoftware
 from pgstead.machine import File, OnChange, Package, Software, path
 from pgstead.modules.base import Context
 from pgstead.modules.parts.postgresql import Data
 from pgstead.modules.parts.scripts import DONE, folders, script, step
+from pgstead.modules.parts.software import combine
+from pgstead.spec.databases import DeclaredDatabase
 from pgstead.spec.source import TreePath
 
-__all__ = ["Locale", "chosen_locale", "locale_software"]
+__all__ = ["Locale", "chosen_locale", "locale_software", "locales_of_databases"]
 
 DEFAULT = "C.UTF-8"
 PLAIN = "C"
@@ -59,10 +62,11 @@ def chosen_locale(
     *,
     variable: TreePath = ("locale",),
 ) -> Locale:
-    """The data's own locale; for data that is still to be made the wanted one.
+    """The locale of existing data; for new data the wanted one.
 
-    `note` is the file on the machine that tells after the state was lost, `variable` where the
-    wanted one stands. Raises `MissingSoftware` for a locale that the machine does not have.
+    `note` is a file on the machine that names the locale, in case the state is lost; `variable` is
+    the path of the variable with the wanted one. Raises `MissingSoftware` for a locale that the
+    machine does not have.
     """
     has = _has(context, data, note)
     name = has or wanted or DEFAULT
@@ -73,7 +77,7 @@ def chosen_locale(
 
 
 def _has(context: Context, data: Data, note: str) -> str | None:
-    """The locale of data that is there, None where there is none yet."""
+    """The locale of existing data; None if there is no data yet."""
     known = context.materials.recall(_key(data))
     if context.recorded(data.owner) not in (None, "creating"):
         return known or PLAIN
@@ -114,26 +118,60 @@ def _require(context: Context, name: str, major: str | None, variable: TreePath)
 
 
 def locale_software(context: Context, locale: Locale, note: str, *, install: bool) -> Software:
-    """A note of the locale, and on a guest the locale itself: made where it is lacking."""
+    """The note of the locale; on virtual machines also the locale itself, if it is missing."""
     if locale.name == PLAIN:
-        return Software()  # as it was before there was a choice
+        return Software()  # the default of older versions of pgstead
     notes = Software(files=(File(note, f"{locale.name}\n", 0o644, on_change=OnChange.CREATE_ONLY),))
     if context.facts.shares_kernel or locale.name.startswith((ICU, DEFAULT)):
         return notes
-    done = f"{DONE}/locale-{locale.name}"
-    plain = locale.name.replace(".UTF-8", "")
+    made = _made(locale.name, "make-locale", install=install)
+    return replace(made, files=(*notes.files, *made.files))
+
+
+def _made(locale: str, name: str, *, install: bool) -> Software:
+    """A script of that name that makes one of the system's locales where it is missing."""
+    done = f"{DONE}/locale-{locale}"
+    plain = locale.replace(".UTF-8", "")
+    file = script(
+        "pgstead.modules.parts",
+        "make-locale.j2",
+        name=name,
+        locale=locale,
+        plain=plain,
+        done=path(done),
+    )
     return Software(
         packages=(Package("locales"),) if install else (),
         directories=folders(),
-        files=(
-            *notes.files,
-            script(
-                "pgstead.modules.parts",
-                "make-locale.j2",
-                locale=locale.name,
-                plain=plain,
-                done=path(done),
-            ),
-        ),
-        setup=(step("make-locale", creates=done),),
+        files=(file,),
+        setup=(step(name, creates=done),),
     )
+
+
+def locales_of_databases(
+    context: Context,
+    databases: Mapping[str, DeclaredDatabase],
+    data: Data,
+    major: str | None,
+    *,
+    install: bool,
+    variable: TreePath = ("databases",),
+) -> Software:
+    """The locales that single databases have besides the server's; they are kept with it.
+
+    `variable` is the path of the variable with the databases. Raises `MissingSoftware` for a locale
+    that a new database cannot have.
+    """
+    wanted: dict[str, None] = {}
+    for name, database in databases.items():
+        if database.locale is None or database.drop:
+            continue
+        key = f"{_key(data)}/{name}"
+        if context.materials.recall(key) != database.locale:
+            _require(context, database.locale, major, (*variable, name, "locale"))
+        context.materials.remember(key, database.locale)
+        if not database.locale.startswith((ICU, DEFAULT)) and database.locale != PLAIN:
+            wanted[database.locale] = None
+    if context.facts.shares_kernel:
+        return Software()
+    return combine(*(_made(one, f"make-locale-{one}", install=install) for one in wanted))

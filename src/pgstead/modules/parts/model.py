@@ -9,7 +9,17 @@ from typing import Annotated, TypeVar
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
-from pgstead.spec import Line, Locale, Model, Port, PostgresName, Problems, Secret, Version
+from pgstead.spec import (
+    Line,
+    Locale,
+    Model,
+    Port,
+    PostgresName,
+    Problems,
+    Secret,
+    Version,
+    VirtualIp,
+)
 
 __all__ = [
     "Address",
@@ -26,10 +36,10 @@ __all__ = [
     "Network",
     "Port",
     "PostgresName",
-    "PrefixLength",
     "Problems",
     "Secret",
     "Version",
+    "VirtualIp",
     "problem",
     "reveal",
 ]
@@ -65,10 +75,6 @@ def _blank(value: object) -> object:
     return None if value == "" else value
 
 
-def _number(value: object) -> object:
-    return int(value) if isinstance(value, str) and value.isdecimal() else value
-
-
 def _mac(text: str) -> str:
     octets = text.lower().split(":")
     if len(octets) != 6 or not all(re.fullmatch("[0-9a-f]{2}", octet) for octet in octets):  # noqa: PLR2004 - an octet is two digits, an address six
@@ -89,9 +95,6 @@ MaybeAddress = Annotated[Address | None, Blank]
 
 Mac = Annotated[Annotated[str, AfterValidator(_mac)] | None, Blank]
 """A MAC address in lower case; an empty text is none."""
-
-PrefixLength = Annotated[Annotated[int, Field(ge=1, le=32)] | None, BeforeValidator(_number), Blank]
-"""Bits of an IPv4 network's part of an address; also as a text, and an empty one is none."""
 
 HostName = Annotated[str, AfterValidator(_host_name)]
 """The name of a machine or of a cluster's member."""

@@ -1,12 +1,13 @@
-"""Backups by pgBackRest: its configuration, and the script that everything else calls it by."""
+"""Backups by pgBackRest: its configuration, and the script through which all else calls it."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from math import ceil
-from urllib.parse import urlsplit
+from pathlib import Path
 
+from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
     Directory,
@@ -19,7 +20,8 @@ from pgstead.machine import (
     directory_of,
     path,
 )
-from pgstead.modules.base import Context
+from pgstead.modules.base import Backups, Context
+from pgstead.modules.parts.bucket import address, curl_files
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script, word
 from pgstead.render import render
@@ -28,19 +30,24 @@ from pgstead.spec.source import TreePath
 
 __all__ = [
     "ARCHIVING",
+    "CONFIGURATION",
     "NOTES",
     "SCRIPT",
     "SERVICE",
+    "STATE",
     "Server",
     "archive_command",
     "backup_software",
     "check_parameters",
+    "copy_command",
+    "passfile",
+    "reading",
     "restore_command",
 ]
 
 PACKAGE = "pgstead.modules.parts"
 SCRIPT = f"{FOLDER}/pgbackrest"
-"""Its name is in `archive_command`, where pgBackRest wants to find its own."""
+"""Its name contains pgBackRest's, which has to be in `archive_command` (its command `check`)."""
 
 SERVICE = "backup"
 """Takes the backups that are due."""
@@ -48,9 +55,13 @@ SERVICE = "backup"
 CONFIGURATION = "/etc/pgbackrest/pgbackrest.conf"
 PASSWORDS = "/etc/pgbackrest/pgpass"
 AUTHORITY = "/etc/pgbackrest/ca.crt"
+CURL = "/etc/pgbackrest/curl"
 HOME = "/var/lib/pgbackrest"
 NOTES = f"{HOME}/notes"
 """What the script leaves for pgstead: `failed`, `hole`, `verified`."""
+
+STATE = "state"
+"""The stack's state, encrypted, in the stack's folder of the repository."""
 
 ARCHIVING = {"archive_mode": "always", "archive_timeout": "60s"}
 """PostgreSQL's parameters. A standby keeps what the leader has not archived yet."""
@@ -63,7 +74,8 @@ PAUSE = 30
 class Server:
     """A PostgreSQL server on its machine.
 
-    `cluster` is what it shares its backups with: the other members of its Patroni cluster.
+    `cluster` is what it shares its backups with: the other members of its Patroni cluster. `tls` is
+    the folder with its certificate.
     """
 
     cluster: str
@@ -71,6 +83,7 @@ class Server:
     sockets: str
     superuser: str
     password: str
+    tls: str
 
 
 def check_parameters(context: Context, names: Iterable[str], place: TreePath) -> None:
@@ -85,13 +98,18 @@ _ARCHIVES = frozenset({"archive_mode", "archive_command", "archive_library", "re
 
 
 def archive_command() -> str:
-    """What PostgreSQL archives a file of WAL by."""
+    """The command with which PostgreSQL archives a WAL file."""
     return f"/bin/sh {word(path(SCRIPT))} push %p"
 
 
 def restore_command() -> str:
-    """What PostgreSQL fetches an archived file by."""
+    """The command with which PostgreSQL fetches an archived file."""
     return f"/bin/sh {word(path(SCRIPT))} get %f %p"
+
+
+def copy_command() -> str:
+    """The command with which Patroni creates a member from the newest backup."""
+    return f"/bin/sh {word(path(SCRIPT))} copy"
 
 
 def backup_software(context: Context, server: Server, *, install: bool) -> Software:
@@ -99,8 +117,10 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
     if context.backups is None:
         return Software()
     settings = context.backups.settings
+    s3 = settings.repository.s3 if settings.repository else None
+    packages = ("pgbackrest", *(["curl"] if s3 else []))
     return Software(
-        packages=(Package("pgbackrest"),) if install else (),
+        packages=tuple(map(Package, packages)) if install else (),
         directories=(
             *folders(),
             Directory("/etc/pgbackrest", mode=0o750, owner="postgres"),
@@ -108,7 +128,8 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
         ),
         files=(
             *_configuration(context, server, settings),
-            _script(server, settings),
+            *(curl_files(s3, CURL, owner="postgres") if s3 else ()),
+            _script(server, context.backups, s3),
         ),
         services=(
             Service(SERVICE, call("pgbackrest", "schedule"), user="postgres", stop_seconds=20),
@@ -135,8 +156,7 @@ def _configuration(context: Context, server: Server, settings: Backup) -> Iterat
         logs=path(f"{HOME}/logs"),
     )
     yield _file(CONFIGURATION, text)
-    role, password = (_escaped(word) for word in (server.superuser, server.password))
-    yield _file(PASSWORDS, f"*:*:*:{role}:{password}\n")
+    yield _file(PASSWORDS, passfile(server))
     if s3 and s3.ca_certificate:
         yield _file(AUTHORITY, s3.ca_certificate)
 
@@ -145,32 +165,39 @@ def _file(place: str, text: str) -> File:
     return File(place, text, mode=0o600, owner="postgres", secret=True, on_change=OnChange.RELOAD)
 
 
-def _escaped(word: str) -> str:
-    """A field of libpq's password file."""
-    return word.replace("\\", "\\\\").replace(":", "\\:")
+def passfile(server: Server) -> str:
+    """The password of its superuser, as libpq reads it."""
+    return passfile_line(server.superuser, server.password)
 
 
 def _s3(s3: S3) -> Iterator[tuple[str, str]]:
-    server = urlsplit(s3.endpoint if "//" in s3.endpoint else f"https://{s3.endpoint}")
-    if server.scheme != "https" or not server.hostname:
-        raise SpecError(
-            f"backup.repository.s3.endpoint: {s3.endpoint} is no address of a server with TLS",
-            hint="write e.g. https://s3.example.org",
-        )
     yield "type", "s3"
     yield "s3-bucket", s3.bucket
-    yield "s3-endpoint", server.hostname
+    yield "s3-endpoint", s3.server.hostname or ""
     yield "s3-region", s3.region
     yield "s3-key", reveal(s3.key)
     yield "s3-key-secret", reveal(s3.secret)
     yield "s3-uri-style", "path" if s3.path_style else "host"
-    if server.port:
-        yield "storage-port", str(server.port)
+    if s3.server.port:
+        yield "storage-port", str(s3.server.port)
     if s3.ca_certificate:
         yield "storage-ca-file", path(AUTHORITY)
 
 
-def _script(server: Server, settings: Backup) -> File:
+def reading(s3: S3, folder: Path) -> str:
+    """A configuration for this computer, to read what is in a bucket without a passphrase."""
+    authority = folder / "ca.crt"
+    authority.write_text(s3.ca_certificate or "", encoding="utf-8")
+    options = dict(_s3(s3)) | {"path": s3.prefix}
+    if s3.ca_certificate:
+        options["storage-ca-file"] = str(authority)
+    lines = [f"repo1-{key}={value}" for key, value in options.items()]
+    places = (f"{name}-path={folder}" for name in ("log", "lock", "spool"))
+    return "\n".join(("[global]", *lines, *places, "io-timeout=20", "log-level-file=off", ""))
+
+
+def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
+    settings = backups.settings
     return script(
         PACKAGE,
         "pgbackrest.j2",
@@ -180,6 +207,11 @@ def _script(server: Server, settings: Backup) -> File:
         notes=path(NOTES),
         data=path(server.data),
         sockets=path(server.sockets),
+        tls=path(server.tls),
+        place=backups.place,
+        cluster=server.cluster,
+        bucket=address(s3, backups.place) if s3 else None,
+        curl=path(CURL),
         programs=directory_of("postgresql"),
         pgbackrest=binary("pgbackrest"),
         push=archive_command(),

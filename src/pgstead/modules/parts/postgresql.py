@@ -31,10 +31,14 @@ class Data:
 
 @dataclass(frozen=True, slots=True)
 class Major:
-    """The version to run, if it is known; `refused` says why it is not the wanted one."""
+    """The version to run, if it is known; `refused` says why it is not the wanted one.
+
+    `next` is the wanted one, where the data can be upgraded to it.
+    """
 
     runs: str | None
     refused: tuple[str, ...] = ()
+    next: str | None = None
 
     @property
     def package(self) -> Package:
@@ -47,23 +51,34 @@ def installed_major(context: Context, wanted: str | int | None, data: Data) -> M
 
     Raises `MissingSoftware` if the wanted version is not installed.
     """
-    chosen = kept_major(context, wanted, data, new=context.facts.versions.get("postgresql"))
-    if wanted is not None and chosen.runs == _major(wanted):
+    known = context.materials.recall(materials_key(data.owner))
+    new = context.facts.versions.get("postgresql") if known is None and wanted is None else None
+    chosen = kept_major(context, wanted, data, new=new)
+    if wanted is not None and chosen.runs == _major(wanted) and context.facts.shares_kernel:
         _require(context, chosen.runs)
     return chosen
 
 
 def kept_major(
-    context: Context, wanted: str | int | None, data: Data, *, new: str | None = None
+    context: Context,
+    wanted: str | int | None,
+    data: Data,
+    *,
+    new: str | None = None,
+    contained: bool = False,
 ) -> Major:
     """The version of the data, else the wanted one, else that of `new`; kept from then on."""
     asked = None if wanted is None else _major(wanted)
     made = _made_with(context, asked or new, asked, data)
     runs = made or asked or (new and _major(new))
     if runs is not None:
-        context.materials.remember(_key(data), runs)
-    changes = made is not None and asked not in (None, made)
-    return Major(runs, _refusal(made, asked) if changes else ())
+        context.materials.remember(materials_key(data.owner), runs)
+    if made is None or asked in (None, made):
+        return Major(runs)
+    assert asked is not None  # noqa: S101 - it was looked at
+    can_be_upgraded = int(asked) > int(made) and not contained
+    refusal = _refusal(made, asked, can_be_upgraded=can_be_upgraded)
+    return Major(runs, refusal, asked if can_be_upgraded else None)
 
 
 def _made_with(context: Context, other: str | None, asked: str | None, data: Data) -> str | None:
@@ -72,15 +87,11 @@ def _made_with(context: Context, other: str | None, asked: str | None, data: Dat
     The data is read only if no version is remembered or another one is wanted, since that takes a
     connection. They differ after a state was lost, or data upgraded by hand.
     """
-    known = context.materials.recall(_key(data))
+    known = context.materials.recall(materials_key(data.owner))
     if other is None or (known is not None and asked in (None, known)):
         return known
     text = (context.look(data.machine, f"{data.folder}/PG_VERSION") or "").strip()
     return text if text.isdigit() else known
-
-
-def _key(data: Data) -> str:
-    return f"postgresql/{data.owner}"
 
 
 def _major(version: str | int) -> str:
@@ -99,17 +110,23 @@ def _require(context: Context, wanted: str) -> None:
         )
 
 
-def _refusal(made: str | None, asked: str | None) -> tuple[str, ...]:
+def _refusal(made: str, asked: str, *, can_be_upgraded: bool) -> tuple[str, ...]:
     """Source: PostgreSQL's manual, "Upgrading a PostgreSQL Cluster"."""
-    reason = (
-        f"PostgreSQL {asked} cannot open its data, which PostgreSQL {made} made,"
-        " and pgstead does not run pg_upgrade yet"
-    )
-    way = (
+    reason = f"PostgreSQL {asked} cannot open its data, which PostgreSQL {made} made"
+    if can_be_upgraded:
+        return reason, (
+            f"`pgstead upgrade` upgrades it, and `pgstead upgrade --check` tells first what that"
+            f" takes; or go back to version {made}"
+        )
+    return reason, (
         f"go back to version {made}; to change to {asked}, dump the databases (pg_dumpall)"
         " and restore them into a new cluster"
     )
-    return reason, way
+
+
+def materials_key(owner: str) -> str:
+    """Under which name the version of that cluster's or server's data is remembered."""
+    return f"postgresql/{owner}"
 
 
 def postgresql_packages(

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from pgstead.machine import Software
-from pgstead.modules.base import Context
 
-__all__ = ["combine", "fact", "numbers"]
+__all__ = ["combine", "numbers"]
 
 
 def combine(*parts: Software) -> Software:
@@ -18,12 +17,6 @@ def combine(*parts: Software) -> Software:
         setup=tuple(item for part in parts for item in part.setup),
         services=tuple(item for part in parts for item in part.services),
     )
-
-
-def fact(context: Context, software: str) -> tuple[int, ...] | None:
-    """The version of a software that will run, as numbers; None where it is not known."""
-    text = context.facts.versions.get(software)
-    return None if text is None else numbers(text)
 
 
 def numbers(version: str) -> tuple[int, ...]:

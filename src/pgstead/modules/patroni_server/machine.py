@@ -21,29 +21,37 @@ from pgstead.machine import (
     directory_of,
     path,
 )
-from pgstead.membership import API_PORT, PatroniMember
+from pgstead.membership import API_PORT, NUMBERS_PORT, PatroniMember
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import Output, endpoint
 from pgstead.modules.parts.certificates import lifetime_cautions
 from pgstead.modules.parts.common import common_software
+from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.fluentbit import fluentbit_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines
-from pgstead.modules.parts.locales import Locale, chosen_locale, locale_software
+from pgstead.modules.parts.locales import (
+    Locale,
+    chosen_locale,
+    locale_software,
+    locales_of_databases,
+)
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.monitoring import monitoring_software
 from pgstead.modules.parts.pgbackrest import (
     Server,
     archive_command,
     backup_software,
     check_parameters,
+    copy_command,
     restore_command,
 )
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
 from pgstead.modules.parts.scripts import DONE, call, folders, script, step
-from pgstead.modules.parts.software import combine, fact
+from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
-from pgstead.modules.patroni_server.settings import access, dynamic, shared
+from pgstead.modules.patroni_server.settings import access, dynamic, own_roles, shared
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.render import render
 from pgstead.timings.rules import findings
@@ -67,9 +75,9 @@ PACKAGE = "pgstead.modules.patroni_server"
 
 
 STAGGER = 0.5
-"""Seconds between the starts of members, so that the first has the initialize key before the others
-ask for it. A member that tries and fails sometimes waits for `retry_timeout` (seen with Patroni
-4.1.5 on etcd 3.4)."""
+"""Seconds between the starts of members, so that the first one gets the initialize key before the
+others ask for it. A member that asks at the same time and fails may wait for `retry_timeout` (seen
+with Patroni 4.1.5 on etcd 3.4)."""
 
 
 def machine(variables: PatroniServer, context: Context) -> Machine:
@@ -92,6 +100,14 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     software = combine(
         _packages(variables, context, major),
         locale_software(context, locale, LOCALE, install=variables.install_dependencies),
+        locales_of_databases(
+            context,
+            variables.postgres.databases,
+            data,
+            major.runs,
+            install=variables.install_dependencies,
+            variable=("postgres", "databases"),
+        ),
         Software(
             users=(User("postgres"),),
             directories=_directories(context),
@@ -101,6 +117,13 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         _watchdog(variables, context),
         _orphans(context),
         backup_software(context, _server(variables), install=variables.install_dependencies),
+        monitoring_software(
+            context,
+            _server(variables),
+            address,
+            serve=variables.metrics,
+            install=variables.install_dependencies,
+        ),
         common_software(variables, context, address),
         fluentbit_software(
             variables.fluentbit,
@@ -128,22 +151,23 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             watchdog=watchdog if watchdog == "i6300esb" and not off else None,
         ),
         postgresql=major.runs,
+        next_postgresql=major.next,
+        locale=locale.name,
         release=_release(variables, context),
         refused=major.refused or locale.refused,
     )
 
 
 def _server(variables: PatroniServer) -> Server:
-    role = access(variables).superuser
-    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password)
+    role = own_roles(variables.postgres)[0]
+    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password, TLS)
 
 
 def _require_patroni(context: Context) -> None:
-    version = fact(context, "patroni")
-    if version is not None and version < OLDEST:
-        text = context.facts.versions["patroni"]
+    version = context.facts.versions.get("patroni")
+    if version is not None and numbers(version) < OLDEST:
         raise MissingSoftware(
-            f"modules.{context.module}: Patroni {text} is too old, 4.0 or newer is needed",
+            f"modules.{context.module}: Patroni {version} is too old, 4.0 or newer is needed",
             hint="Install it from PyPI (patroni[etcd3,psycopg3]) or PostgreSQL's apt repository.",
         )
 
@@ -158,11 +182,19 @@ def _release(variables: PatroniServer, context: Context) -> str | None:
 def _packages(variables: PatroniServer, context: Context, major: Major) -> Software:
     patroni = Package("patroni", version=variables.patroni_version, service="patroni")
     alone = _has_venv(variables, context)
+    postgres = variables.postgres
+    extensions = extension_packages(
+        context,
+        wanted_extensions(postgres.extensions, postgres.databases),
+        major.runs,
+        ("postgres", "extensions"),
+    )
     return combine(
         postgresql_packages(
             context,
             variables.package_source,
             *((major.package,) if alone else (major.package, patroni)),
+            *extensions,
             install=variables.install_dependencies,
         ),
         _venv(variables.patroni_version) if alone else Software(),
@@ -266,6 +298,7 @@ def _local_values(
         "disposable": patroni.is_synchronous,
         "archive_command": archive_command() if context.backups else None,
         "restore_command": restore_command() if context.backups else None,
+        "copy_command": copy_command() if context.backups else None,
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
         "watchdog": _has_watchdog(variables, context),
@@ -299,16 +332,15 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
         rewind=None if postgres.rewind_password is None else "rewind",
         members=context.patroni_members.get((patroni.namespace, patroni.scope), (address,)),
         own=postgres.pg_hba,
+        rules=postgres.access,
+        balancers=postgres.balancers,
+        pooled=postgres.pooler_password is not None,
     )
 
 
 def _users(variables: PatroniServer) -> list[tuple[str, str, str]]:
     kinds = {"postgres": "superuser", "replicator": "replication", "rewind": "rewind"}
-    return [
-        (kinds[role.name], role.name, role.password)
-        for role in access(variables).roles
-        if role.managed_by_patroni
-    ]
+    return [(kinds[role.name], role.name, role.password) for role in own_roles(variables.postgres)]
 
 
 def _service(variables: PatroniServer, context: Context) -> Service:
@@ -359,10 +391,11 @@ def _membership(
         address=address,
         operator=tls.operator,
         settings=dynamic(variables, archives=context.backups is not None),
-        access=access(variables),
+        access=access(variables, context),
         api_port=API_PORT,
         port=PORT,
         client=variables.postgres.client.options,
+        numbers_port=NUMBERS_PORT if variables.metrics else None,
         sync_path=DATA if variables.patroni.bootstrap_without_sync else None,
     )
 
@@ -450,7 +483,14 @@ def _orphans(context: Context) -> Software:
     service = Service(ORPHANS, call(ORPHANS), user="postgres", stop_seconds=5, guest_only=True)
     return Software(
         directories=folders(),
-        files=(script("pgstead.modules.patroni_server", f"{ORPHANS}.j2", service=ORPHANS),),
+        files=(
+            script(
+                "pgstead.modules.patroni_server",
+                f"{ORPHANS}.j2",
+                service=ORPHANS,
+                shared=context.facts.shares_host,
+            ),
+        ),
         services=(service,),
     )
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
-from pgstead.membership import Database, PostgresAccess, Role
+from pgstead.membership import POOLER, Database, PostgresAccess, Role
+from pgstead.modules.base import Context
+from pgstead.modules.parts.databases import with_declared
+from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.pgbackrest import ARCHIVING
 from pgstead.modules.patroni_server.variables import (
@@ -14,7 +18,7 @@ from pgstead.modules.patroni_server.variables import (
     Synchronous,
 )
 
-__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "shared"]
+__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "own_roles", "shared"]
 
 REQUIRED_PARAMETERS = {"password_encryption": "scram-sha-256"}
 """pg_hba.conf requires it."""
@@ -36,6 +40,7 @@ def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, An
         "primary_stop_timeout": patroni.master_stop_timeout,
         "failsafe_mode": patroni.failsafe_mode,
         **_replication(patroni),
+        **_slots(variables.postgres),
         "postgresql": {
             "use_pg_rewind": patroni.use_pg_rewind,
             "use_slots": True,
@@ -44,30 +49,39 @@ def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, An
     }
 
 
-def access(variables: PatroniServer) -> PostgresAccess:
-    """The cluster's roles and databases."""
-    postgres = variables.postgres
-    roles = [
-        Role(
-            "postgres",
-            reveal(postgres.superuser_password),
-            superuser=True,
-            managed_by_patroni=True,
-        ),
-        Role(
-            "replicator",
-            reveal(postgres.replicator_password),
-            replication=True,
-            managed_by_patroni=True,
-        ),
-    ]
+def _slots(postgres: Postgres) -> dict[str, Any]:
+    """Patroni's permanent slots, which it copies to the standbys."""
+    if not postgres.slots:
+        return {}
+    return {
+        "slots": {name: {"type": "logical", **s.model_dump()} for name, s in postgres.slots.items()}
+    }
+
+
+def own_roles(postgres: Postgres) -> tuple[Role, ...]:
+    """The roles that Patroni, the standbys and pgstead log in as; the superuser is the first."""
+    word = reveal(postgres.superuser_password)
+    found = [Role("postgres", word, superuser=True, managed_by_patroni=True)]
+    word = reveal(postgres.replicator_password)
+    found.append(Role("replicator", word, replication=True, managed_by_patroni=True))
     if postgres.rewind_password is not None:
-        roles.append(Role("rewind", reveal(postgres.rewind_password), managed_by_patroni=True))
-    application = postgres.application
-    if application is None:
-        return PostgresAccess(tuple(roles))
-    roles.append(Role(application.role, reveal(application.password)))
-    return PostgresAccess(tuple(roles), (Database(application.database, application.role),))
+        found.append(Role("rewind", reveal(postgres.rewind_password), managed_by_patroni=True))
+    return tuple(found)
+
+
+def access(variables: PatroniServer, context: Context) -> PostgresAccess:
+    """The cluster's roles and databases."""
+    postgres, application = variables.postgres, variables.postgres.application
+    made = PostgresAccess(own_roles(postgres))
+    if application is not None:
+        role = Role(application.role, reveal(application.password))
+        database = Database(application.database, application.role)
+        made = PostgresAccess((*made.roles, role), (database,))
+    if postgres.pooler_password is not None:
+        role = Role(POOLER, reveal(postgres.pooler_password))
+        made = replace(made, roles=(*made.roles, role), pooled=True)
+    owner = f"postgres.{variables.patroni.scope}"
+    return with_declared(made, postgres.roles, postgres.databases, context, owner)
 
 
 def shared(variables: PatroniServer) -> tuple[str, dict[str, object]]:
@@ -118,5 +132,9 @@ def _election(settings: Synchronous) -> dict[str, Any]:
 
 
 def _parameters(postgres: Postgres) -> dict[str, object]:
-    given = {parameter.key.lower(): parameter.value for parameter in postgres.params}
+    given: dict[str, object] = {one.key.lower(): one.value for one in postgres.params}
+    if postgres.slots:
+        given.setdefault("wal_level", "logical")
+    wanted = wanted_extensions(postgres.extensions, postgres.databases)
+    given = with_libraries(given, wanted, postgres.databases)
     return dict(sorted((REQUIRED_PARAMETERS | given).items()))

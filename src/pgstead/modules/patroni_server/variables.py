@@ -9,10 +9,12 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
 
+from pgstead.membership import POOLER
 from pgstead.modules.parts.fluentbit import PatroniFluentBit
 from pgstead.modules.parts.fluentbit_dynamic import DynamicConfiguration
-from pgstead.modules.parts.guest import DataGuest
+from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import (
+    Address,
     Line,
     Locale,
     Many,
@@ -20,11 +22,15 @@ from pgstead.modules.parts.model import (
     Model,
     Network,
     PostgresName,
+    Problems,
     Secret,
     Version,
     problem,
 )
 from pgstead.modules.parts.postgresql import PackageSource
+from pgstead.spec.access import AccessRule
+from pgstead.spec.cluster import OWN_ROLES
+from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PatroniInstall, Watchdog
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.parameters.lists import as_text
@@ -134,8 +140,40 @@ class Postgres(Model):
             "Password of the role rewind, for pg_rewind; without one, the superuser is used."
         ),
     )
+    pooler_password: Secret | None = Field(
+        default=None,
+        description=(
+            "Password of the role pgbouncer, for connection poolers of load balancers; without one,"
+            " there is no such role."
+        ),
+    )
     application: Application | None = Field(
         default=None, description="A role and a database for an application."
+    )
+    roles: Roles = Field(
+        default={},
+        description="More roles, by name. One that leaves the file stays on the servers.",
+    )
+    extensions: Many[PostgresName] = Field(
+        default=(),
+        description=(
+            "Extensions to install on all members, e.g. [vector]; `databases` says where they are"
+            " created. Those of databases need not be repeated."
+        ),
+    )
+    databases: Databases = Field(
+        default={},
+        description=(
+            "More databases, by name, or more about the application's. One that leaves the file"
+            " stays on the servers."
+        ),
+    )
+    slots: Slots = Field(
+        default={},
+        description=(
+            "Logical replication slots, by name, which are made and kept when the primary changes."
+            " They need wal_level: logical, which is then the default."
+        ),
     )
     client: Client = Field(
         default_factory=Client, description="What `pgstead dsn` adds to connection strings."
@@ -147,6 +185,17 @@ class Postgres(Model):
             " lines that Patroni, the standbys and pgstead itself need before them;"
             " the first match counts."
         ),
+    )
+    access: Many[AccessRule] = Field(
+        default=(),
+        description=(
+            "Who may connect, in place of allowed_networks; nobody else may. pgstead adds what"
+            " Patroni, the standbys and pgstead itself need."
+        ),
+    )
+    balancers: Many[Address] = Field(
+        default=(),
+        description="Addresses of the load balancers, whose clients `access` lets in as well.",
     )
     allowed_networks: Many[Network] | None = Field(
         default=None,
@@ -167,6 +216,12 @@ class Postgres(Model):
     server_key: Secret | None = Field(
         default=None, description="Private key of server_certificate, in PEM."
     )
+
+    @model_validator(mode="after")
+    def _names_are_free(self) -> Self:
+        if found := tuple(refusals(self.roles, self.databases, (*OWN_ROLES, POOLER))):
+            raise Problems(found)
+        return self
 
     @model_validator(mode="after")
     def _parameters_are_the_users(self) -> Self:
@@ -306,7 +361,7 @@ _GIVEN = (
 )
 
 
-class PatroniServer(DataGuest):
+class PatroniServer(DataMachineVariables):
     """Variables of the module `patroni-server`."""
 
     source: Literal["patroni-server", "kvm-patroni-server"] = Field(
@@ -322,6 +377,10 @@ class PatroniServer(DataGuest):
     postgres: Postgres = Field(description="PostgreSQL.")
     etcd: Etcd = Field(description="The etcd cluster that holds Patroni's state.")
     patroni: Patroni = Field(description="Patroni.")
+    metrics: bool = Field(
+        default=False,
+        description="Whether load balancers may ask for PostgreSQL's metrics, on port 4445.",
+    )
     patroni_version: MaybeLine = Field(
         default=None,
         pattern=r"^\d+(\.\d+)*$",

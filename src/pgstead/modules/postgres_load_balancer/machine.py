@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
@@ -19,9 +20,18 @@ from pgstead.machine import (
     binary,
     path,
 )
-from pgstead.membership import API_PORT, READ_ONLY_PORT, LoadBalancer, TlsClient
+from pgstead.membership import (
+    API_PORT,
+    ETCD_PORT,
+    METRICS_USER,
+    NUMBERS_PORT,
+    POSTGRES_PORT,
+    READ_ONLY_PORT,
+    LoadBalancer,
+    TlsClient,
+)
 from pgstead.modules.base import Context
-from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
+from pgstead.modules.outputs import Output, OutputValue, Source
 from pgstead.modules.parts.certificates import (
     LONG,
     YEAR,
@@ -43,8 +53,15 @@ from pgstead.modules.parts.containers import (
 )
 from pgstead.modules.parts.fluentd import fluentd_software
 from pgstead.modules.parts.guest import guest, without_effect
+from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
-from pgstead.modules.postgres_load_balancer.variables import HAProxy, PostgresLoadBalancer
+from pgstead.modules.postgres_load_balancer.pooler import pooler_software
+from pgstead.modules.postgres_load_balancer.variables import (
+    HAProxy,
+    MetricsWithPassword,
+    PostgresLoadBalancer,
+)
+from pgstead.modules.postgres_load_balancer.virtual_ip import virtual_ip_software
 from pgstead.render import haproxy_word, render
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
@@ -58,7 +75,6 @@ RELOAD = "/etc/haproxy/reload.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 STATES = f"{RUN}/servers"
-PORT = 5432
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
 
@@ -80,6 +96,8 @@ def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
     software = combine(
         _program(variables, context),
         _haproxy(variables, context, address, certificates),
+        pooler_software(_with_authority(variables), context, address),
+        virtual_ip_software(variables, context, address),
         common_software(variables, context, address),
         fluentd_software(
             variables.fluentd,
@@ -144,7 +162,7 @@ def _program(variables: PostgresLoadBalancer, context: Context) -> Software:
 
 
 def _in_container(variables: PostgresLoadBalancer, context: Context) -> bool:
-    return variables.wants_container and not context.facts.shares_kernel
+    return variables.wants_container and context.facts.alone
 
 
 def _haproxy(
@@ -158,7 +176,7 @@ def _haproxy(
     }
     configuration = File(
         CONFIGURATION,
-        _configuration(variables.haproxy, address),
+        _configuration(variables, context, address),
         mode=0o640,
         owner="haproxy",
         on_change=OnChange.RELOAD,
@@ -203,6 +221,7 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     socket = f"{path(f'{RUN}/master.sock')},mode,600"
     words = ("-W", "-db", "-f", path(CONFIGURATION), "-S", socket)
     contained = _in_container(variables, context)
+    port = variables.haproxy.port
     return Service(
         name="haproxy",
         command=run_in("haproxy", "haproxy", *words) if contained else (binary("haproxy"), *words),
@@ -211,19 +230,26 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
         reload_signal="USR2",
         stop_signal="TERM",
         stop_seconds=10,
-        ready=Probe(PORT, READY_SECONDS) if contained else Probe(PORT),
+        ready=Probe(port, READY_SECONDS) if contained else Probe(port),
         afterwards=afterwards("haproxy") if contained else (),
     )
 
 
-def _configuration(haproxy: HAProxy, address: str) -> str:
+def _configuration(variables: PostgresLoadBalancer, context: Context, address: str) -> str:
+    haproxy, virtual_address = variables.haproxy, variables.virtual_address
     client = haproxy_word(path(f"{TLS}/patroni-client.pem"))
     ca = haproxy_word(path(f"{TLS}/ca.crt"))
     lag, tcp = haproxy.read_only.maximum_lag, haproxy.tcp
+    addresses = [(address, "")]
+    if virtual_address is not None:  # which another machine may have at the moment
+        addresses.append((virtual_address, " transparent"))
+    verified = f"verify required ca-file {ca} crt {client}"
     return render(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
         address=address,
+        addresses=addresses,
+        log_format="iso" if context.facts.shares_kernel else "raw",  # a journal adds the time
         haproxy=haproxy,
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
@@ -233,10 +259,30 @@ def _configuration(haproxy: HAProxy, address: str) -> str:
         held_seconds=HELD_SECONDS,
         retries=_retries(haproxy),
         silence=tcp.keepalives_idle + tcp.keepalives_interval * tcp.keepalives_count,
-        check_server=f"check check-ssl port {API_PORT} verify required ca-file {ca} crt {client}",
+        check_server=f"check check-ssl port {API_PORT} {verified}",
+        ask_server=f"ssl {verified}",
+        pages=tuple(_pages(haproxy)),
+        known=_digest(haproxy.metrics) if haproxy.metrics else "",
         replica_path=f"/replica?lag={lag.replace(' ', '')}" if lag else "/replica",
         tls={"server": path(f"{TLS}/server.pem"), "ca": path(f"{TLS}/ca.crt")},
     )
+
+
+def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str]]:
+    """The paths of all pages with metrics but HAProxy's own, and the servers that have them."""
+    if haproxy.metrics is None:
+        return
+    for member in haproxy.members:
+        yield f"patroni/{member.name}", f"{member.ip}:{API_PORT}"
+        yield f"postgres/{member.name}", f"{member.ip}:{NUMBERS_PORT}"
+    for member in haproxy.metrics.etcd:
+        yield f"etcd/{member.name}", f"{member.ip}:{ETCD_PORT}"
+
+
+def _digest(metrics: MetricsWithPassword) -> str:
+    """What HAProxy compares a login with: it never has the password itself."""
+    login = f"{METRICS_USER}:{reveal(metrics.password)}"
+    return sha256(login.encode()).hexdigest().upper()
 
 
 def _retries(haproxy: HAProxy) -> int:
@@ -274,10 +320,15 @@ def _membership(variables: PostgresLoadBalancer, address: str, tls: TlsClient) -
         address=address,
         operator=tls,
         members=tuple(member.name for member in haproxy.members),
-        port=PORT,
+        port=haproxy.port,
         read_only_port=haproxy.read_only.port if haproxy.read_only.enabled else None,
         api_port=haproxy.api.port if haproxy.api.enabled else None,
         statistics_port=haproxy.statistics.port if haproxy.statistics.enabled else None,
+        metrics_port=haproxy.metrics.port if haproxy.metrics else None,
+        metrics_pages=tuple(page for page, _ in _pages(haproxy)),
+        virtual_ip=variables.virtual_address,
+        pooler_port=None if variables.pooler is None else variables.pooler.port,
+        pooler_password=reveal(variables.pooler.password) if variables.pooler else "",
     )
 
 
@@ -304,12 +355,18 @@ def _long_validity(haproxy: HAProxy) -> Iterator[str]:
 
 
 def _image(variables: PostgresLoadBalancer, context: Context) -> Iterator[str]:
-    if variables.wants_container and context.facts.shares_kernel:
+    if variables.wants_container and not context.facts.alone:
         yield (
             "haproxy_image and container_registry have no effect on this platform: the HAProxy"
             " that is installed runs, not a container."
         )
     yield from registry_cautions(variables.container_registry)
+
+
+def _primary(source: Source) -> OutputValue:
+    """The endpoint that leads to the primary."""
+    haproxy = source.get("haproxy") or {}
+    return OutputValue(f"{source.address}:{haproxy.get('port', POSTGRES_PORT)}")
 
 
 def _read_only(source: Source) -> OutputValue:
@@ -320,4 +377,14 @@ def _read_only(source: Source) -> OutputValue:
     return OutputValue(f"{source.address}:{read_only.get('port', READ_ONLY_PORT)}")
 
 
-OUTPUTS: Mapping[str, Output] = {"endpoint": endpoint(5432), "read_only_endpoint": _read_only}
+def _virtual_ip(source: Source) -> OutputValue:
+    """The virtual address, without its prefix length."""
+    given = source.get("virtual_ip")
+    return OutputValue(None if given is None else str(given).partition("/")[0])
+
+
+OUTPUTS: Mapping[str, Output] = {
+    "endpoint": _primary,
+    "read_only_endpoint": _read_only,
+    "virtual_ip": _virtual_ip,
+}

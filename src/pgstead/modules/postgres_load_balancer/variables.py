@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from pgstead.membership import API_PORT, READ_ONLY_PORT, STATISTICS_PORT
+from pgstead.membership import API_PORT, POSTGRES_PORT, READ_ONLY_PORT, STATISTICS_PORT
 from pgstead.modules.parts.certificates import YEAR
 from pgstead.modules.parts.containers import (
     ContainerRegistry,
@@ -15,7 +15,7 @@ from pgstead.modules.parts.containers import (
     require_encrypted,
 )
 from pgstead.modules.parts.fluentd import Fluentd
-from pgstead.modules.parts.guest import Guest
+from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.model import (
     Address,
     Blank,
@@ -24,9 +24,13 @@ from pgstead.modules.parts.model import (
     Line,
     Many,
     Model,
+    Network,
     Port,
     Secret,
+    VirtualIp,
+    problem,
 )
+from pgstead.spec.cluster import Metrics, Pooler
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import meaning, reads, seconds
 
@@ -137,6 +141,13 @@ class Statistics(Model):
     port: Port = Field(default=STATISTICS_PORT, description="Port of the page.")
 
 
+class MetricsWithPassword(Metrics):
+    """Everything that Prometheus wants to know, for one password."""
+
+    password: Secret = Field(description="The password of the user prometheus.")
+    etcd: Many[Member] = Field(default=(), description="The etcd members, which are asked, too.")
+
+
 class HAProxy(Model):
     """HAProxy's configuration."""
 
@@ -171,11 +182,23 @@ class HAProxy(Model):
     max_connections: int = Field(
         default=1000, ge=1, description="Maximum number of sessions at the same time."
     )
+    allow_from: Many[Network] = Field(
+        default=(), description="Networks whose clients may connect. By default any."
+    )
+    port: Port = Field(default=POSTGRES_PORT, description="Port that leads to the primary.")
     read_only: ReadOnly = Field(
         default_factory=ReadOnly, description="The endpoint for reading from standbys."
     )
     api: Api = Field(default_factory=Api, description="The primary's Patroni API.")
     statistics: Statistics = Field(default_factory=Statistics, description="HAProxy's statistics.")
+
+    metrics: MetricsWithPassword | None = Field(
+        default=None,
+        description=(
+            "Metrics of HAProxy, the `members`, which need `metrics: true`, and of etcd. By default"
+            " none."
+        ),
+    )
 
     @property
     def timings(self) -> Balancer:
@@ -201,23 +224,47 @@ class HAProxy(Model):
 
     @model_validator(mode="after")
     def _ports_differ(self) -> Self:
-        used = {"the primary's": 5432}
+        used = {"primary": self.port}
         for name in ("read_only", "api", "statistics"):
             part: ReadOnly | Api | Statistics = getattr(self, name)
             if part.enabled and part.port in used.values():
                 raise ValueError(f"haproxy.{name}.port {part.port} is used twice")
             if part.enabled:
                 used[name] = part.port
+        if self.metrics is not None and self.metrics.port in used.values():
+            raise ValueError(f"haproxy.metrics.port {self.metrics.port} is used twice")
         return self
 
 
-class PostgresLoadBalancer(Guest):
+class PoolerWithPassword(Pooler):
+    """A connection pooler, PgBouncer, in front of HAProxy."""
+
+    password: Secret = Field(
+        description="Password of its role, postgres.pooler_password of the members."
+    )
+    certificate_names: Many[Line] = Field(
+        default=(), description="More names and addresses for its certificate."
+    )
+
+
+class PostgresLoadBalancer(MachineVariables):
     """Variables of the module `postgres-load-balancer`."""
 
     source: Literal["postgres-load-balancer", "kvm-postgres-load-balancer"] = Field(
         default="postgres-load-balancer", description="The module."
     )
     haproxy: HAProxy = Field(description="HAProxy's configuration.")
+    virtual_ip: VirtualIp | None = Field(
+        default=None,
+        description=(
+            "A free IPv4 address, e.g. 10.0.0.100, that one of the load balancers with the same"
+            " `virtual_ip` holds, and another takes over if that fails. It may have a prefix"
+            " length. Not on the platforms local and openstack."
+        ),
+    )
+    pooler: PoolerWithPassword | None = Field(
+        default=None, description="A connection pooler, PgBouncer, in front of HAProxy."
+    )
     container_registry: ContainerRegistry = Field(
         default_factory=ContainerRegistry,
         description="Registry of HAProxy's image. If it is given, HAProxy runs in a container.",
@@ -237,6 +284,11 @@ class PostgresLoadBalancer(Guest):
     )
 
     @property
+    def virtual_address(self) -> str | None:
+        """The virtual address without its prefix length."""
+        return None if self.virtual_ip is None else self.virtual_ip.partition("/")[0]
+
+    @property
     def wants_container(self) -> bool:
         """Whether HAProxy runs in a container."""
         return self.haproxy_image is not None or self.container_registry.url is not None
@@ -244,6 +296,16 @@ class PostgresLoadBalancer(Guest):
     @model_validator(mode="after")
     def _registry_is_encrypted_for_docker(self) -> Self:
         require_encrypted(self.container_runtime, self.container_registry)
+        return self
+
+    @model_validator(mode="after")
+    def _pooler_has_a_port_of_its_own(self) -> Self:
+        haproxy, pooler = self.haproxy, self.pooler
+        parts = (haproxy.read_only, haproxy.api, haproxy.statistics)
+        used = {haproxy.port, *(part.port for part in parts if part.enabled)}
+        used |= {haproxy.metrics.port} if haproxy.metrics else set()
+        if pooler is not None and pooler.port in used:
+            raise problem(f"{pooler.port} is HAProxy's already", "pooler", "port")
         return self
 
     @model_validator(mode="after")

@@ -26,6 +26,7 @@ from pgstead.modules.parts.containers import (
     qualified,
     run_in,
 )
+from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.locales import Locale
 from pgstead.modules.parts.pgbackrest import (
     ARCHIVING,
@@ -36,12 +37,9 @@ from pgstead.modules.parts.pgbackrest import (
 )
 from pgstead.modules.parts.postgresql import Major, postgresql_packages
 from pgstead.modules.parts.software import combine
-from pgstead.modules.postgres_server.variables import (
-    PostgresServer,
-    needs_restart,
-    parse_parameters,
-)
+from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.render import render
+from pgstead.spec.parameters.known import may_need_restart
 
 __all__ = [
     "CONFIGURATION",
@@ -113,7 +111,7 @@ def from_packages(
     locale: Locale,
 ) -> Software:
     """Packages of that version, configuration, data folder and service."""
-    check_parameters(context, parse_parameters(variables.postgres_params), ("postgres_params",))
+    check_parameters(context, variables.parameters, ("postgres_params",))
     command = (binary("postgres"), "-D", path(DATA), "-c", f"config_file={path(CONFIGURATION)}")
     return combine(
         _packages(variables, context, major),
@@ -124,7 +122,7 @@ def from_packages(
         ),
         backup_software(
             context,
-            Server(variables.name, DATA, SOCKETS, variables.postgres_user, password),
+            Server(variables.name, DATA, SOCKETS, variables.postgres_user, password, TLS),
             install=variables.install_dependencies,
         ),
     )
@@ -135,6 +133,12 @@ def _packages(variables: PostgresServer, context: Context, major: Major) -> Soft
         context,
         variables.package_source,
         major.package,
+        *extension_packages(
+            context,
+            wanted_extensions(variables.extensions, variables.databases),
+            major.runs,
+            ("extensions",),
+        ),
         install=variables.install_dependencies,
     )
 
@@ -147,9 +151,9 @@ def archiving(context: Context) -> dict[str, str]:
 def _files(
     variables: PostgresServer, context: Context, address: str, password: str
 ) -> tuple[File, ...]:
-    parameters = (archiving(context) | parse_parameters(variables.postgres_params)).items()
-    restart = [(name, value) for name, value in parameters if needs_restart(name)]
-    reload = [(name, value) for name, value in parameters if not needs_restart(name)]
+    parameters = (archiving(context) | variables.parameters).items()
+    restart = [(name, value) for name, value in parameters if may_need_restart(name)]
+    reload = [(name, value) for name, value in parameters if not may_need_restart(name)]
     return (
         file(CONFIGURATION, OnChange.RESTART, **_places(), address=address, parameters=restart),
         file(f"{FOLDER}/reload.conf", OnChange.RELOAD, tls=_tls(), parameters=reload),
@@ -292,6 +296,6 @@ def _words(variables: PostgresServer, address: str) -> Iterator[str]:
         "ssl_cert_file": f"{TLS}/server.crt",
         "ssl_key_file": f"{TLS}/server.key",
     }
-    for name, value in (own | parse_parameters(variables.postgres_params)).items():
+    for name, value in (own | variables.parameters).items():
         yield "-c"
         yield f"{name}={value}"

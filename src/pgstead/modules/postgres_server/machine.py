@@ -14,9 +14,15 @@ from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
 from pgstead.modules.parts.certificates import issue, lifetime_cautions, tls_files
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import registry_cautions
+from pgstead.modules.parts.databases import with_declared
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines
-from pgstead.modules.parts.locales import Locale, chosen_locale, locale_software
+from pgstead.modules.parts.locales import (
+    Locale,
+    chosen_locale,
+    locale_software,
+    locales_of_databases,
+)
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, kept_major
 from pgstead.modules.parts.software import combine
@@ -33,7 +39,7 @@ from pgstead.modules.postgres_server.installation import (
     from_packages,
     in_container,
 )
-from pgstead.modules.postgres_server.variables import PostgresServer, parse_parameters
+from pgstead.modules.postgres_server.variables import PostgresServer
 
 __all__ = ["OUTPUTS", "cautions", "machine"]
 
@@ -46,13 +52,14 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
     address = context.materials.address(variables.name, variables.wanted_ip)
     pair = _server_pair(variables, context, address)
     password = _password(variables, context)
-    contained = variables.postgres_image is not None and not context.facts.shares_kernel
+    contained = variables.postgres_image is not None and context.facts.alone
     data = Data(f"machine.{variables.name}", variables.name, DATA)
     major = _major(variables, context, data, contained=contained)
     locale = chosen_locale(context, variables.locale, data, major.runs, LOCALE)
     software = combine(
         Software(users=(User("postgres"),), directories=_directories()),
         _locale(variables, context, locale, contained=contained),
+        _locales(variables, context, data, major.runs, contained=contained),
         in_container(variables, address, password, locale)
         if contained
         else from_packages(variables, context, major, address, password, locale=locale),
@@ -64,10 +71,12 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
         module=context.module,
         address=address,
         software=software,
-        membership=_membership(variables, address, pair, password, contained=contained),
+        membership=_membership(variables, context, address, pair, contained=contained),
         warnings=cautions(variables, context),
         guest=guest(variables, context, address, data=Disk("data", mount=HOME, owner="postgres")),
         postgresql=None if contained else major.runs,
+        next_postgresql=None if contained else major.next,
+        locale=locale.name,
         refused=major.refused or locale.refused,
     )
 
@@ -75,7 +84,7 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
 def _major(variables: PostgresServer, context: Context, data: Data, *, contained: bool) -> Major:
     """The version to run; where the installed servers run, an image's tag has no effect."""
     if contained:
-        return kept_major(context, variables.wanted_version, data)
+        return kept_major(context, variables.wanted_version, data, contained=True)
     return installed_major(context, variables.version, data)
 
 
@@ -85,6 +94,14 @@ def _locale(
     """A note of the locale, and the locale itself unless an image brings it."""
     found = locale_software(context, locale, LOCALE, install=variables.install_dependencies)
     return Software(files=found.files[:1]) if contained else found
+
+
+def _locales(
+    variables: PostgresServer, context: Context, data: Data, major: str | None, *, contained: bool
+) -> Software:
+    install = variables.install_dependencies
+    made = locales_of_databases(context, variables.databases, data, major, install=install)
+    return Software() if contained else made
 
 
 def _password(variables: PostgresServer, context: Context) -> str:
@@ -116,7 +133,7 @@ def _directories() -> tuple[Directory, ...]:
 def _shared_files(variables: PostgresServer, context: Context, pair: KeyPair) -> tuple[File, ...]:
     texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     networks, superuser = variables.allowed_networks, variables.postgres_user
-    lines = hba_lines(context.facts, networks, superuser=superuser)
+    lines = hba_lines(context.facts, networks, superuser=superuser, rules=variables.access)
     return (
         file(HBA, OnChange.RELOAD, lines=lines),
         *tls_files(TLS, texts, owner="postgres", service="postgres"),
@@ -124,18 +141,25 @@ def _shared_files(variables: PostgresServer, context: Context, pair: KeyPair) ->
 
 
 def _membership(
-    variables: PostgresServer, address: str, pair: KeyPair, password: str, *, contained: bool
+    variables: PostgresServer, context: Context, address: str, pair: KeyPair, *, contained: bool
 ) -> StandaloneServer:
     user, database = variables.postgres_user, variables.postgres_database
     databases = () if database == "postgres" else (Database(database, user),)
+    superuser = Role(user, _password(variables, context), superuser=True)
     return StandaloneServer(
         name=variables.name,
         address=address,
         ca=pair.ca,
-        access=PostgresAccess((Role(user, password, superuser=True),), databases),
+        access=with_declared(
+            PostgresAccess((superuser,), databases),
+            variables.roles,
+            variables.databases,
+            context,
+            f"postgres.{variables.name}",
+        ),
         port=PORT,
         # An image's server has them on its command line, and does not start with a wrong one.
-        parameters={} if contained else parse_parameters(variables.postgres_params),
+        parameters={} if contained else variables.parameters,
     )
 
 
@@ -156,7 +180,7 @@ def cautions(variables: PostgresServer, context: Context) -> tuple[str, ...]:
 def _image(variables: PostgresServer, context: Context) -> Iterator[str]:
     if variables.postgres_image is None:
         return
-    if not context.facts.shares_kernel:
+    if context.facts.alone:
         if context.backups is not None:
             yield "`backup` does not cover this server, since it runs in a container."
         return

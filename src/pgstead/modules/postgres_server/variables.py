@@ -16,7 +16,8 @@ from pgstead.modules.parts.containers import (
     Runtime,
     require_encrypted,
 )
-from pgstead.modules.parts.guest import DataGuest
+from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
+from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import (
     Blank,
     Hours,
@@ -25,18 +26,21 @@ from pgstead.modules.parts.model import (
     Many,
     Network,
     PostgresName,
+    Problems,
     Secret,
     Version,
     problem,
     reveal,
 )
 from pgstead.modules.parts.postgresql import PackageSource
-from pgstead.spec.parameters.known import RESTART_PARAMETERS, refusal
+from pgstead.spec.access import AccessRule
+from pgstead.spec.databases import Databases, Roles, refusals
+from pgstead.spec.parameters.known import refusal
 
-__all__ = ["PostgresServer", "needs_restart", "parse_parameters"]
+__all__ = ["PostgresServer", "parse_parameters"]
 
 
-class PostgresServer(DataGuest):
+class PostgresServer(DataMachineVariables):
     """Variables of the module `postgres-server`."""
 
     source: Literal["postgres-server", "kvm-postgres-server"] = Field(
@@ -96,6 +100,24 @@ class PostgresServer(DataGuest):
             " as the output db_password."
         ),
     )
+    roles: Roles = Field(
+        default={},
+        description="More roles, by name. One that leaves the file stays on the server.",
+    )
+    extensions: Many[PostgresName] = Field(
+        default=(),
+        description=(
+            "Extensions to install, e.g. [vector]; `databases` says where they are created. Those"
+            " of databases need not be repeated."
+        ),
+    )
+    databases: Databases = Field(
+        default={},
+        description=(
+            "More databases, by name, or more about postgres_database. One that leaves the file"
+            " stays on the server."
+        ),
+    )
     domains: Many[Line] = Field(
         default=(), description="Domain names for the server's certificate, besides its address."
     )
@@ -113,6 +135,12 @@ class PostgresServer(DataGuest):
     key_length: Literal[2048, 3072, 4096] | None = Field(
         default=4096, description="Length of the certificate's RSA key in bits."
     )
+    access: Many[AccessRule] = Field(
+        default=(),
+        description=(
+            "Who may connect, in place of allowed_networks; nobody else may, but postgres_user."
+        ),
+    )
     allowed_networks: Many[Network] | None = Field(
         default=None,
         description=(
@@ -124,6 +152,12 @@ class PostgresServer(DataGuest):
     def _has_an_authority(self) -> Self:
         if self.ca is None:
             raise problem("is required: it signs the server's certificate", "ca")
+        return self
+
+    @model_validator(mode="after")
+    def _names_are_free(self) -> Self:
+        if found := tuple(refusals(self.roles, self.databases, [self.postgres_user])):
+            raise Problems(found)
         return self
 
     @model_validator(mode="after")
@@ -148,6 +182,13 @@ class PostgresServer(DataGuest):
             words = "must be one line, without a quote or a blank at its ends"
             raise problem(words, "postgres_password")
         return self
+
+    @property
+    def parameters(self) -> dict[str, str]:
+        """PostgreSQL's parameters by name, with what its extensions need."""
+        wanted = wanted_extensions(self.extensions, self.databases)
+        found = with_libraries(parse_parameters(self.postgres_params), wanted, self.databases)
+        return {name: str(value) for name, value in found.items()}
 
     @property
     def early_renewal(self) -> int:
@@ -183,14 +224,6 @@ def parse_parameters(text: str) -> dict[str, str]:
             raise ValueError(wrong)
         parameters[name] = value
     return parameters
-
-
-def needs_restart(name: str) -> bool:
-    """Whether only a restart of PostgreSQL is sure to bring the parameter into effect.
-
-    An extension's parameters, `extension.name`, may be of either kind.
-    """
-    return name in RESTART_PARAMETERS or "." in name
 
 
 def _settings(text: str) -> Iterator[str]:

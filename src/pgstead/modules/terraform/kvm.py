@@ -8,14 +8,14 @@ from pydantic import Field, model_validator
 
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.parts.containers import Image
-from pgstead.modules.parts.interfaces import LibvirtNetwork
+from pgstead.modules.parts.interfaces import LISTS
 from pgstead.modules.parts.model import Line, Model, PostgresName, problem
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.postgres_server.variables import PostgresServer
 
 if TYPE_CHECKING:
-    from pgstead.modules.parts.guest import Guest as Base
+    from pgstead.modules.parts.guest import MachineVariables as Base
 else:
     # A mixin: with fields of its own for all of a guest's, it would hide a module's defaults.
     Base = Model
@@ -52,20 +52,16 @@ class KvmGuest(Base):
         if not self.listed and not flat:
             raise ValueError("needs an interface: a libvirt network, or macvtap")
         if self.wanted_ip is None:
-            raise problem("is required", *self._place_of_ip())
+            for name in LISTS:
+                if getattr(self, name):
+                    raise problem("the first interface's ip is required", name)
+            raise problem("is required", "ip")
         if self.macvtap_interface is not None and self.macvtap_subnet_prefix_length is None:
             raise problem("is required beside it", "macvtap_subnet_prefix_length")
         for index, one in enumerate(self.macvtap_interfaces):
             if one.prefix_length is None:
                 raise problem("needs prefix_length", "macvtap_interfaces", str(index))
         return self
-
-    def _place_of_ip(self) -> tuple[str, ...]:
-        if not self.listed:
-            return ("ip",)
-        if isinstance(self.listed[0], LibvirtNetwork):
-            return ("libvirt_network" if self.libvirt_network else "libvirt_networks",)
-        return ("macvtap_interfaces",)
 
 
 class KvmEtcdServer(KvmGuest, EtcdServer):

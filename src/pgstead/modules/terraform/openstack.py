@@ -21,15 +21,15 @@ from pgstead.modules.etcd_server.variables import (
 from pgstead.modules.parts.certificates import YEAR, Issuing, SigningAuthority
 from pgstead.modules.parts.cloud import CloudServer, RequiredPort
 from pgstead.modules.parts.downloads import Download
-from pgstead.modules.parts.guest import DataDisk, Furnished
+from pgstead.modules.parts.guest import DataDisk, SystemVariables
 from pgstead.modules.parts.model import HostName, Hours, Line, Many, problem
 
-__all__ = ["NAMES", "OUTPUTS", "OpenstackEtcdServer", "named"]
+__all__ = ["OUTPUTS", "SETTING_NAMES", "OpenstackEtcdServer", "machine_name"]
 
-_OTHERWISE = {"source", "name", "certificate_early_renewal_period"}
+_OTHER_MEANING = {"source", "name", "certificate_early_renewal_period"}
 """Variables that `etcd-server` has as well, but with another meaning."""
 
-NAMES: Mapping[str, str] = MappingProxyType(
+SETTING_NAMES: Mapping[str, str] = MappingProxyType(
     {
         f"etcd.{name}": f"etcd_{name}"
         for name in ("auto_compaction_mode", "auto_compaction_retention", "space_quota")
@@ -49,7 +49,7 @@ class Member(EtcdServer):
         return self.cluster.initial_token
 
 
-class OpenstackEtcdServer(CloudServer, Furnished, DataDisk, Issuing):
+class OpenstackEtcdServer(CloudServer, SystemVariables, DataDisk, Issuing):
     """Variables of the module `openstack-etcd-server`."""
 
     source: Literal["openstack-etcd-server"] = Field(
@@ -137,18 +137,13 @@ class OpenstackEtcdServer(CloudServer, Furnished, DataDisk, Issuing):
         return full_name(self.name, self.namespace)
 
     @property
-    def wanted_ip(self) -> str | None:
-        """The address that these variables give."""
-        return self.network_port.ip
-
-    @property
     def early_renewal(self) -> int:
         """How long before its end a certificate is renewed, in hours."""
         return self.certificate_validity_period - self.certificate_early_renewal_period
 
     def translated(self) -> EtcdServer:
         """The same, in the variables of `etcd-server`."""
-        alike = EtcdServer.model_fields.keys() & self.model_fields_set - _OTHERWISE
+        alike = EtcdServer.model_fields.keys() & self.model_fields_set - _OTHER_MEANING
         return Member(
             **{
                 "etcd_version": self.etcd_version if self.etcd_download is None else None,
@@ -217,7 +212,7 @@ def full_name(name: str, namespace: str) -> str:
     return f"{name}-{namespace}" if namespace else name
 
 
-def named(get: Callable[[str], Any]) -> Any:
+def machine_name(get: Callable[[str], Any]) -> Any:
     """The machine's name, by `get(variable)` of variables that may not be checked yet."""
     name, namespace = get("name"), get("namespace")
     both = isinstance(name, str) and isinstance(namespace, str)

@@ -16,23 +16,26 @@ from pgstead.platforms.cloud_init.first_boot import (
     first_boot,
     whole_user_data,
 )
-from pgstead.platforms.cloud_init.places import conventional, conventional_text
-from pgstead.platforms.cloud_init.script import DONE, FAILED, SCRIPT
+from pgstead.platforms.cloud_init.places import conventional, conventional_text, located
+from pgstead.platforms.cloud_init.script import DONE, FAILED, ON_A_GUEST, SCRIPT, SetupFiles
 from pgstead.platforms.cloud_init.units import unit, unit_name, unit_path
 
 __all__ = [
     "DONE",
     "FAILED",
     "NO_CLUSTER",
+    "ON_A_GUEST",
     "SCRIPT",
     "Access",
     "FirstBoot",
+    "SetupFiles",
     "access_user_data",
     "after_boot",
     "apt_version",
     "conventional",
     "conventional_text",
     "first_boot",
+    "located",
     "unit",
     "unit_name",
     "unit_path",

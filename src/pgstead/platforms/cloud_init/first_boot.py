@@ -13,7 +13,13 @@ from typing import Any
 
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine, Nic, bind
-from pgstead.platforms.cloud_init.script import NO_AUTOSTART, SCRIPT, first_boot_script
+from pgstead.platforms.cloud_init.script import (
+    NO_AUTOSTART,
+    ON_A_GUEST,
+    SCRIPT,
+    SetupFiles,
+    first_boot_script,
+)
 from pgstead.platforms.cloud_init.units import unit, unit_path
 from pgstead.render import yaml_block
 
@@ -21,9 +27,6 @@ NO_CLUSTER = File(
     "/etc/postgresql-common/createcluster.conf", "create_main_cluster = false\n", mode=0o644
 )
 """Debian's packages create a PostgreSQL cluster of their own unless told not to."""
-
-VOLATILE = "/etc/tmpfiles.d/00-pgstead.conf"
-"""Its name sorts first, so its lines override packages' own for the same folder."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +221,9 @@ def _services(machine: Machine, data_ids: Sequence[str]) -> dict[str, Any]:
     return {"write_files": written, "runcmd": [[SCRIPT]]}
 
 
-def after_boot(machine: Machine, data_ids: Sequence[str]) -> tuple[File, ...]:
+def after_boot(
+    machine: Machine, data_ids: Sequence[str], setup: SetupFiles = ON_A_GUEST
+) -> tuple[File, ...]:
     """What a machine needs besides its own files: units, and the script that runs last."""
     software, disk = machine.software, machine.guest.data_disk
     mount = disk.mount if disk else None
@@ -227,8 +232,9 @@ def after_boot(machine: Machine, data_ids: Sequence[str]) -> tuple[File, ...]:
         for one in software.services
     ]
     if lines := volatile(machine):
-        units.append(File(VOLATILE, lines, mode=0o644))
-    return (*units, File(SCRIPT, first_boot_script(machine, data_ids), mode=0o755))
+        units.append(File(setup.volatile, lines, mode=0o644))
+    script = first_boot_script(machine, data_ids, setup)
+    return (*units, File(setup.script, script, mode=0o755))
 
 
 def volatile(machine: Machine) -> str:

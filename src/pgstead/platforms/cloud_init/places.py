@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from pgstead.errors import PlatformError
@@ -33,27 +34,49 @@ def conventional(machine: Machine) -> Machine:
     systemd and the first boot's script look for these themselves.
     """
     folder = postgresql_folder(machine)
+    return located(machine, lambda value: conventional_text(value, folder))
 
-    def text(value: str) -> str:
-        return conventional_text(value, folder)
+
+def located(
+    machine: Machine,
+    text: Callable[[str], str],
+    path: Callable[[str], str] = str,
+    service: Callable[[str], str] = str,
+) -> Machine:
+    """The machine with real places: `text` replaces tokens, `path` paths and `service` names."""
+
+    def reader(name: str | None) -> str | None:
+        return None if name is None else service(name)
 
     software = machine.software
     return replace(
         machine,
         software=replace(
             software,
-            files=tuple(replace(one, content=text(one.content)) for one in software.files),
+            packages=tuple(replace(one, service=reader(one.service)) for one in software.packages),
+            directories=tuple(replace(one, path=path(one.path)) for one in software.directories),
+            files=tuple(
+                replace(
+                    one,
+                    path=path(one.path),
+                    content=text(one.content),
+                    service=reader(one.service),
+                )
+                for one in software.files
+            ),
             setup=tuple(
                 replace(
                     one,
                     argv=tuple(map(text, one.argv)),
-                    creates=text(one.creates),
+                    creates=path(text(one.creates)),
+                    service=reader(one.service),
                 )
                 for one in software.setup
             ),
             services=tuple(
                 replace(
                     one,
+                    name=service(one.name),
                     command=tuple(map(text, one.command)),
                     afterwards=tuple(map(text, one.afterwards)),
                     environment={key: text(value) for key, value in one.environment.items()},
@@ -64,9 +87,15 @@ def conventional(machine: Machine) -> Machine:
     )
 
 
-def conventional_text(value: str, postgresql: str = POSTGRESQL) -> str:
+def conventional_text(
+    value: str, postgresql: str = POSTGRESQL, path: Callable[[str], str] = str
+) -> str:
     """A text with its tokens replaced; `postgresql` is the folder of PostgreSQL's programs."""
-    return replace_tokens(value, lambda kind, name: _place(kind, name, postgresql))
+
+    def place(kind: str, name: str) -> str:
+        return path(name) if kind == "path" else _program(kind, name, postgresql)
+
+    return replace_tokens(value, place)
 
 
 def postgresql_folder(machine: Machine) -> str:
@@ -75,9 +104,7 @@ def postgresql_folder(machine: Machine) -> str:
     return f"/usr/lib/postgresql/{major}/bin" if major else POSTGRESQL
 
 
-def _place(kind: str, name: str, postgresql: str) -> str:
-    if kind == "path":
-        return name
+def _program(kind: str, name: str, postgresql: str) -> str:
     if kind == "dir":
         if name != "postgresql":
             raise PlatformError(f"{name!r} has no folder of programs of its own on a machine")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from pgstead.machine import Machine
 from pgstead.platforms.cloud_init.places import POSTGRESQL, postgresql_folder
@@ -18,13 +19,37 @@ SCRIPT = "/usr/local/lib/pgstead/first-boot"
 NO_AUTOSTART = "/usr/sbin/policy-rc.d"
 """Keeps packages from starting services that are not set up yet (Debian's invoke-rc.d)."""
 
+VOLATILE = "/etc/tmpfiles.d/00-pgstead.conf"
+"""Its name sorts first, so its lines override packages' own for the same folder."""
+
 LABEL = "pgstead-data"
 DONE = "pgstead: first boot is done"
 FAILED = "pgstead: first boot failed"
 """The script's last line on the console."""
 
 
-def first_boot_script(machine: Machine, data_ids: Sequence[str]) -> str:
+@dataclass(frozen=True, slots=True)
+class SetupFiles:
+    """Where the files that set a machine up are; by default on a guest, at its first boot.
+
+    `done` exists once a machine is set up on a host that it shares with others; None on a guest.
+    `proxy` is the HTTP proxy for what the setup downloads; `wheels` is a folder with all Python
+    packages, where nothing can be downloaded.
+    """
+
+    script: str = SCRIPT
+    volatile: str = VOLATILE
+    done: str | None = None
+    proxy: str | None = None
+    wheels: str | None = None
+
+
+ON_A_GUEST = SetupFiles()
+
+
+def first_boot_script(
+    machine: Machine, data_ids: Sequence[str], setup: SetupFiles = ON_A_GUEST
+) -> str:
     """The script. The data disk is the first one with one of those names in /dev/disk/by-id."""
     software, disk = machine.software, machine.guest.data_disk
     folders = [one for one in software.directories if not one.data]
@@ -32,7 +57,7 @@ def first_boot_script(machine: Machine, data_ids: Sequence[str]) -> str:
         "pgstead.platforms.cloud_init",
         "first-boot.j2",
         done=DONE,
-        failed=FAILED,
+        failed=FAILED if setup.done is None else f"pgstead: the setup of {machine.name} failed",
         label=LABEL,
         devices=[shlex.quote(f"/dev/disk/by-id/{one}") for one in data_ids] if disk else [],
         mount=shlex.quote(disk.mount) if disk and disk.mount else None,
@@ -42,7 +67,9 @@ def first_boot_script(machine: Machine, data_ids: Sequence[str]) -> str:
         folders=[_folder(one.path, one.mode, one.owner) for one in folders],
         data=[_folder(one.path, one.mode, one.owner) for one in software.directories if one.data],
         files=[(shlex.quote(one.path), shlex.quote(one.owner)) for one in software.files],
-        postgresql=POSTGRESQL if postgresql_folder(machine) == POSTGRESQL else None,
+        postgresql=POSTGRESQL
+        if setup.done is None and postgresql_folder(machine) == POSTGRESQL
+        else None,
         setup=[
             (
                 shlex.quote(one.name),
@@ -54,6 +81,10 @@ def first_boot_script(machine: Machine, data_ids: Sequence[str]) -> str:
         ],
         units=[shlex.quote(unit_name(one.name)) for one in software.services],
         policy=NO_AUTOSTART,
+        volatile=shlex.quote(setup.volatile),
+        shared=None if setup.done is None else shlex.quote(setup.done),
+        proxy=None if setup.proxy is None else shlex.quote(setup.proxy),
+        wheels=None if setup.wheels is None else shlex.quote(setup.wheels),
     )
 
 

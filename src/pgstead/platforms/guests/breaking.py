@@ -21,7 +21,7 @@ SECONDS = 30.0
 TABLE = "pgstead_drill"
 """The table of nftables for lost packets; nothing else is in it."""
 
-_STAT = r"""
+STAT = r"""
 import json, os, signal, sys
 def fields(pid):
     try:
@@ -33,7 +33,7 @@ def fields(pid):
     return None if state in "ZX" else (int(parent), name, f"{pid}:{others[17]}")
 """
 
-_PROCESSES = f"""{_STAT}
+_PROCESSES = f"""{STAT}
 found = []
 for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
     seen = fields(pid)
@@ -42,7 +42,7 @@ for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
 print(json.dumps(sorted(found, key=lambda one: int(one[3].split(":")[1]))))
 """
 
-_SIGNAL = f"""{_STAT}
+SIGNAL = f"""{STAT}
 for identity in sys.argv[2:]:
     pid = int(identity.split(":")[0])
     try:
@@ -102,7 +102,7 @@ class GuestBreaking:
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
         """Send a signal to those very processes."""
-        self._python(machine, _SIGNAL, str(number), *identities)
+        self._python(machine, SIGNAL, str(number), *identities)
 
     def freeze(self, machine: str, boot: str) -> None:
         self.suspender.suspend(machine, boot)

@@ -174,10 +174,18 @@ def values(
         seen = look(reach, wanted, {one.mount for one in disks.values()})
     except PgsteadError as error:
         return dict.fromkeys(wanted, Unknown(error.message))
-    secrets = _secrets(target)
-    found = {key: _value(seen, key, secrets, digest, target.values.get(key)) for key in wanted}
+    found = seen_values(seen, target, wanted, digest)
     used = {key: _used(seen.rooms.get(one.mount), one.size) for key, one in disks.items()}
-    return {key: value for key, value in (found | used).items() if value is not None}
+    return {**found, **{key: value for key, value in used.items() if value is not None}}
+
+
+def seen_values(
+    seen: Seen, target: Resource | Recorded, keys: Iterable[str], digest: Any
+) -> dict[str, Value | Unknown]:
+    """The values of those keys in a machine's answer, without those that have none."""
+    secrets = _secrets(target)
+    found = {key: _value(seen, key, secrets, digest, target.values.get(key)) for key in keys}
+    return {key: value for key, value in found.items() if value is not None}
 
 
 def _used(room: tuple[int, int] | None, given: int) -> int | None:

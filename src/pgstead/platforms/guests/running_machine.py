@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import Directory, File, Machine, Service
@@ -36,11 +36,18 @@ def restart(reach: Reach, machine: str, service: str) -> None:
 class RunningMachine:
     """A running machine; `reach` is the way into it, None where there is none.
 
-    `where` is its host or cloud, in words.
+    `where` is its host or cloud, in words. `environment` are variables for what installs software.
     """
 
-    def __init__(self, machine: Machine, where: str, reach: Reach | None) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        where: str,
+        reach: Reach | None,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
         self.machine, self.reach = machine, reach
+        self.environment = environment or {}
         self.name = f"{machine.name} on {where}"
 
     # -- the first boot
@@ -112,6 +119,12 @@ class RunningMachine:
         return done
 
     # -- changes
+
+    def install(self, script: str, *words: str, timeout: float) -> None:
+        """Run a shell's script that installs software; $0 is the first of the words."""
+        variables = [f"{name}={value}" for name, value in self.environment.items()]
+        call = ["env", *variables] if variables else []
+        self.run([*call, "sh", "-c", script, *words], timeout=timeout)
 
     def push(self, paths: Iterable[str]) -> None:
         """Write those files and create those folders, as the machine's software defines them."""

@@ -6,10 +6,8 @@ the owner's own ssh, each machine gets the stack's new keys.
 
 from __future__ import annotations
 
-import os
 import shlex
 import shutil
-import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,9 +31,14 @@ def ssh_ways(keys: Keys, folder: Path, private_key: Path | None) -> SshWays:
     own = _read(private_key) if private_key is not None else None
 
     def enter(machine: str, address: str, user: str) -> Reach:
-        from pgstead.reach.ssh import SshTarget, ssh_reach, write_keys  # noqa: PLC0415
+        from pgstead.reach.ssh import (  # noqa: PLC0415
+            SshTarget,
+            sockets_folder,
+            ssh_reach,
+            write_keys,
+        )
 
-        target = SshTarget(machine, address, user, folder / SSH, _sockets())
+        target = SshTarget(machine, address, user, folder / SSH, sockets_folder())
         private = own if own is not None else keys.admin().private
         write_keys(target, private_key=private, host_key=keys.host(machine).public)
         return ssh_reach(target, conventional_text)
@@ -56,13 +59,6 @@ def _read(private_key: Path) -> str:
             f"the private key {private_key} cannot be read: {error.strerror}",
             hint="see platform.ssh_key",
         ) from error
-
-
-def _sockets() -> Path:
-    """A short folder, the user's own: a socket's path has 107 bytes at most."""
-    runtime = os.environ.get("XDG_RUNTIME_DIR")
-    base = Path(runtime) if runtime else Path(tempfile.gettempdir())
-    return base / f"pgstead-ssh-{os.geteuid()}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ _NOTED = (IMAGE, INTERFACES, ADMIN)
 """What a domain was made from but does not show: it is written into its metadata."""
 
 
-def beginning(
+def first_boot_of(
     deployment: Deployment,
     host: Host,
     machine: Machine,

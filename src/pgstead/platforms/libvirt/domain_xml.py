@@ -14,8 +14,6 @@ from pgstead.render import render
 SEED_DEVICE = "sda"
 OS_DEVICE = "vda"
 DATA_DEVICE = "vdb"
-SERIAL_LENGTH = 20
-"""The length at which a virtio disk's serial number, and so its name in the guest, is cut off."""
 
 
 @dataclass(frozen=True, slots=True)

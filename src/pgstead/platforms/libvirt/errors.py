@@ -72,7 +72,7 @@ def _hint(code: int, text: str) -> str | None:
     return _HINTS.get(code)
 
 
-def names(found: Iterator[str] | list[str]) -> str:
+def there_are(found: Iterator[str] | list[str]) -> str:
     """A hint that lists what exists."""
     listed = ", ".join(sorted(found))
     return f"there are: {listed}" if listed else "there are none"

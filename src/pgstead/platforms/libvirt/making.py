@@ -192,7 +192,7 @@ class Making:
 
     def _first_boot(self) -> FirstBoot:
         nics = self.deployment.networked(self.machine, self.host)
-        return describing.beginning(
+        return describing.first_boot_of(
             self.deployment, self.host, self.machine, nics, bindings=self.bindings
         )
 

@@ -11,7 +11,6 @@ from xml.etree.ElementTree import Element
 import libvirt
 
 URI = "urn:pgstead:machine:1"
-KEY = "pgstead"
 BOOT_URI = "urn:pgstead:boot:1"
 BOOT_KEY = "pgsteadboot"
 
@@ -38,20 +37,6 @@ def parse(text: str) -> dict[str, Any]:
     from xml.etree import ElementTree as ET  # noqa: PLC0415 - its text is libvirt's own
 
     return _values(ET.fromstring(text).text)  # noqa: S314 - as above
-
-
-def set_on(domain: Any, values: Mapping[str, Any]) -> None:
-    """Write the values into a domain's definition, and into the running domain."""
-    flags = libvirt.VIR_DOMAIN_AFFECT_CONFIG
-    if domain.isActive():
-        flags |= libvirt.VIR_DOMAIN_AFFECT_LIVE
-    domain.setMetadata(
-        libvirt.VIR_DOMAIN_METADATA_ELEMENT,
-        f"<machine>{escaped(values)}</machine>",
-        KEY,
-        URI,
-        flags,
-    )
 
 
 def mark_of_boot(domain: Any) -> str:

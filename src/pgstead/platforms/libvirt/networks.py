@@ -15,7 +15,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Nic
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.domain_xml import Wire, parsed
-from pgstead.platforms.libvirt.errors import explained, names
+from pgstead.platforms.libvirt.errors import explained, there_are
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ def find(host: Host, given: str) -> Any:
                 return network
         raise PlatformError(
             f"there is no libvirt network {given!r} on {host.name}",
-            hint=f"{names([each.name() for each in there])}; `platform.networks` has pgstead"
+            hint=f"{there_are([each.name() for each in there])}; `platform.networks` has pgstead"
             " make one, macvtap uses an interface of the host",
         )
 
@@ -78,7 +78,7 @@ def _check_interface(host: Host, name: str) -> None:
     if found and name not in found:
         raise PlatformError(
             f"{host.name} has no interface {name!r}",
-            hint=names(list(found)),
+            hint=there_are(list(found)),
         )
 
 

@@ -154,7 +154,7 @@ class _Look:
             self.given[key] = Given(mount, size)
         wanted, recorded = self.wanted[key], self._recorded(key)
         small = wanted if isinstance(wanted, int) and gib < wanted else None
-        if small and (reason := volumes.stays(self.host, volume, small)):
+        if small and (reason := volumes.why_not_growable(self.host, volume, small)):
             self.notes.append(f"its {use} disk has {gib} GiB: {reason}")
             return wanted
         if isinstance(wanted, int) and gib > wanted and recorded in (None, wanted):
@@ -225,9 +225,8 @@ def _on_host(naming: Naming, host: Host) -> Iterator[Found]:
         for domain, about in ours:
             machine, stack_id = str(about.get("machine", "")), str(about.get("stack_id", ""))
             whose = replace(naming, stack_id=stack_id)
-            if domain.UUIDString() == whose.uuid(
-                "domain", machine
-            ):  # otherwise it is a copy made by hand
+            # A domain with another id is a copy that somebody made.
+            if domain.UUIDString() == whose.uuid("domain", machine):
                 yield _found_machine(whose, host, domain, about, pools)
 
 

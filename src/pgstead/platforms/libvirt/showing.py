@@ -39,10 +39,12 @@ def shown(deployment: Deployment, resource: Resource, *, secrets: bool) -> dict[
     machine: Machine = resource.body
     host = deployment.host(resource.place)
     nics = _networked(deployment, machine, host)
-    whole = describing.beginning(deployment, host, machine, nics, unknown=PREFIX_LENGTH)
+    whole = describing.first_boot_of(deployment, host, machine, nics, unknown=PREFIX_LENGTH)
     files = dict(whole.files)
     if not secrets:
-        bare = describing.beginning(deployment, host, hidden(machine), nics, unknown=PREFIX_LENGTH)
+        bare = describing.first_boot_of(
+            deployment, host, hidden(machine), nics, unknown=PREFIX_LENGTH
+        )
         files["user-data"] = bare.user_data
     found = {f"cloud-init/{name}": text for name, text in files.items()}
     return {**found, "domain.xml": _domain(deployment, host, resource, describing.mark(whole))}

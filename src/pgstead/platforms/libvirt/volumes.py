@@ -15,7 +15,7 @@ from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.libvirt import folders
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.domain_xml import parsed
-from pgstead.platforms.libvirt.errors import explained, names
+from pgstead.platforms.libvirt.errors import explained, there_are
 from pgstead.waiting import wait
 
 GIB = 1024**3
@@ -49,7 +49,7 @@ def pool(host: Host, name: str) -> Any:
         if name not in found:
             raise PlatformError(
                 f"there is no storage pool {name!r} on {host.name}",
-                hint=f"{names(list(found))}; `platform.pools` has pgstead make one",
+                hint=f"{there_are(list(found))}; `platform.pools` has pgstead make one",
             )
         if not found[name].isActive():
             found[name].create()
@@ -134,7 +134,7 @@ def _no_volume(host: Host, pool_name: str, given: str) -> PlatformError:
     where = f"pool {pool_name} ({folder})" if folder else f"pool {pool_name}"
     return PlatformError(
         f"there is no volume {given!r} on {host.name}",
-        hint=f"in {where} {names([each.name() for each in there.listAllVolumes()])}",
+        hint=f"in {where} {there_are([each.name() for each in there.listAllVolumes()])}",
     )
 
 
@@ -247,7 +247,7 @@ def capacity(volume: Volume) -> int:
     return int(volume.handle.info()[1])
 
 
-def stays(host: Host, volume: Volume, size: int) -> str:
+def why_not_growable(host: Host, volume: Volume, size: int) -> str:
     """Why libvirt cannot grow a volume to `size` GiB; empty if it can."""
     kind = kind_of(pool(host, volume.pool))
     if kind not in _FIXED:

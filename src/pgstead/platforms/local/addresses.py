@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network
 
 from pgstead.errors import PlatformError
-from pgstead.membership import API_PORT, POSTGRES_PORT, READ_ONLY_PORT, STATISTICS_PORT
+from pgstead.membership import API_PORT, ETCD_PORT, POSTGRES_PORT, READ_ONLY_PORT, STATISTICS_PORT
 from pgstead.platforms.local import sockets
 from pgstead.waiting import latest
 
-USUAL_PORTS = (2379, 2380, POSTGRES_PORT, READ_ONLY_PORT, API_PORT, STATISTICS_PORT)
+USUAL_PORTS = (ETCD_PORT, 2380, POSTGRES_PORT, READ_ONLY_PORT, API_PORT, STATISTICS_PORT)
 """The ports of a stack's servers: etcd, PostgreSQL, Patroni's API, HAProxy's statistics."""
 
 LOOPBACK = IPv4Network("127.0.0.0/8")

@@ -49,6 +49,7 @@ SOFTWARE = {
         Software("etcdctl", "etcdctl", "etcd-client", (3, 4), version_flag="version"),
         Software("haproxy", "haproxy", "haproxy", (2, 4), version_flag="-v"),
         Software("patroni", "patroni", "patroni", (4, 0), others=("patronictl",)),
+        Software("pgbouncer", "pgbouncer", "pgbouncer", (1, 18)),
         Software("pgbackrest", "pgbackrest", "pgbackrest", (2, 45), version_flag="version"),
     )
 }
@@ -59,7 +60,7 @@ SERVERS = ("postgresql", "etcd", "haproxy", "patroni")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class Installed:
     """An installed program; `version` is empty where it is not known."""
 
     software: Software
@@ -96,7 +97,8 @@ class Binaries:
         self._cache = cache
         self._user = user
         self._environment = environment or Path(sys.prefix)
-        self._found: dict[tuple[str, str | None], Found] = {}
+        self._found: dict[tuple[str, str | None], Installed] = {}
+        self._shared: dict[Path, Path] = {}
 
     def path(self, program: str, major: str | None = None) -> Path:
         """A program by its name: `etcd`, `patronictl`, `initdb`.
@@ -118,7 +120,16 @@ class Binaries:
             raise MissingSoftware(f"{software!r} is no software that pgstead knows")
         return self.require(software, major if software == "postgresql" else None).path.parent
 
-    def require(self, name: str, major: str | None = None) -> Found:
+    def lacks_extension(self, name: str, major: str | None) -> bool:
+        """Whether PostgreSQL has no such extension; False where it does not tell."""
+        program = self.folder("postgresql", major) / "pg_config"
+        if not program.exists():
+            return False
+        if program not in self._shared:  # asked for each extension of each member
+            self._shared[program] = Path(run([program, "--sharedir"]).stdout.strip())
+        return not (self._shared[program] / "extension" / f"{name}.control").exists()
+
+    def require(self, name: str, major: str | None = None) -> Installed:
         """The software of that name. Raises `MissingSoftware` if it is missing or too old."""
         key = (name, major)
         if key not in self._found:
@@ -127,18 +138,20 @@ class Binaries:
             )
         return self._found[key]
 
-    def find(self, name: str, major: str | None = None) -> Found | None:
+    def find(self, name: str, major: str | None = None) -> Installed | None:
         """The best installed one, whatever its version; None if there is none."""
         found = [one for one in self.all(name) if major in (None, _major(one))]
         if name == "postgresql":
             return max(found, key=lambda one: version_key(one.version), default=None)
         return next((one for one in found if one.new_enough), next(iter(found), None))
 
-    def all(self, name: str) -> list[Found]:
+    def all(self, name: str) -> list[Installed]:
         """All that are installed, in order of preference."""
         software = SOFTWARE[name]
         if configured := self._configured.get(name):
-            return [self._one(software, _configured(software, Path(configured)))]
+            given = sorted(Path("/").glob(configured.lstrip("/"))) if "*" in configured else []
+            places = given or [Path(configured)]
+            return [self._one(software, _configured(software, place)) for place in places]
         found = (self._one(software, path) for path in self._candidates(software))
         return [one for one in found if one.version]
 
@@ -164,11 +177,11 @@ class Binaries:
             if path.is_file() and os.access(path, os.X_OK):
                 yield path
 
-    def _one(self, software: Software, path: Path) -> Found:
+    def _one(self, software: Software, path: Path) -> Installed:
         version = self._version(software, path)
         if path.is_relative_to(sys.prefix):
             path = self._environment / path.relative_to(sys.prefix)
-        return Found(software, path, version)
+        return Installed(software, path, version)
 
     def _version(self, software: Software, path: Path) -> str:
         """The version; a program is run for it only once, until its file changes."""
@@ -219,7 +232,7 @@ def _installed_patroni() -> str:
         return ""
 
 
-def _major(found: Found) -> str:
+def _major(found: Installed) -> str:
     return found.version.partition(".")[0]
 
 
@@ -228,8 +241,8 @@ def _configured(software: Software, given: Path) -> Path:
 
 
 def _checked(
-    software: Software, found: Found | None, major: str | None, configured: str | None
-) -> Found:
+    software: Software, found: Installed | None, major: str | None, configured: str | None
+) -> Installed:
     name = f"{software.name} {major}" if major else software.name
     hint = _hint(software, major, configured)
     if found is None:
@@ -262,6 +275,6 @@ def _hint(software: Software, major: str | None, configured: str | None) -> str:
     if major:  # a doctor would be content with any
         package = f"{software.package}-{major}"
         return f"install the package {package}: data stays with the version that it was made with"
-    if software.name == "pgbackrest":  # needed by some stacks only
-        return "Debian's package is pgbackrest; `pgstead doctor FILE --fix` installs it"
+    if software.name not in (*SERVERS, "etcdctl"):  # needed by some stacks only
+        return f"Debian's package is {software.package}; `pgstead doctor FILE --fix` installs it"
     return f"Debian's package is {software.package}; {DOCTOR}"

@@ -37,7 +37,7 @@ class LocalBreaking:
 
     def processes(self, machine: str) -> tuple[Process, ...]:
         """The machine's processes, the oldest first."""
-        mine = self.services(machine).mine()
+        mine = self.services(machine).processes()
         return tuple(Process(one.pid, one.parent, one.name, one.identity) for one in mine)
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
@@ -51,7 +51,7 @@ class LocalBreaking:
         """Suspend all of its processes. To the supervisor they still run."""
         services = self.services(machine)
         power.check_boot(services, boot)
-        if not services.mine():
+        if not services.processes():
             raise Refused(f"{machine} is off and cannot be frozen")
         power.freeze(services)
 
@@ -61,7 +61,7 @@ class LocalBreaking:
 
     def cut(self, cut: Cut) -> None:
         """Lose packets between machines, which all have the same source address here."""
-        self.cutting.cut(cut, lambda machine: self.services(machine).mine())
+        self.cutting.cut(cut, lambda machine: self.services(machine).processes())
 
     def mend(self, machine: str) -> None:
         """Stop losing packets; there is one cut in a stack at a time."""

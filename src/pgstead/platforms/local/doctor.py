@@ -32,13 +32,19 @@ _TRIED_ADDRESS = "127.97.101.3"
 
 
 def doctor(
-    binaries: Mapping[str, str] | None = None, user: str | None = None, *, backups: bool = False
+    binaries: Mapping[str, str] | None = None,
+    user: str | None = None,
+    *,
+    backups: bool = False,
+    pooler: bool = False,
 ) -> list[Finding]:
     """Everything that the local platform needs, what is fine included.
 
-    `binaries` and `user` are a stack file's `platform.binaries` and `platform.user`; `backups`
-    tells that it has some.
+    `binaries` and `user` are a stack file's `platform.binaries` and `platform.user`; `backups` and
+    `pooler` tell that it has them.
     """
+    optional = {"pgbackrest": backups, "pgbouncer": pooler}
+    needed = (*_NEEDED, *(name for name, wanted in optional.items() if wanted))
     try:
         account = service_account(user)
     except PlatformError as error:
@@ -46,7 +52,7 @@ def doctor(
     programs = Binaries(binaries or {}, cache_folder(), account.user, environment(account))
     return [
         Finding("user", True, f"servers run as {account.name}"),
-        *(_software(programs, name) for name in (*_NEEDED, *(["pgbackrest"] if backups else []))),
+        *(_software(programs, name) for name in needed),
         program_finding("flock", "util-linux"),
         _interpreter(account),
         _free_space(stack_places(None, "stack", "id", account).root),

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
 from pgstead.machine import Command, Directory, File, Machine, OnChange, bind
+from pgstead.platforms.base import stamp
 from pgstead.platforms.local import processes
 from pgstead.platforms.local.card import Card, card_of, read_card, write_card
 from pgstead.platforms.local.files import (
@@ -192,9 +192,9 @@ def _holds_anything(path: Path) -> bool:
 
 
 def _unused(kept: Path, machine: str) -> Path:
-    stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime())
+    name = f"{machine}-{stamp()}"
     number = 0
-    while (path := kept / f"{machine}-{stamp}{f'-{number}' if number else ''}").exists():
+    while (path := kept / f"{name}{f'-{number}' if number else ''}").exists():
         number += 1
     return path
 

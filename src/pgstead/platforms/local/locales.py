@@ -39,7 +39,7 @@ def _of_system(locale: str) -> tuple[str, str] | None:
     libc.freelocale.argtypes = (ctypes.c_void_p,)
     libc.freelocale(made)
     if encoding != "UTF-8" and locale != "C":
-        return f"its characters are {encoding}", f"Name one in UTF-8, e.g. {locale}.UTF-8."
+        return f"its encoding is {encoding}", f"Name one in UTF-8, e.g. {locale}.UTF-8."
     return None
 
 

@@ -62,7 +62,7 @@ def _lacking(packages: Sequence[str]) -> Iterator[str]:
         answer = run(plan, env={**os.environ, "LC_ALL": "C"}).stdout
     except MissingSoftware:
         raise MissingSoftware(
-            "there is no apt-get on this machine, so that no packages can be unpacked",
+            "there is no apt-get on this machine, so no packages can be downloaded",
             hint="install the servers by other means, and name them in platform.binaries",
         ) from None
     except CommandFailed as error:

@@ -134,7 +134,12 @@ class LocalPlatform:
 
     def resolve(self) -> Facts:
         """The versions of the servers that would run; `resources_of` names what is missing."""
-        return Facts(self.kind, self.binaries.versions(), lacks_locale=self._lacks_locale)
+        return Facts(
+            self.kind,
+            self.binaries.versions(),
+            lacks_locale=self._lacks_locale,
+            lacks_extension=self.binaries.lacks_extension,
+        )
 
     def _lacks_locale(self, locale: str, major: str | None) -> tuple[str, str] | None:
         from pgstead.platforms.local import locales  # noqa: PLC0415 - for new clusters only

@@ -20,7 +20,7 @@ def power(services: Services) -> Power:
 
     Commands of pgstead itself, such as a look at its disks, do not count.
     """
-    mine = [one for one in services.mine() if one.service != REACH]
+    mine = [one for one in services.processes() if one.service != REACH]
     return Power(bool(mine), mine[0].identity if mine else "")
 
 
@@ -64,7 +64,7 @@ def _all_thawed(services: Services) -> bool:
 
     A process that was started meanwhile takes another round.
     """
-    mine = services.mine()
+    mine = services.processes()
     for process in mine:
         processes.send(process, signal.SIGCONT)
     return not any(map(processes.is_frozen, mine))
@@ -73,13 +73,13 @@ def _all_thawed(services: Services) -> bool:
 def _all_frozen(services: Services, told: set[str]) -> bool | None:
     """Suspend all of them; a process that was started meanwhile takes another round.
 
-    A process that the kernel holds, and that was `told`, does nothing more either. It may never
-    stop: a parent waits in the kernel until its child runs another program (vfork(2)), and the
-    child may be suspended before it does.
+    `told` are the processes that got the signal. One of them that waits in the kernel counts as
+    suspended: it stops before it runs on. It may wait forever: a parent does until its child runs
+    another program (vfork(2)), and the child may be suspended before that.
     """
     moving = [
         one
-        for one in services.mine()
+        for one in services.processes()
         if not processes.is_frozen(one) and not (one.identity in told and processes.is_held(one))
     ]
     for process in moving:

@@ -89,7 +89,7 @@ class Services:
         """Have a service read its files again; one that does not run reads them at its start."""
         service = self.card.service(name)
         number = signal.Signals[f"SIG{service.reload_signal}"]
-        for process in self._mains(service):
+        for process in self._main_processes(service):
             _wait_listening(process, number)
             processes.send(process, number)
 
@@ -104,7 +104,7 @@ class Services:
         """Stop a service cleanly; it stays stopped until the next start."""
         if self.supervisor.answers():
             self.supervisor.stop(self._program(service), service.stop_seconds)
-        self._end(self._mains(service), service)
+        self._end(self._main_processes(service), service)
 
     def stop_all(self) -> None:
         """Stop everything that runs on the machine cleanly, and verify that it is gone."""
@@ -127,7 +127,7 @@ class Services:
         immediate shutdown: it then takes back its shared memory itself.
         """
         self._leave()
-        mine = [one for one in self.mine() if one.name == processes.POSTGRES]
+        mine = [one for one in self.processes() if one.name == processes.POSTGRES]
         pids = {one.pid for one in mine}
         postmasters = [one for one in mine if one.parent not in pids]
         for process in postmasters:
@@ -160,22 +160,22 @@ class Services:
         suffix = program_name("", self.card.machine)
         return [program for program in self.supervisor.programs() if program.endswith(suffix)]
 
-    def mine(self) -> list[Process]:
+    def processes(self) -> list[Process]:
         """All processes of the machine, the oldest first."""
         uid = self.places.account.uid
         found = processes.of_stack(self.stack_id, self.places.machines, uid)
         return [one for one in found if one.machine == self.card.machine]
 
-    def mains(self, name: str) -> list[Process]:
+    def main_processes(self, name: str) -> list[Process]:
         """The main processes of a service; more than one if an earlier supervisor left one."""
-        return self._mains(self.card.service(name))
+        return self._main_processes(self.card.service(name))
 
     def kill_all(self) -> None:
         """Kill every process of the machine and verify that all are gone."""
         wait(self._all_killed, deadline=KILL_SECONDS, what=f"{self.card.machine} to be gone")
 
     def _all_killed(self) -> bool | None:
-        remaining = self.mine()
+        remaining = self.processes()
         for process in remaining:
             processes.send(process, signal.SIGKILL)
         return None if remaining else True
@@ -189,7 +189,7 @@ class Services:
         parent = self.supervisor.pid()
         if parent is None:  # it was just killed: no process is an orphan for sure
             return
-        orphans = [one for one in self._mains(service) if one.parent != parent]
+        orphans = [one for one in self._main_processes(service) if one.parent != parent]
         if service.name in ADOPTED:
             self._kill(orphans)
         elif orphans:
@@ -218,9 +218,9 @@ class Services:
     def _program(self, service: ServiceCard) -> str:
         return program_name(service.name, self.card.machine)
 
-    def _mains(self, service: ServiceCard) -> list[Process]:
+    def _main_processes(self, service: ServiceCard) -> list[Process]:
         """The service's main process, and one left by an earlier supervisor, if there is one."""
-        return processes.holders(self.here.lock(service.name), self.mine())
+        return processes.holders(self.here.lock(service.name), self.processes())
 
     def _wait_ready(self, service: ServiceCard) -> None:
         name = f"{service.name} on {self.card.machine}"
@@ -242,7 +242,7 @@ class Services:
         inodes = sockets.on(self.card.address, service.port) if service.port else frozenset()
         if service.port and not inodes:
             return None
-        mine = self.mine()
+        mine = self.processes()
         # Before it holds its lock, it is not the server yet but a program that starts it.
         main = processes.holders(self.here.lock(service.name), mine)
         if program.pid not in [one.pid for one in main]:
@@ -285,7 +285,7 @@ class Services:
 
     def _end_the_rest(self) -> None:
         """Stop processes that no service holds any more: PostgreSQL after Patroni was killed."""
-        remaining = self.mine()
+        remaining = self.processes()
         if not remaining:
             return
         pids = {one.pid for one in remaining} | {os.getpid()}
@@ -304,7 +304,7 @@ def _wait_listening(process: Process, number: int) -> None:
     wait(
         lambda: processes.catches(process, number) or not processes.alive(process),
         deadline=HEARING_SECONDS,
-        what=f"{process.name} ({process.pid}) to hear signals",
+        what=f"{process.name} ({process.pid}) to handle signals",
     )
 
 

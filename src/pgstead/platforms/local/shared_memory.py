@@ -1,7 +1,7 @@
-"""The shared memory that a killed PostgreSQL leaves behind.
+"""Free the shared memory that a killed PostgreSQL leaves behind.
 
-Its next start takes that back. Where there will be none, it would stay until the system is
-started again: megabytes, and one of the 4096 segments that Linux allows (sysvipc(7)).
+PostgreSQL frees it at its next start. If there is none, since its data is deleted, it would stay
+until the system restarts: megabytes, and one of the 4096 segments that Linux allows (sysvipc(7)).
 """
 
 from __future__ import annotations
@@ -20,10 +20,9 @@ _OPTIONS = ("-F", "-c", "config_file=/dev/null", "-c", "shared_buffers=1MB")
 
 
 def release(folder: Path, account: Account) -> None:
-    """Take back what killed servers left whose data is below that folder.
+    """Free what killed servers left whose data is below that folder. The data is unusable then.
 
-    That data is given up: a server that was killed does not start on it again. Servers that
-    end by themselves take back their memory, and remove `postmaster.pid`.
+    Servers that end by themselves free their memory, and remove `postmaster.pid`.
     """
     for file in folder.rglob("postmaster.pid"):
         file.unlink()  # its process is gone, and another may have that id by now
@@ -31,14 +30,14 @@ def release(folder: Path, account: Account) -> None:
 
 
 def _start_for_a_moment(data: Path, account: Account) -> None:
-    """Have PostgreSQL start and give up at once.
+    """Have PostgreSQL start and end at once.
 
-    It first takes back what the server before it left. Then it refuses to be a standby in
-    single-user mode, which saves the recovery of data that nobody wants any more.
+    It first frees what the server before it left. Then it refuses to be a standby in single-user
+    mode, so it does not recover data that is about to be deleted.
     """
     words = shlex.split(read_file(data / "postmaster.opts") or "")
     if not words:
         return
     (data / "standby.signal").touch()
-    with suppress(PgsteadError):  # what cannot be taken back does not keep the data from going
+    with suppress(PgsteadError):  # the data is deleted even if its memory cannot be freed
         run([words[0], "--single", *_OPTIONS, "-D", data], user=account.user, cwd=data, check=False)

@@ -25,14 +25,14 @@ def create(layout: Layout, services_of: ServicesOf, bindings: Mapping[str, str])
     machine = layout.machine
     services = services_of(card_of(machine))
 
-    def lay_down() -> None:
+    def write_files() -> None:
         make_root(layout.places)
         if layout.noted() is None:
             # The machine is new: processes that still run in its name have lost their folder.
             services.cut_off()
         layout.write_all(bindings)
 
-    yield Step(f"lay down the files of {machine.name}", lay_down)
+    yield Step(f"write the files of {machine.name}", write_files)
     for command in machine.software.setup:
         yield Step(f"set up: {command.name}", _setting_up(layout, command))
     yield Step(f"start {machine.name}", lambda: _start(layout, services))
@@ -66,7 +66,7 @@ def update(
             yield Step(f"take over {name}", partial(_bring_up, services, (name,)))
         else:
             yield Step(f"restart {name}", partial(services.restart, name))
-    yield Step(f"note what {machine.name} is now", layout.note)
+    yield Step(f"record the settings of {machine.name}", layout.note)
 
 
 def delete(places: Places, services: Services, data: Data) -> Steps:
@@ -87,7 +87,7 @@ def delete(places: Places, services: Services, data: Data) -> Steps:
 
     stop = services.discard if data is Data.DELETE else services.stop_all
     yield Step(f"stop {name}", stop)
-    fate = {Data.KEEP: ", but for its data", Data.ASIDE: f", its data goes to {places.kept}"}
+    fate = {Data.KEEP: ", but keep its data", Data.ASIDE: f", and move its data to {places.kept}"}
     rest = fate.get(data, "") if services.card.data else ""
     yield Step(f"remove the folder of {name}{rest}", remove)
 
@@ -121,7 +121,7 @@ def _is_stale(layout: Layout, services: Services, name: str) -> bool:
     paths.append(layout.here.script(name))
     with layout.places.account.acting(), explained(layout.here.folder):
         written = max(path.stat().st_mtime for path in paths)
-    mains = services.mains(name)
+    mains = services.main_processes(name)
     return any(processes.started_at(one) < written for one in mains)
 
 

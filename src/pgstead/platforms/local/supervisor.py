@@ -363,8 +363,8 @@ def _value(text: str | Path) -> str:
     value = str(text)
     if "%" in value or " ;" in value or "\n" in value:
         raise PlatformError(
-            f"the supervisor cannot work in {value!r}: a percent sign, a semicolon after a space, "
-            "or the end of a line stands in it",
+            f"the supervisor cannot work in {value!r}: the path contains a percent sign,"
+            " a semicolon after a space, or a line break",
             hint="name another place in platform.folder",
         )
     return value

@@ -45,8 +45,8 @@ def _on(deployment: Deployment, subnet: Subnet) -> list[FoundPort]:
 def _candidates(deployment: Deployment, subnet: Subnet) -> Iterator[str]:
     """The range of the stack file, in its order; or else the subnet's pools, from their ends.
 
-    The cloud itself gives addresses from the beginnings: one that others take between a plan
-    and its apply is probably there.
+    The cloud itself assigns addresses from the beginning of a pool, so one at the end is less
+    likely to be taken between a plan and its apply.
     """
     if deployment.settings.addresses is not None:
         first, last = span(deployment.settings.addresses)

@@ -38,11 +38,11 @@ class Network(Named):
     """A network; `external` ones lead out of the cloud and accept no servers.
 
     In a network shared by another project, only its owner may choose addresses (neutron's
-    policy `create_port:fixed_ips:ip_address`); `gives`: neutron chooses them there.
+    policy `create_port:fixed_ips:ip_address`); `chooses_addresses`: neutron does it there.
     """
 
     external: bool
-    gives: bool = False
+    chooses_addresses: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,8 +201,8 @@ class Catalog:
 
     def _network(self, one: Any) -> Network:
         others = one.project_id is not None and str(one.project_id) != self.cloud.project
-        gives = bool(one.is_shared) and others
-        return Network(str(one.id), str(one.name), bool(one.is_router_external), gives)
+        chooses = bool(one.is_shared) and others
+        return Network(str(one.id), str(one.name), bool(one.is_router_external), chooses)
 
     def _subnets(self) -> Iterable[Subnet]:
         return [_subnet(one) for one in self.cloud.network.subnets(ip_version=4)]

@@ -56,16 +56,11 @@ def left(began: datetime, seconds: float) -> float:
 def settled(
     begun: B, look: Callable[[], B | None], making: Collection[str], seconds: float
 ) -> B | None:
-    """As it is once the cloud has made it, or its time for that is up; None if it is gone.
+    """Wait until the cloud has finished creating it; gives it as it is then, None if it is gone.
 
-    What is still being made then never will be: the request for it has died with one of the
-    cloud's processes.
-
-    Args:
-        begun: As it was seen last.
-        look: Gives it as it is now; None once it is gone.
-        making: What its status is while it is being made.
-        seconds: How long that may take, since it was begun.
+    `look` gives it as it is now. It has one of the statuses `making` while it is being created,
+    which may take that many `seconds` since its creation was requested. If it has such a status at
+    the end, it will never be finished: the request was lost with one of the cloud's processes.
     """
     if begun.status not in making:
         return begun

@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from pgstead.engine.resource import Recorded
 from pgstead.machine import Machine, Nic
 from pgstead.platforms.guests.keys import Keys
+from pgstead.platforms.guests.roles import Wanted, rules
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.openstack.catalog import Catalog, Network, Subnet
 from pgstead.platforms.openstack.connection import Cloud
 from pgstead.platforms.openstack.naming import Naming
-from pgstead.platforms.openstack.roles import Wanted, rules
 from pgstead.reach.base import Reach
 from pgstead.spec.openstack import OpenStackPlatform
 
@@ -78,8 +78,8 @@ class Deployment:
         named = nic.network_id or nic.network_name
         return self.catalog.subnet(network, subnet or (None if named else self.settings.subnet))
 
-    def begins(self, machine: str) -> bool:
-        """Whether a machine is created for the first time: then nothing of it exists yet."""
+    def begin(self, machine: str) -> bool:
+        """Note that a machine is created now; True the first time, when nothing of it exists."""
         with self.making:
             known = machine in self.untouched
             self.untouched.discard(machine)

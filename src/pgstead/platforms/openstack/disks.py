@@ -12,7 +12,7 @@ from pgstead.platforms.openstack import volumes
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.volumes import Volume
 
-VOID = ("error", "error_deleting", volumes.DELETING, *volumes.MAKING)
+UNUSABLE = ("error", "error_deleting", volumes.DELETING, *volumes.MAKING)
 """Statuses of a volume that will never be usable, once its time is up."""
 
 
@@ -56,7 +56,7 @@ class MachineDisks:
         zone = self.machine.guest.cloud.availability_zone or self.resource.place.get("zone")
         return str(zone) if zone else None
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Request the missing volumes, without waiting for them."""
         guest = self.machine.guest
         if self._own_system and self._found(volumes.OS) is None:
@@ -67,7 +67,7 @@ class MachineDisks:
             size = guest.data_disk.size if guest.data_disk else None
             self._make(volumes.DATA, size or 1, None)
 
-    def there(self) -> Disks | None:
+    def find(self) -> Disks | None:
         """The wanted volumes; None while one of them is missing."""
         guest = self.machine.guest
         system = data = None
@@ -81,9 +81,9 @@ class MachineDisks:
             return None
         return Disks(system, data)
 
-    def must(self) -> Disks:
+    def require(self) -> Disks:
         """The same. Raises `PlatformError` while one of them is missing."""
-        found = self.there()
+        found = self.find()
         if found is None:
             raise PlatformError(
                 f"a volume of {self.machine.name} is gone from the cloud",
@@ -94,7 +94,7 @@ class MachineDisks:
 
     def wait_usable(self) -> Disks:
         """Wait until a server can use them."""
-        found = self.must()
+        found = self.require()
         for volume, own in ((found.system, self._own_system), (found.data, self._own_data)):
             if volume is not None:
                 if own:
@@ -131,7 +131,7 @@ class MachineDisks:
                 return None
             found = volumes.find(self.deployment, self.machine.name, use)
             if found is not None and self._is_unused(found):
-                found = self._unless_void(found)
+                found = self._unless_unusable(found)
             if found is None:
                 return None
             self._known[use] = found
@@ -143,10 +143,10 @@ class MachineDisks:
         begun = known is None or known.status == "creating"
         return found.use == volumes.OS or (begun and not found.holds_data)
 
-    def _unless_void(self, found: Volume) -> Volume | None:
+    def _unless_unusable(self, found: Volume) -> Volume | None:
         """The volume; None, and deleted, if the cloud failed to create it or forgot it."""
         now = volumes.settled(self.deployment, found)
-        if now is not None and now.status in VOID:
+        if now is not None and now.status in UNUSABLE:
             volumes.give_up(self.deployment, now)
             return None
         return now

@@ -20,7 +20,6 @@ AGAIN = "run the same command again to continue"
 
 _OVERLOADED = 429
 _SERVER = 500
-_FORBIDDEN = 403
 _UNAUTHORIZED = 401
 
 QUOTA = "ask the cloud's operators for a higher quota (`openstack quota show`), or need less"
@@ -45,7 +44,7 @@ _WORDS: tuple[tuple[str, str], ...] = (
     (r"ip ?address.*(already allocated|in use)|already allocated in", ADDRESS),
     (r"unable to access requested image", IMAGE),
     (r"more than one", "give its id, not its name"),
-    (r"(already|still) in use|in-use", "see what has it, and let go of it there"),
+    (r"(already|still) in use|in-use", "see what uses it, and detach it there"),
     (r"user.?data.*(too (large|long|big)|exceed)", "use delivery: reach"),
     (r"availability.?zone", ZONE),
     (r"policy does(n.t| not) allow|not authorized|disallowed by policy", POLICY),

@@ -7,13 +7,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from pgstead.machine import Machine, Nic
+from pgstead.platforms.guests.roles import ROLES, Wanted, cluster, role
 from pgstead.platforms.openstack.catalog import SecurityGroup, security_group
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.errors import explained
-from pgstead.platforms.openstack.roles import ROLES, Wanted, cluster, role
 from pgstead.platforms.software import plain_digest
-
-Rules = Mapping[str, frozenset[Wanted]]
 
 
 def own(deployment: Deployment) -> dict[str, SecurityGroup]:
@@ -198,9 +196,8 @@ def remove(deployment: Deployment) -> None:
             for one in deployment.catalog.security_groups
             if one.description == deployment.naming.description
         ]
-        for (
-            group
-        ) in own_groups:  # they refer to each other: a group named by a rule cannot be deleted
+        # A group that a rule names cannot be deleted, and they name each other.
+        for group in own_groups:
             for rule in group.rules:
                 network.delete_security_group_rule(rule, ignore_missing=True)
         for group in own_groups:

@@ -34,7 +34,7 @@ class Making:
         self.deployment, self.resource, self.bindings = deployment, resource, bindings
         self.machine: Machine = resource.body
         self.name = self.machine.name
-        self._new = deployment.begins(self.name)
+        self._new = deployment.begin(self.name)
         self.disks = MachineDisks(deployment, resource, new=self._new)
         self._ports: tuple[str, ...] | None = None
         self._looked = self._new
@@ -62,14 +62,14 @@ class Making:
             servers.delete(self.deployment, server)
             self._server = None
             self.disks.remove_system()
-        self.disks.ask()
+        self.disks.request()
         self._ports = ports.ensure(self.deployment, self.machine, new=self._new)
 
     def _begins_anew(self, server: Server) -> bool:
         """Whether a server must be replaced: it failed, was forgotten, or was made differently."""
         if is_set_up(server):
             return False
-        disks = None if server.status == servers.ERROR else self.disks.there()
+        disks = None if server.status == servers.ERROR else self.disks.find()
         if disks is None or server.about.get(BEGUN) != self._mark(self._text(disks)):
             return True
         now = servers.settled(self.deployment, server)

@@ -32,7 +32,7 @@ def noted(key: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Stock:
+class Inventory:
     """Everything that the cloud has of a stack, from one set of lists."""
 
     servers: Mapping[str, Server]
@@ -51,7 +51,7 @@ class Stock:
         return next((one for one in mine if not one.aside), None)
 
 
-def stock(deployment: Deployment) -> Stock:
+def inventory(deployment: Deployment) -> Inventory:
     """List everything of the stack, side by side."""
     deployment.catalog.forget()
     with ThreadPoolExecutor(4, thread_name_prefix="list") as pool:
@@ -59,10 +59,10 @@ def stock(deployment: Deployment) -> Stock:
         connected = pool.submit(ports.of_stack, deployment)
         kept = pool.submit(volumes.of_stack, deployment)
         pool.submit(lambda: deployment.catalog.security_groups).result()
-        return Stock(found.result(), connected.result(), tuple(kept.result()))
+        return Inventory(found.result(), connected.result(), tuple(kept.result()))
 
 
-def stock_of(deployment: Deployment, machine: Machine) -> Stock:
+def inventory_of(deployment: Deployment, machine: Machine) -> Inventory:
     """What exists of one machine alone, without lists that grow with the other machines.
 
     The security groups are not read again if this command has just set them.
@@ -77,7 +77,7 @@ def stock_of(deployment: Deployment, machine: Machine) -> Stock:
         and (port := ports.find(deployment, name, number)) is not None
     }
     kept = (volumes.find(deployment, name, use) for use in _uses(machine))
-    return Stock(
+    return Inventory(
         {name: server} if server else {}, connected, tuple(one for one in kept if one is not None)
     )
 
@@ -97,7 +97,7 @@ def observe(
     if not targets:
         return {}
     try:
-        found = _stock(deployment, targets)
+        found = _inventory(deployment, targets)
     except PlatformError as error:
         down = isinstance(error, CloudDown)
         return dict.fromkeys(targets, Unknown(error.message, down=down))
@@ -106,13 +106,13 @@ def observe(
         return dict(zip(targets, seen, strict=True))
 
 
-def _stock(deployment: Deployment, targets: Mapping[str, Resource | Recorded]) -> Stock:
+def _inventory(deployment: Deployment, targets: Mapping[str, Resource | Recorded]) -> Inventory:
     """One set of lists for several machines; for a single one, only what is its own."""
     only = next(iter(targets.values())) if len(targets) == 1 else None
     body = only.body if isinstance(only, Resource) else None
     if isinstance(body, Machine):
-        return stock_of(deployment, body)
-    found, recorded = stock(deployment), deployment.recorded()
+        return inventory_of(deployment, body)
+    found, recorded = inventory(deployment), deployment.recorded()
     new = (str(one.place.get("machine", "")) for key, one in targets.items() if key not in recorded)
     with deployment.making:
         deployment.untouched = set(new) - found.machines
@@ -120,7 +120,7 @@ def _stock(deployment: Deployment, targets: Mapping[str, Resource | Recorded]) -
 
 
 def _machine(
-    deployment: Deployment, found: Stock, target: Resource | Recorded, digest: Digest
+    deployment: Deployment, found: Inventory, target: Resource | Recorded, digest: Digest
 ) -> Observed:
     name = str(target.place.get("machine", ""))
     server = found.servers.get(name)
@@ -132,7 +132,7 @@ def _machine(
         return Unknown(error.message)
 
 
-def _left(found: Stock, machine: str) -> Observed:
+def _left(found: Inventory, machine: str) -> Observed:
     """What is left of a machine that should be removed and has no server any more."""
     left = any(name == machine for name, _ in found.ports)
     kept = any(one.machine == machine and not one.aside for one in found.volumes)
@@ -143,7 +143,7 @@ class _Look:
     """A look at one machine that has a server."""
 
     def __init__(
-        self, deployment: Deployment, found: Stock, server: Server, target: Resource | Recorded
+        self, deployment: Deployment, found: Inventory, server: Server, target: Resource | Recorded
     ) -> None:
         self.deployment, self.found, self.server, self.target = deployment, found, server, target
         self.name = server.machine

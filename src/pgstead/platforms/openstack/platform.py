@@ -231,7 +231,7 @@ class OpenStackPlatform:
     def power(self, machine: str) -> Power:
         """Whether its server runs or is suspended, and which of the cloud's actions started it."""
         found = servers.require(self.deployment, machine)
-        if found.status in servers.RESTS:
+        if found.status in servers.CERTAINLY_OFF:
             return Power(on=False)
         if found.status not in servers.ON:
             raise PlatformError(f"the server of {machine} is {found.status}: it may run or not")

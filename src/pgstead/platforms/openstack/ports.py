@@ -69,7 +69,9 @@ def claim(deployment: Deployment, machine: Machine) -> str | None:
     """
     for number, nic in enumerate(machine.guest.nics):
         existing = nic.port is not None and nic.port.existing is not None
-        if nic.address != machine.address or existing or not deployment.network_of(nic).gives:
+        if nic.address != machine.address or existing:
+            continue
+        if not deployment.network_of(nic).chooses_addresses:
             continue
         found = find(deployment, machine.name, number)
         if found is None:
@@ -145,7 +147,7 @@ def dispose(deployment: Deployment, data: Data) -> None:
 
 
 def _is_given(deployment: Deployment, port: FoundPort) -> bool:
-    return deployment.catalog.network(port.network).gives
+    return deployment.catalog.network(port.network).chooses_addresses
 
 
 def _put_into(deployment: Deployment, port: FoundPort, wanted: Iterable[str]) -> None:

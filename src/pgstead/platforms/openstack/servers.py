@@ -28,7 +28,7 @@ _WAKES = frozenset((PAUSED, SUSPENDED, RESIZED))
 ON = frozenset((ACTIVE, *_WAKES))
 """Statuses of a server that runs, or may resume at any moment."""
 
-RESTS = frozenset((OFF, "BUILD", "SHELVED", "SHELVED_OFFLOADED"))
+CERTAINLY_OFF = frozenset((OFF, "BUILD", "SHELVED", "SHELVED_OFFLOADED"))
 """Statuses of a server that certainly does not run; others, such as ERROR or MIGRATING, are
 unclear."""
 

@@ -86,7 +86,7 @@ class SettingUp:
     def set_up(self) -> None:
         """Install and configure everything, once."""
         if not is_set_up(self.server):
-            found = self.disks.must()
+            found = self.disks.require()
             lay_down(self._guest(), self.bindings, found.data_ids)
             self._note()
 
@@ -105,7 +105,7 @@ class SettingUp:
             wait(
                 self._heard,
                 deadline=seconds,
-                what=f"the console of {self.name} to tell that its first boot is done",
+                what=f"{self.name} to report the end of its first boot on its console",
                 error=self._last_said,
                 interval=POLL,
             )
@@ -114,7 +114,7 @@ class SettingUp:
     def _heard(self) -> bool:
         try:
             said = servers.console(self.deployment, self.server)
-        except PgsteadError:  # told in the end
+        except PgsteadError:  # `_last_said` reports it at the deadline
             return False
         if FAILED in said:
             raise PlatformError(
@@ -132,7 +132,7 @@ class SettingUp:
 
     def _note(self) -> None:
         """Note that it is set up: first on the data volume, which matters more."""
-        self.disks.note_data(self.disks.must())
+        self.disks.note_data(self.disks.require())
         servers.note(self.deployment, self.server, {SET_UP: "yes"})
 
     @property

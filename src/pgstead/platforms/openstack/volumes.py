@@ -241,7 +241,7 @@ def delete(deployment: Deployment, volume: Volume) -> None:
         release_reservations(deployment, now)
         return False
 
-    _wait(deployment, let_go, f"the volume {volume.name} to be let go of")
+    _wait(deployment, let_go, f"the volume {volume.name} to be detached")
     if volume.status != DELETING:
         with explained(f"volume {volume.name}"):
             deployment.cloud.block_storage.delete_volume(volume.id, ignore_missing=True)

@@ -22,6 +22,7 @@ __all__ = [
     "Parameter",
     "every_parameter",
     "fixed",
+    "may_need_restart",
     "parameters",
     "refusal",
 ]
@@ -112,9 +113,23 @@ FIXED: Mapping[str, Fixed] = MappingProxyType(
 or overrides where others say something else (its "Dynamic Configuration Settings")."""
 
 
+FREE = (
+    "ssl_ciphers",
+    "ssl_ecdh_curve",
+    "ssl_groups",
+    "ssl_max_protocol_version",
+    "ssl_min_protocol_version",
+    "ssl_prefer_server_ciphers",
+    "ssl_tls13_ciphers",
+)
+"""Those of the groups above that a cluster does take: how connections are encrypted."""
+
+
 def fixed(name: str) -> Fixed | None:
     """Why a cluster does not take that parameter; None if it does."""
     lower = name.lower()
+    if lower in FREE:
+        return None
     return FIXED.get(lower) or FIXED.get(f"{lower.partition('_')[0]}_*")
 
 
@@ -207,3 +222,11 @@ RESTART_PARAMETERS = frozenset(
     one.name.lower() for one in every_parameter() if one.context == "postmaster"
 ) - {"restore_command"}
 """Those that need a restart in any of the versions; `restore_command` needs one in 13 alone."""
+
+
+def may_need_restart(name: str) -> bool:
+    """Whether a change of the parameter may need a restart.
+
+    Parameters of extensions, `extension.name`, may be of either kind.
+    """
+    return name.lower() in RESTART_PARAMETERS or "." in name

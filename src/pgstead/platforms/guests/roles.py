@@ -1,4 +1,4 @@
-"""What the machines of each role serve, and to whom: the rules of security groups. Pure."""
+"""What the machines of each role serve, and to whom: for the rules of firewalls. Pure."""
 
 from __future__ import annotations
 
@@ -53,15 +53,23 @@ def rules(
     found: dict[str, set[Wanted]] = {one: set() for one in roles}
     for machine in known:
         mine = found[role(machine)]
-        for port, fellows, public in _served(machine):
-            mine.update(Wanted(port, role=one) for one in fellows if one in roles)
+        for port, clients, public in served(machine):
+            mine.update(Wanted(port, role=one) for one in clients if one in roles)
             mine.update(Wanted(port, network=one) for one in allowed if public)
+        if isinstance(machine.membership, EtcdMember) and _monitors(known):
+            mine.add(Wanted(machine.membership.client_port, role=BALANCER))
         if ssh:
             mine.update(Wanted(SSH, network=one) for one in allowed)
     return {one: frozenset(wanted) for one, wanted in found.items()}
 
 
-def _served(machine: Machine) -> Iterator[tuple[int, tuple[str, ...], bool]]:
+def _monitors(machines: Iterable[Machine]) -> bool:
+    """Whether load balancers ask the other servers for their metrics."""
+    members = (one.membership for one in machines)
+    return any(isinstance(one, LoadBalancer) and one.metrics_port for one in members)
+
+
+def served(machine: Machine) -> Iterator[tuple[int, tuple[str, ...], bool]]:
     """Ports, the roles that need them, and whether others may use them too."""
     yield from _of_membership(machine)
     known = {port for port, _, _ in _of_membership(machine)}
@@ -78,8 +86,17 @@ def _of_membership(machine: Machine) -> Iterator[tuple[int, tuple[str, ...], boo
     elif isinstance(one, PatroniMember):
         yield one.port, (POSTGRES, BALANCER), True
         yield one.api_port, (POSTGRES, BALANCER), True
+        if one.numbers_port is not None:
+            yield one.numbers_port, (BALANCER,), False
     elif isinstance(one, StandaloneServer):
         yield one.port, (), True
     elif isinstance(one, LoadBalancer):
-        ports = (one.port, one.read_only_port, one.api_port, one.statistics_port)
+        ports = (
+            one.port,
+            one.read_only_port,
+            one.api_port,
+            one.statistics_port,
+            one.metrics_port,
+            one.pooler_port,
+        )
         yield from ((port, (), True) for port in ports if port is not None)

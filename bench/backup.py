@@ -1,0 +1,143 @@
+"""Backups of 2 GB and their restore, beside pgBackRest called by hand; and what archiving costs."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from time import monotonic
+
+from measures import Measure, note, ratio, run, seconds
+from quickstart import PGSTEAD, stack
+
+SCALE = 130
+"""Of pgbench: 2 GB."""
+
+CLIENTS = 8
+STEPS = ("restore postgres-", "recover to ", "note that the data is there")
+"""How the steps of a restore begin whose length depends on the data, and the one after them."""
+
+
+def pgstead(*words: str | Path) -> str:
+    """What that command says."""
+    return seconds([PGSTEAD, *words])[1]
+
+
+def pgbench(file: Path, *words: str) -> str:
+    """Run it on the cluster, as its application."""
+    programs = sorted(Path("/usr/lib/postgresql").glob("*/bin/pgbench"))
+    return seconds([programs[-1], *words, pgstead("dsn", file).strip()])[1]
+
+
+def speed(file: Path, duration: int) -> float:
+    """Transactions a second of pgbench's own mix, which mostly writes."""
+    said = pgbench(file, "-n", f"-c{CLIENTS}", "-j2", f"-T{duration}")
+    found = re.search(r"tps = ([\d.]+)", said)
+    assert found is not None, said
+    return float(found[1])
+
+
+def machine(file: Path) -> Path:
+    """The folder of the machine that leads."""
+    status = json.loads(pgstead("status", file, "--format", "json"))
+    leader = next(one["machine"] for one in status["members"] if one.get("role") == "leader")
+    (found,) = Path("/var/lib/pgstead").glob(f"{status['name']}-*/machines/{leader}")
+    return found
+
+
+def by_hand(folder: Path) -> Callable[..., float]:
+    """Calls pgBackRest as the machine does, and gives the seconds."""
+    stanza = (folder / "var/lib/pgbackrest/notes/stanza").read_text().strip()
+    options = (f"--config={folder}/etc/pgbackrest/pgbackrest.conf", f"--stanza={stanza}")
+    environment = (
+        f"PGPASSFILE={folder}/etc/pgbackrest/pgpass",
+        "PGBACKREST_PG1_USER=postgres",
+        f"PGBACKREST_PG1_SOCKET_PATH={_sockets(folder)}",
+    )
+
+    def call(data: Path, *words: str) -> float:
+        command = ("pgbackrest", *options, f"--pg1-path={data}", *words)
+        return seconds(["runuser", "-u", "postgres", "--", "env", *environment, *command])[0]
+
+    return call
+
+
+def _sockets(folder: Path) -> str:
+    lines = (folder / "var/lib/postgresql/data/postmaster.pid").read_text().splitlines()
+    return lines[4]
+
+
+def restored(file: Path) -> tuple[float, float]:
+    """Restore to the end: seconds of copying, and from the end of replay until all is whole."""
+    at = dict.fromkeys(STEPS, 0.0)
+    command = [str(PGSTEAD), "restore", str(file), "--latest", "--yes"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        assert process.stderr is not None
+        for line in process.stderr:
+            for step in STEPS:
+                if line.startswith(step):
+                    at[step] = monotonic()
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command)
+    copy, replay, done = at.values()
+    return replay - copy, monotonic() - done
+
+
+def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
+    """All of it; nothing without root, since pgBackRest is called as the servers' user."""
+    if shutil.which("pgbackrest") is None or subprocess.getoutput("id -u") != "0":
+        note("backups: skipped, needs pgbackrest and root")
+        return []
+    with ExitStack() as both:
+        plain, backed = (both.enter_context(stack()) for _ in range(2))
+        backed.write_text(f"{backed.read_text()}backup: {{verify: false}}\n")
+        for file in (plain, backed):
+            pgstead("up", file, "--yes")
+            pgbench(file, "-i", "-q", f"-s{SCALE}")
+        rates: dict[Path, list[float]] = {plain: [], backed: []}
+        for _ in range(rounds):
+            for file in (plain, backed):
+                rates[file].append(speed(file, duration))
+            note(f"pgbench: {rates[plain][-1]:.0f} and, archiving, {rates[backed][-1]:.0f}")
+        pgstead("destroy", plain, "--yes", "--delete-data")
+
+        folder = machine(backed)
+        call, data = by_hand(folder), folder / "var/lib/postgresql/data"
+        hand, ours, copies, copied, rest = [], [], [], [], []
+        for number in range(1, rounds + 1):
+            hand.append(call(data, "--type=full", "backup"))
+            ours.append(seconds([PGSTEAD, "backup", backed, "--full"])[0])
+            copy = data.with_name("by-hand")
+            copies.append(call(copy, "--archive-mode=off", "restore"))
+            shutil.rmtree(copy)
+            took, others = restored(backed)
+            copied.append(took)
+            rest.append(others)
+            note(f"round {number} of {rounds}: backup {hand[-1]:.1f} and {ours[-1]:.1f} s")
+        pgstead("destroy", backed, "--yes", "--delete-data", "--delete-backups")
+    plainly = Measure("pgbench without archiving", tuple(rates[plain]), "1/s")
+    archiving = Measure("pgbench with archiving", tuple(rates[backed]), "1/s")
+    taken = Measure("full backup of 2 GB, by hand", tuple(hand))
+    by_us = Measure("pgstead backup --full", tuple(ours))
+    restoring = Measure("restore of 2 GB, by hand", tuple(copies))
+    restoring_too = Measure("pgstead restore: copying", tuple(copied))
+    return [
+        plainly,
+        archiving,
+        ratio("pgbench: without archiving to with it", plainly, archiving, 1.1),
+        taken,
+        by_us,
+        ratio("backup, pgstead to by hand", by_us, taken, 1.2),
+        restoring,
+        restoring_too,
+        ratio("restore, pgstead to by hand", restoring_too, restoring, 1.2),
+        Measure("pgstead restore: after copying and replay", tuple(rest), limit=15.0),
+    ]
+
+
+if __name__ == "__main__":
+    run(__doc__, measure, rounds=3)

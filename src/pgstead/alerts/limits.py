@@ -1,0 +1,175 @@
+"""What runs out: the space of disks and of etcd, certificates, and WAL that is kept for a slot.
+
+None of it needs a login: servers show their certificates to everybody, etcd its metrics to those
+with a certificate, and PostgreSQL's numbers are read on its own machine.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from pgstead.clients.http import Https
+from pgstead.clients.tls import client_context
+from pgstead.clusters.condition import Disk, Problem, in_time, in_words
+from pgstead.clusters.postgres import UNREAD
+from pgstead.errors import PgsteadError
+from pgstead.machine import Machine
+from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, TlsClient
+from pgstead.modules.parts.monitoring import numbers_command
+from pgstead.monitoring.pages import samples
+from pgstead.platforms.base import Platform
+
+SECONDS = 10.0
+"""For all machines together; one that has not answered by then is left out."""
+
+HOUR, DAY = 3600.0, 86400.0
+
+WINDOW, LEAST = HOUR, 600.0
+"""Seconds over which the growth of a disk's data is measured, and after which it counts."""
+
+SOON, CALM = DAY, 2 * DAY
+"""A disk that is full within this many seconds is told of, until it takes longer than the other."""
+
+ROOM = 0.4
+"""With a larger share free, a disk is not told of: a load that goes on for an hour ends mostly."""
+
+CERTIFICATE = 14 * DAY
+"""How long before its end a certificate is told of. `up` renews it earlier."""
+
+ETCD_SHARE = 0.8
+"""How much of its quota etcd may use."""
+
+
+@dataclass(slots=True)
+class Filling:
+    """How fast disks fill, by what was free within the last hour."""
+
+    _free: dict[Hashable, deque[tuple[float, int]]] = field(default_factory=dict)
+    _soon: set[Hashable] = field(default_factory=set)
+
+    def warnings(self, key: Hashable, disk: Disk, now: float) -> Iterator[str]:
+        """A warning if the disk is nearly full, or will be soon, in words.
+
+        `key` stands for the disk. Call it once for each look.
+        """
+        known = self._free.setdefault(key, deque())
+        known.append((now, disk.free))
+        while now - known[0][0] > WINDOW:
+            known.popleft()
+        left = _left(known)
+        limit = CALM if key in self._soon else SOON
+        if left is not None and left < limit and disk.free < ROOM * disk.size:
+            self._soon.add(key)
+            free = f"{in_words(disk.free)} of {in_words(disk.size)}"
+            words = f"the disk at {disk.mount} is full in about {_span(left)}: {free} are free"
+            yield Problem(words, f"disk {disk.mount} filling")
+            return
+        self._soon.discard(key)
+        if disk.filling:
+            yield Problem(disk.filling, f"disk {disk.mount} filling")
+
+
+def _left(known: Sequence[tuple[float, int]]) -> float | None:
+    """Seconds until the space is used up, if it goes on like this; None if it does not."""
+    (first, before), (last, now) = known[0], known[-1]
+    if last - first < LEAST or now >= before:
+        return None
+    return now * (last - first) / (before - now)
+
+
+def _span(seconds: float) -> str:
+    """About how long, in words."""
+    units = ((DAY, "day"), (HOUR, "hour"), (60.0, "minute"))
+    size, name = next((one for one in units if seconds >= one[0]), units[-1])
+    count = max(round(seconds / size), 1)
+    return f"{count} {name}{'' if count == 1 else 's'}"
+
+
+def running_out(
+    platform: Platform, machines: Iterable[Machine], leader: str | None, file: object
+) -> tuple[str, ...]:
+    """Problems with certificates, etcd's space and slots. `leader` is PostgreSQL's machine."""
+    asked: dict[str, Callable[[], list[str]]] = {}
+    for one in machines:
+        if place := _encrypted(one):
+            asked[f"{one.name} certificate"] = partial(_ending, one.name, *place, file)
+        if isinstance(one.membership, EtcdMember):
+            asked[f"{one.name} space"] = partial(_etcd_space, one.name, one.membership, file)
+        if one.name == leader:
+            asked[f"{one.name} slots"] = partial(_slots, platform, one.name)
+    answers = in_time(asked, SECONDS)
+    return tuple(problem for name in asked for problem in answers.get(name, ()))
+
+
+def _encrypted(machine: Machine) -> tuple[str, int, TlsClient] | None:
+    """Where a machine shows its certificate."""
+    member = machine.membership
+    if isinstance(member, EtcdMember):
+        return member.address, member.client_port, member.operator
+    if isinstance(member, PatroniMember):
+        return member.address, member.api_port, member.operator
+    if isinstance(member, LoadBalancer) and (port := member.statistics_port or member.metrics_port):
+        return member.address, port, member.operator
+    return None
+
+
+def _ending(name: str, host: str, port: int, client: TlsClient, file: object) -> list[str]:
+    with suppress(OSError, PgsteadError):
+        left = certificate_end(host, port, client) - time.time()
+        if left < CERTIFICATE:
+            words = f"{name}: its certificate ends in {_span(left)}; `pgstead up {file}` renews it"
+            return [Problem(words, f"{name} certificate")]
+    return []
+
+
+def certificate_end(host: str, port: int, client: TlsClient) -> float:
+    """When the certificate ends that a server shows, in seconds since 1970. Raises `OSError`."""
+    with (
+        socket.create_connection((host, port), timeout=SECONDS / 2) as plain,
+        client_context(client).wrap_socket(plain, server_hostname=host) as encrypted,
+    ):
+        shown = encrypted.getpeercert() or {}
+    return float(ssl.cert_time_to_seconds(str(shown["notAfter"])))
+
+
+def _etcd_space(name: str, member: EtcdMember, file: object) -> list[str]:
+    with suppress(PgsteadError):
+        answer = Https(member.address, member.client_port, member.operator).ask("GET", "/metrics")
+        found = {one.name: one.value for one in samples(answer.text)}
+        used = found.get("etcd_mvcc_db_total_size_in_bytes", 0.0)
+        quota = found.get("etcd_server_quota_backend_bytes", 0.0)
+        if quota and used > ETCD_SHARE * quota:
+            words = (
+                f"{name}: etcd uses {in_words(used)} of {in_words(quota)}, beyond which it takes no"
+                f" writes; run `pgstead etcd defrag {file}`"
+            )
+            return [Problem(words, f"{name} space")]
+    return []
+
+
+def _slots(platform: Platform, leader: str) -> list[str]:
+    with suppress(PgsteadError):
+        page = platform.reach(leader).run(numbers_command(), timeout=SECONDS).stdout
+        return list(unread(page, leader))
+    return []
+
+
+def unread(page: str, leader: str) -> Iterator[str]:
+    """Slots that nobody reads, and for which the leader keeps much WAL, by its numbers."""
+    found = [one for one in samples(page) if one.name.startswith("pg_replication_slots_")]
+    read = {one.labels["slot_name"] for one in found if one.name.endswith("_active") and one.value}
+    for one in found:
+        slot = one.labels["slot_name"]
+        if one.name.endswith("_pg_wal_lsn_diff") and one.value >= UNREAD and slot not in read:
+            words = (
+                f"{leader}: nobody reads replication slot {slot}, and {in_words(one.value)} of WAL"
+                " are kept for it: connect its subscriber, or drop it"
+            )
+            yield Problem(words, f"{leader} slot {slot}")

@@ -1,0 +1,79 @@
+"""The command `console`."""
+
+from __future__ import annotations
+
+import gc
+import os
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import find_file
+from pgstead.cli.console import err
+from pgstead.errors import SpecError
+
+
+def add(app: typer.Typer) -> None:
+    """Add it."""
+    app.command()(console)
+
+
+def console(
+    files: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="[FILE]...", help="The stack files; may be left out for one."),
+    ] = None,
+    *,
+    port: Annotated[int, typer.Option("--port", min=0, max=65535, help="Where it listens.")] = 8765,
+    may_change: Annotated[
+        bool,
+        typer.Option("--allow-changes", help="Apply plans, switch over and back up from there."),
+    ] = False,
+    measures: Annotated[
+        bool,
+        typer.Option(
+            "--measure-writes",
+            help="Write four times a second, to know how long writes take and stand still.",
+        ),
+    ] = False,
+    address: Annotated[
+        str,
+        typer.Option(
+            "--listen", metavar="ADDRESS", help="Another address; this needs a certificate."
+        ),
+    ] = "127.0.0.1",
+    certificate: Annotated[
+        Path | None,
+        typer.Option("--certificate", metavar="FILE", help="The console's own, in PEM."),
+    ] = None,
+    key: Annotated[
+        Path | None, typer.Option("--key", metavar="FILE", help="Its private key, in PEM.")
+    ] = None,
+) -> None:
+    """Show stacks in the browser, as they change.
+
+    Prints the address to open. It holds a token: whoever knows it can look at the stacks, and with
+    --allow-changes change them.
+    """
+    chosen = [*dict.fromkeys(files or [find_file()])]
+    for file in chosen:
+        if not file.is_file():
+            raise SpecError(
+                f"{file}: there is no such file",
+                hint="name the stack file, or write a first one with `pgstead init`",
+            )
+    gc.set_threshold(700)  # unlike other commands it runs for long
+    from pgstead.console.server import Console, Listen, boards, serving  # noqa: PLC0415 - start-up
+
+    made = Console(boards(chosen, may_change=may_change, measures=measures))
+    with serving(made, Listen(address, port, certificate, key)) as url:
+        typer.echo(url)
+        err().print("Open this address in a browser. Ctrl-C ends the console.", style="dim")
+        with suppress(KeyboardInterrupt):
+            # A signal that another thread has got is only noticed when this one wakes up.
+            while not threading.Event().wait(0.5):
+                pass
+        os._exit(0)  # else a look at a server that is silent would hold up the end

@@ -1,0 +1,92 @@
+"""`pgstead status --watch`: a table that changes in place, or without a terminal, every change."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from pgstead.cli import status_view
+from pgstead.cli.console import Format, out
+from pgstead.clients.http import keeping_connections
+from pgstead.errors import PgsteadError
+from pgstead.operations.watching import Look, Watcher
+from pgstead.redaction import redact
+
+PATIENCE = 5.0
+"""Seconds to wait for a look at a time."""
+
+
+def show_changes(file: Path, form: Format) -> None:
+    """Show the status until Ctrl-C. Raises the first look's error, if it has one."""
+    console = out()
+    with keeping_connections():
+        looks = _looks(Watcher(file))
+        if form is Format.TEXT and console.is_terminal:
+            _in_place(looks, console)
+        else:
+            _line_by_line(looks, console, form)
+
+
+def _looks(watcher: Watcher) -> Iterator[Look]:
+    number = 0
+    while True:
+        look = watcher.after(number, PATIENCE)
+        if look is None:
+            continue
+        if look.error and not number:
+            raise look.error
+        number = look.number
+        yield look
+
+
+def _in_place(looks: Iterator[Look], console: Console) -> None:
+    with Live(console=console, auto_refresh=False, vertical_overflow="ellipsis") as live:
+        for look in looks:
+            busy = f"; {look.changing} is changing it" if look.changing else ""
+            below = Text(f"{look.at.astimezone():%H:%M:%S}{busy}; Ctrl-C ends", style="dim")
+            live.update(Group(_shown(look), below), refresh=True)
+
+
+def _line_by_line(looks: Iterator[Look], console: Console, form: Format) -> None:
+    """Print each look that shows something new, once disks and backups are known too."""
+    before: object = None
+    for look in looks:
+        if not (look.complete or look.error):
+            continue
+        said = _document(look) if form is Format.JSON else _text(look, console)
+        if said != before:
+            sys.stdout.write(said if isinstance(said, str) else _dated(look, said))
+            sys.stdout.flush()
+            before = said
+
+
+def _text(look: Look, console: Console) -> str:
+    with console.capture() as captured:
+        console.print(_shown(look))
+    return captured.get()
+
+
+def _document(look: Look) -> dict[str, Any]:
+    if look.status:
+        return status_view.as_json(look.status)
+    return {"error": redact(str(look.error))}
+
+
+def _dated(look: Look, document: dict[str, Any]) -> str:
+    """One document on one line."""
+    at = {"at": look.at.isoformat(timespec="milliseconds")}
+    return json.dumps({**at, **document}, ensure_ascii=False, default=str) + "\n"
+
+
+def _shown(look: Look) -> RenderableType:
+    if look.status:
+        return status_view.table(look.status)
+    assert isinstance(look.error, PgsteadError)  # noqa: S101 - a look has one of the two
+    return Text.assemble(("error: ", "bold red"), redact(look.error.message))

@@ -1,0 +1,45 @@
+"""Ask several servers at once, so that one that hangs does not delay the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from concurrent.futures import wait as wait_for
+from functools import partial
+from typing import TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+HESITATION = 0.5
+"""Seconds after which the other servers are asked as well."""
+
+
+def first_answer(function: Callable[[V], K | None], values: Mapping[str, V]) -> K | None:
+    """The first answer that `function` gives for any of the values.
+
+    One is asked first. If it has no answer, or is slow, all others are asked side by side;
+    those that hang are not waited for.
+    """
+    pool = ThreadPoolExecutor(max(1, len(values)))
+    try:
+        return _first_answer([partial(pool.submit, function, value) for value in values.values()])
+    finally:
+        pool.shutdown(wait=False)
+
+
+def _first_answer(asking: Sequence[Callable[[], Future[K | None]]]) -> K | None:
+    asked = {ask() for ask in asking[:1]}
+    wait_for(asked, timeout=HESITATION)
+    if not any(future.done() and future.result() is not None for future in asked):
+        asked |= {ask() for ask in asking[1:]}
+    answers = (future.result() for future in as_completed(asked))
+    return next((answer for answer in answers if answer is not None), None)
+
+
+def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:
+    """`function` of every value, side by side: one that hangs does not delay the others."""
+    if not values:
+        return {}
+    with ThreadPoolExecutor(len(values)) as pool:
+        return dict(zip(values, pool.map(function, values.values()), strict=True))

@@ -1,0 +1,79 @@
+"""Indexes that were sorted by another version of a language's rules than the one in use.
+
+After an upgrade of the system or of ICU, texts may sort differently. An index keeps its old order,
+in which PostgreSQL then misses rows. PostgreSQL 15 and newer remember each database's version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from pgstead.clusters.etcd_view import Previous
+from pgstead.clusters.postgres import Target, changing, connected, find_primary
+
+FIRST = 150_000
+"""The first version that knows which version of the rules a database was made with."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outdated:
+    """A database, and its indexes that are to be rebuilt: the schema and the name of each."""
+
+    database: str
+    indexes: tuple[tuple[str, str], ...]
+
+    def __str__(self) -> str:
+        """A sentence for `status`."""
+        some = ", ".join(map(".".join, self.indexes[:3]))
+        more = f" and {len(self.indexes) - 3} more" if self.indexes[3:] else ""
+        what = f": {some}{more}" if some else ""
+        return (
+            f"database {self.database} sorts by other rules since a system upgrade, so its indexes"
+            f" on text may miss rows{what}; `pgstead reindex` rebuilds them"
+        )
+
+
+_DATABASES = """
+select datname from pg_catalog.pg_database
+ where datallowconn and not datistemplate
+   and datcollversion is distinct from pg_catalog.pg_database_collation_actual_version(oid)
+   and datcollversion is not null
+"""
+
+_INDEXES = """
+select distinct nspname, relname
+  from pg_catalog.pg_index
+  join pg_catalog.pg_class on pg_class.oid = indexrelid
+  join pg_catalog.pg_namespace on pg_namespace.oid = relnamespace
+  cross join lateral pg_catalog.unnest(indcollation::pg_catalog.oid[]) as one(used)
+  join pg_catalog.pg_collation on pg_collation.oid = used
+ where collprovider in ('c', 'd', 'i') and collname not in ('C', 'POSIX', 'ucs_basic')
+   and indexrelid >= 16384 -- PostgreSQL's own sort as C does
+ order by 1, 2
+"""
+
+
+def outdated(target: Target, previous: Previous) -> Iterator[Outdated]:
+    """The databases whose rules changed, with the indexes that depend on them."""
+    primary = find_primary(target)
+    if primary is None:
+        return
+    with connected(target, primary, previous) as server:
+        names = [row[0] for row in server.rows(_DATABASES)] if server.version >= FIRST else []
+    for name in names:
+        with connected(target, primary, previous, database=name) as server:
+            yield Outdated(name, tuple(map(tuple, server.rows(_INDEXES))))
+
+
+def rebuild(target: Target, previous: Previous, database: str, index: tuple[str, str]) -> None:
+    """Rebuild one index while it can be used. Raises `ClientError`."""
+    with changing(target, previous, database) as server:
+        server.unhurried()
+        server.reindex(*index)
+
+
+def accept(target: Target, previous: Previous, database: str) -> None:
+    """Have PostgreSQL remember the version in use, once all indexes follow it."""
+    with changing(target, previous, database) as server:
+        server.refresh_collation(database)

@@ -1,0 +1,109 @@
+"""Make room on servers that cannot start, since their WAL fills the disk.
+
+This only happens to servers with backups: without them, no WAL waits to be archived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import partial
+
+from pgstead.clients.patroni import NodeStatus
+from pgstead.clusters import condition, patroni_steps
+from pgstead.clusters.asking import together
+from pgstead.clusters.groups import PatroniScope
+from pgstead.clusters.rebuilding_steps import serves_well
+from pgstead.engine.resource import Step, Steps
+from pgstead.errors import NotReady, PgsteadError
+from pgstead.machine import Machine, path
+from pgstead.modules.parts.pgbackrest import SCRIPT, SERVICE
+from pgstead.platforms.base import Platform
+
+LONGEST = 24 * 3600.0
+"""Seconds for all that waits on a server to be archived."""
+
+PUSH, DROP, KEEP = "push", "drop", "keep"
+"""What a server does with WAL that is not archived yet.
+
+Only one server may archive (push) it; the others keep theirs. Where the repository accepts none, it
+is dropped, except for what recovery needs."""
+
+
+def found(
+    platform: Platform,
+    machines: Mapping[str, Machine],
+    scope: PatroniScope,
+    answers: Mapping[str, NodeStatus | None],
+) -> tuple[str, ...]:
+    """The machines whose PostgreSQL is down, or receives nothing, since the disk is full.
+
+    `answers` are the members' statuses, by machine.
+    """
+    down = {name: name for name, one in answers.items() if one and not serves_well(one)}
+    backed = {name: name for name in down if has_backups(machines[name])}
+    full = together(partial(is_full, platform), backed)
+    return tuple(name for name in scope.members if full.get(name))
+
+
+def has_backups(machine: Machine) -> bool:
+    """Whether its PostgreSQL archives WAL by pgstead's script."""
+    return any(one.name == SERVICE for one in machine.software.services)
+
+
+def is_full(platform: Platform, machine: str) -> bool:
+    """Whether PostgreSQL has no room there for another file of WAL."""
+    with suppress(PgsteadError):
+        return platform.reach(machine).run(("/bin/sh", path(SCRIPT), "full")).code == 0
+    return False
+
+
+def steps(
+    platform: Platform, scope: PatroniScope, full: Collection[str], *, leader: str | None
+) -> Steps:
+    """Make room on one machine after the other, then wait until they serve.
+
+    A `leader` that serves has the same WAL, and archives it. A leader that is full comes first: it
+    still holds the leader lock.
+    """
+    mode = KEEP if leader and leader not in full else PUSH
+
+    def make_room(machine: str) -> None:
+        nonlocal mode
+        mode = _make_room(platform, machine, mode)
+
+    for machine in sorted(full, key=lambda one: one != leader):
+        yield Step(_title(machine), partial(make_room, machine))
+    for machine in full:
+        name = scope.members[machine].name
+        words = partial(condition.last_words, platform, [machine])
+        yield Step(f"start PostgreSQL of {name}", partial(patroni_steps.start_failed, scope, name))
+        serving = partial(patroni_steps.wait_serving, scope, name, words=words)
+        yield Step(f"wait until {name} serves", serving)
+
+
+def alone(platform: Platform, machine: str) -> Steps:
+    """The same for a standalone server; the caller starts it."""
+
+    def make_room() -> None:
+        _make_room(platform, machine, PUSH)
+
+    if is_full(platform, machine):
+        yield Step(_title(machine), make_room)
+
+
+def _title(machine: str) -> str:
+    return f"archive the WAL that fills the disk of {machine}, and remove what it does not need"
+
+
+def _make_room(platform: Platform, machine: str, mode: str) -> str:
+    """Make room on a machine; gives what the next one is to do with its WAL."""
+    words = ("/bin/sh", path(SCRIPT), "unfill", mode)
+    done = platform.reach(machine).run(words, timeout=LONGEST)
+    if done.code != 0:
+        said = "; ".join(done.stderr.strip().splitlines()[-2:])
+        raise NotReady(
+            f"{machine}: the disk stays full: {said}",
+            hint="make some room on the disk of pg_wal, and run `pgstead up` again",
+        )
+    return done.stdout.strip() or KEEP

@@ -1,0 +1,519 @@
+"""Upgrades a server's data to another major version of PostgreSQL, on the server's own machine.
+
+pgstead sends this file there and runs it: `python3 FILE VERB OPTIONS`, OPTIONS being JSON. So it
+needs nothing but Python 3.9 and PostgreSQL's programs of both versions. The answer is JSON. Every
+verb may be run again, also after one that was killed.
+
+The new data is made beside the old, of hard links to its files (pg_upgrade --link). Where a server
+of the new version writes, the old files are changed with it: `touched` tells whether one did.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import io
+import json
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+LINKS = "pgstead-links.json"
+PORT = "50432"
+"""Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
+
+START_SECONDS = 600
+NEXT_ID = "Latest checkpoint's NextXID"
+ROOM = 256 << 20
+ROOM_OF_DATABASE = 12 << 20
+"""Bytes: a new database has a catalog of 8 MB, and pg_upgrade writes its dump."""
+
+CARRIED = (
+    "max_connections",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_wal_senders",
+    "max_worker_processes",
+    "shared_preload_libraries",
+    "wal_level",
+)
+"""Settings that the new server needs while pg_upgrade fills it."""
+
+FACTS = """
+SELECT json_build_object(
+  'databases', (SELECT count(*) FROM pg_database),
+  'tablespaces', (SELECT json_agg(spcname) FROM pg_tablespace
+    WHERE spcname NOT IN ('pg_default', 'pg_global')),
+  'user', (SELECT rolname FROM pg_authid WHERE oid = 10),
+  'prepared', (SELECT count(*) FROM pg_prepared_xacts),
+  'slots', (SELECT json_agg(slot_name) FROM pg_replication_slots
+    WHERE slot_type = 'logical' AND NOT temporary),
+  'longest', (SELECT extract(epoch FROM max(now() - xact_start)) FROM pg_stat_activity
+    WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()),
+  'encoding', (SELECT pg_encoding_to_char(encoding) FROM pg_database WHERE datname = 'template0'),
+  'template', (SELECT to_json(d) FROM pg_database d WHERE datname = 'template0'),
+  'settings', (SELECT json_object_agg(name, setting) FROM pg_settings
+    WHERE name = ANY (:'carried') OR (name LIKE '%.%' AND source = 'configuration file')),
+  'checksums', current_setting('data_checksums'),
+  'keep', current_setting('max_slot_wal_keep_size'),
+  'segment', pg_size_bytes(current_setting('wal_segment_size')) >> 20
+)"""
+
+EXTENSIONS = """
+SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions
+WHERE installed_version <> default_version \\gexec
+"""
+
+
+class Failed(Exception):
+    """Something that pgstead tells the user."""
+
+
+class Upgrade:
+    """The data folder of one server, and the programs of both versions."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        self.old, self.new = Path(options["old"]), Path(options["new"])
+        self.data = Path(options["data"])
+        self.sockets, self.port = options["sockets"], str(options["port"])
+        self.user = options["user"]
+        self.options = options
+        self.fresh = self.data.with_name(f"{self.data.name}.new")
+        self.former = self.data.with_name(f"{self.data.name}.old")
+        self.work = self.data.with_name(f"{self.data.name}.upgrade")
+        self.secret = self.work.with_suffix(".upgrade.secret")
+        self.packed = self.work.with_suffix(".upgrade.pack")
+        os.environ.update(
+            PGPASSFILE=f"{self.work}.pgpass", LC_ALL="C", PGCONNECT_TIMEOUT="5", PGTZ="UTC"
+        )
+
+    # -- while the server serves
+
+    def prepare(self) -> dict[str, Any]:
+        """Make an empty cluster of the new version, and have pg_upgrade check both."""
+        for folder in (self.fresh, self.former):
+            shutil.rmtree(folder, ignore_errors=True)
+        for mark in ("converted", "spoiled"):
+            (self.work / mark).unlink(missing_ok=True)
+        carried = f"carried={{{','.join(CARRIED)}}}"
+        facts = json.loads(self._ask(FACTS, "-v", carried))
+        problems = list(self._hindrances(facts))
+        if not problems:
+            self._initialise(facts)
+            problems += [*self._checked(), *self._without_backups()]
+        rehearsal = 0.0
+        if not problems:
+            rehearsal, problems = self._rehearsed()
+            shutil.rmtree(self.fresh)
+            self._initialise(facts)
+        return {
+            "problems": problems,
+            "seconds": rehearsal,
+            "slots": facts["slots"],
+            "longest": facts["longest"],
+        }
+
+    def _hindrances(self, facts: dict[str, Any]) -> Iterator[str]:
+        needed = ROOM + ROOM_OF_DATABASE * facts["databases"]
+        free = shutil.disk_usage(self.data).free
+        if free < needed:
+            yield f"{self.data.parent} has {free >> 20} MB free, and {needed >> 20} MB are needed"
+        if facts["tablespaces"]:
+            yield f"tablespaces are not supported: {', '.join(facts['tablespaces'])}"
+        wal = self.data / "pg_wal"
+        if wal.is_symlink() or wal.is_mount():
+            yield f"{wal} is on a disk of its own, which is not supported"
+        if facts["user"] != self.user:
+            yield f"the cluster was made by the role {facts['user']}, not {self.user}"
+        if facts["prepared"]:
+            yield f"{facts['prepared']} prepared transactions are open: commit or roll them back"
+        version = self._run([self.new / "postgres", "--version"])
+        if re.search(r"\) 17\.[0-5]\b", version) and facts["keep"] != "-1":
+            yield "PostgreSQL 17.0 to 17.5 cannot upgrade with max_slot_wal_keep_size: use 17.6"
+
+    def _initialise(self, facts: dict[str, Any]) -> None:
+        template = facts["template"]
+        words = [
+            *(self.new / "initdb", "-D", self.fresh, "-U", self.user, "--no-sync"),
+            *("--auth=scram-sha-256", f"--pwfile={self.secret}"),
+            *("-E", facts["encoding"], f"--wal-segsize={facts['segment']}"),
+            *(f"--lc-collate={template['datcollate']}", f"--lc-ctype={template['datctype']}"),
+        ]
+        provider = {"i": "icu", "b": "builtin"}.get(template.get("datlocprovider", "c"))
+        if provider:
+            locale = template.get("datlocale") or template.get("daticulocale")
+            words += [f"--locale-provider={provider}", f"--{provider}-locale={locale}"]
+        if facts["checksums"] == "on":
+            words.append("--data-checksums")
+        elif self._major(self.new) >= 18:  # noqa: PLR2004 - where they are the default
+            words.append("--no-data-checksums")
+        self._run(words)
+        shutil.copy2(self.fresh / "postgresql.conf", self.work / "postgresql.conf")
+        with (self.fresh / "postgresql.conf").open("a", encoding="utf-8") as file:
+            for name, value in facts["settings"].items():
+                text = value.replace("'", "''")
+                file.write(f"{name} = '{text}'\n")
+
+    def _major(self, programs: Path) -> int:
+        return int(re.findall(r"\) (\d+)", self._run([programs / "postgres", "--version"]))[0])
+
+    def _checked(self) -> list[str]:
+        """What pg_upgrade finds; its reasons are in files that it names."""
+        done = self._started(self._pg_upgrade("--check"))
+        if done.returncode == 0:
+            return []
+        said = done.stdout + done.stderr
+        _, _, why = said.partition("fatal\n")
+        lines = [line.strip() for line in (why or said).splitlines() if line.strip()]
+        words = " ".join(line for line in lines if "exiting" not in line and line[0] != "/")
+        named = re.findall(r"^\s*(/\S+\.txt)$", said, re.MULTILINE)
+        listed = [one for path in named for one in Path(path).read_text("utf-8").splitlines()]
+        return [": ".join(filter(None, (words, "; ".join(listed[:20]))))]
+
+    def _rehearsed(self) -> tuple[float, list[str]]:
+        """Whether the new version takes the schema, which pg_upgrade's checks leave out.
+
+        That is most of what an upgrade does while nobody can write: also tells its seconds.
+        """
+        schema = self.work / "schema.sql"
+        began = time.monotonic()
+        self._start("-b")
+        try:
+            what = ("--schema-only", "--binary-upgrade", "--quote-all-identifiers", "-f", schema)
+            self._run([self.new / "pg_dumpall", *self._at(), *what])
+            options = ("-d", "template1", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", schema)
+            done = self._started([self.new / "psql", *self._at(PORT), *options])
+        finally:
+            self._stop(self.new, self.fresh)
+            schema.unlink(missing_ok=True)
+        seconds = time.monotonic() - began
+        if done.returncode == 0:
+            return seconds, []
+        said = re.sub(r"^psql:.*?(?=ERROR:)", "", done.stderr, flags=re.MULTILINE)
+        why = "the new version does not take the schema; its newest minor version may"
+        return seconds, [f"{why}: {_tail_of(said)}"]
+
+    def _start(self, *options: str) -> None:
+        """Start the new version on its new data, for nobody but us."""
+        log = self.work / "start.log"
+        quiet = ("listen_addresses=", f"unix_socket_directories={self.sockets}", "autovacuum=off")
+        words = " ".join([f"-p {PORT}", *options, *(f"-c {one}" for one in quiet)])
+        start = ("start", "-s", "-w", "-t", str(START_SECONDS), "-l", log, "-o", words)
+        try:
+            self._run([self.new / "pg_ctl", "-D", self.fresh, *start])
+        except Failed as error:
+            raise Failed(f"the new version does not start: {error}\n{_tail(log)}") from None
+
+    def _without_backups(self) -> Iterator[str]:
+        """An older pgBackRest does not know every version: it tries a repository of its own."""
+        if not (program := self.options["pgbackrest"]):
+            return
+        place = self.work / "repository"
+        words = ("--config=/dev/null", "--stanza=trial", f"--repo1-path={place}", "--no-online")
+        quiet = ("--log-level-file=off", f"--lock-path={place}", "--log-level-console=error")
+        done = self._started([program, *words, *quiet, f"--pg1-path={self.fresh}", "stanza-create"])
+        shutil.rmtree(place, ignore_errors=True)
+        if done.returncode != 0:
+            yield f"its pgBackRest cannot back the new version up: {_tail_of(done.stdout)}"
+
+    def checkpoint(self) -> dict[str, Any]:
+        """So that the server has little to write when it stops."""
+        self._ask("CHECKPOINT")
+        return {}
+
+    # -- while nobody writes
+
+    def stop(self) -> dict[str, Any]:
+        """Stop the old server cleanly; tells where its data ends.
+
+        A standby is given time to replay what the leader wrote last, which ends at `until`.
+        """
+        until, end = self.options.get("until"), time.monotonic() + 60
+        while until and time.monotonic() < end and _is_running(self.data):
+            if self._ask(f"SELECT pg_last_wal_replay_lsn() > '{until}'") == "t":
+                break
+            time.sleep(0.05)
+        self._stop(self.old, self.data)
+        control = self._control(self.old, self.data)
+        if not control["Database cluster state"].startswith("shut down"):
+            raise Failed(f"the data is {control['Database cluster state']}, not shut down cleanly")
+        return {
+            "position": control["Latest checkpoint location"],
+            "system": control["Database system identifier"],
+        }
+
+    def convert(self) -> dict[str, Any]:
+        """Fill the new cluster, and see that a server starts on it; tells its identifier."""
+        done = self._started(self._pg_upgrade("--link", "--old-options=-c archive_mode=off"))
+        if done.returncode != 0:
+            said = done.stdout + done.stderr
+            logs = dict.fromkeys(re.findall(r'last few lines of "([^"]+)"', said))
+            servers = map(str, self.fresh.glob("pg_upgrade_output.d/*/log/pg_upgrade_server.log"))
+            ends = [_tail(Path(one)) for one in (*list(logs)[:1], *servers)]
+            raise Failed("\n".join(filter(None, ends)) or _tail_of(said))
+        self._mark()  # from here on a write to old files can be seen
+        self._start()
+        try:
+            for name in self._databases(PORT):
+                self._ask("SELECT 1", port=PORT, database=name)
+        finally:
+            self._stop(self.new, self.fresh)
+        if self._touched(self.fresh):
+            raise Failed("the new version has written to the old data")
+        self._mark()
+        shutil.copy2(self.work / "postgresql.conf", self.fresh / "postgresql.conf")
+        return {"system": self._control(self.new, self.fresh)["Database system identifier"]}
+
+    def _mark(self) -> None:
+        """Note when the new data was whole, and its next transaction."""
+        next_one = self._control(self.new, self.fresh)[NEXT_ID]
+        (self.work / "converted").write_text(next_one, "utf-8")
+
+    def _touched(self, folder: Path) -> bool:
+        """Whether a file that the old version shares was written since it was linked."""
+        mark = self.work / "converted"
+        if not mark.exists():
+            return False
+        since = mark.stat().st_mtime_ns
+        return any(
+            one.st_nlink > 1 and one.st_mtime_ns >= since
+            for one in (path.lstat() for path in _files(folder))
+        )
+
+    def pack(self) -> str:
+        """What of the new cluster is not the old one's, and which old files make up the rest."""
+        linked = {one.stat().st_ino: one for one in _files(self.data) if one.stat().st_nlink > 1}
+        links, made = [], io.BytesIO()
+        with tarfile.open(fileobj=made, mode="w:gz", compresslevel=1) as archive:
+            for path in sorted(self.fresh.rglob("*")):
+                name, status = str(path.relative_to(self.fresh)), path.lstat()
+                origin = linked.get(status.st_ino) if path.is_file() else None
+                if origin is not None:
+                    links.append((name, str(origin.relative_to(self.data)), status.st_size))
+                elif not name.startswith("pg_upgrade_output.d"):
+                    archive.add(path, name, recursive=False)
+            text = json.dumps(links).encode()
+            head = tarfile.TarInfo(LINKS)
+            head.size = len(text)
+            archive.addfile(head, io.BytesIO(text))
+        return base64.b64encode(made.getvalue()).decode()
+
+    def lay(self) -> dict[str, Any]:
+        """Make the leader's new cluster here, of its archive and this standby's own old files."""
+        shutil.rmtree(self.fresh, ignore_errors=True)
+        self.fresh.mkdir(mode=0o700)
+        packed = io.BytesIO(base64.b64decode(self.packed.read_bytes()))
+        with tarfile.open(fileobj=packed, mode="r:gz") as archive:
+            for member in archive:
+                place = self.fresh / member.name
+                if member.isdir():
+                    place.mkdir(mode=0o700, exist_ok=True)
+                else:
+                    with place.open("wb") as file:
+                        shutil.copyfileobj(archive.extractfile(member) or io.BytesIO(), file)
+                    place.chmod(0o600)
+        for name, origin, size in json.loads((self.fresh / LINKS).read_text("utf-8")):
+            own = self.data / origin
+            if own.exists() and own.stat().st_size == size:
+                os.link(own, self.fresh / name)
+            # A standby has its own map of free space, and nothing of unlogged tables: servers make
+            # both anew.
+            elif not name.endswith("_fsm") and not (self.data / f"{_fork(origin)}_init").exists():
+                raise Failed(f"{own} differs from the leader's")
+        (self.fresh / LINKS).unlink()
+        self.packed.unlink()
+        self._mark()
+        return {}
+
+    def swap(self) -> dict[str, Any]:
+        """Put the new data in the old one's place, if it is whole; tells whether it is there."""
+        if self.fresh.exists() and (self.work / "converted").exists():
+            if self.data.exists():
+                shutil.rmtree(self.former, ignore_errors=True)
+                self.data.rename(self.former)
+            self.fresh.rename(self.data)
+        return {"new": self._has_new()}
+
+    def _has_new(self) -> bool:
+        version = self.data / "PG_VERSION"
+        return version.exists() and version.read_text("utf-8").strip() == str(self._major(self.new))
+
+    def written(self) -> dict[str, Any]:
+        """Whether the new version has taken a transaction, as far as that is known."""
+        if not self._has_new():
+            return {"written": False}
+        mark = self.work / "converted"
+        if not mark.exists():  # copied from another server of the new version
+            return {"written": True}
+        epoch, number = map(int, mark.read_text("utf-8").split(":"))
+        if _is_running(self.data):
+            now = int(self._ask("SELECT pg_snapshot_xmax(pg_current_snapshot())"))
+            return {"written": now > (epoch << 32) + number}
+        control = self._control(self.new, self.data)
+        clean = control["Database cluster state"].startswith("shut down")
+        return {"written": not clean or control[NEXT_ID] != f"{epoch}:{number}"}
+
+    def back(self) -> dict[str, Any]:
+        """Put the old data back; tells whether it is still whole."""
+        self._stop(self.new, self.fresh)
+        spoiled = self.work / "spoiled"
+        if self._touched(self.data if self.former.exists() else self.fresh):
+            spoiled.touch()
+        if self.former.exists():
+            shutil.rmtree(self.fresh, ignore_errors=True)
+            if self.data.exists():
+                self.data.rename(self.fresh)
+            self.former.rename(self.data)
+        control = self.data / "global/pg_control"
+        kept = control.with_name("pg_control.old")
+        if kept.exists() and not control.exists():
+            kept.rename(control)
+        shutil.rmtree(self.fresh, ignore_errors=True)
+        return {"whole": self.data.exists() and not spoiled.exists()}
+
+    def clear(self) -> dict[str, Any]:
+        """Remove the data, to be copied from another server."""
+        for folder in (self.data, self.fresh, self.former):
+            shutil.rmtree(folder, ignore_errors=True)
+        return {}
+
+    # -- once the new version serves
+
+    def finish(self) -> dict[str, Any]:
+        """Update extensions, and gather what the planner has to know of tables."""
+        for name in self._databases():
+            self._ask(EXTENSIONS, database=name)
+        jobs = str(max(1, (os.cpu_count() or 2) // 2))
+        missing = ["--missing-stats-only"] if self._major(self.new) >= 18 else []  # noqa: PLR2004
+        words = ["--all", "--analyze-in-stages", "--jobs", jobs, *missing]
+        self._run([self.new / "vacuumdb", *self._at(), *words])
+        return {}
+
+    def clean(self) -> dict[str, Any]:
+        """Remove what only the upgrade needed; the old files are links to the new ones."""
+        for folder in (self.fresh, self.former, self.work):
+            shutil.rmtree(folder, ignore_errors=True)
+        for path in self.data.parent.glob(f"{self.work.name}.*"):
+            path.unlink()
+        return {}
+
+    # -- PostgreSQL's programs
+
+    def _pg_upgrade(self, *words: str) -> list[Any]:
+        return [
+            *(self.new / "pg_upgrade", "-b", self.old, "-B", self.new),
+            *("-d", self.data, "-D", self.fresh, "-U", self.user, f"--socketdir={self.sockets}"),
+            *("-p", PORT, "-P", PORT, "-j", str(os.cpu_count() or 1), *words),
+        ]
+
+    def _stop(self, programs: Path, folder: Path) -> None:
+        if _is_running(folder):
+            seconds = str(START_SECONDS)
+            stop = ("stop", "-s", "-w", "-m", "fast", "-t", seconds)
+            self._run([programs / "pg_ctl", "-D", folder, *stop])
+
+    def _control(self, programs: Path, folder: Path) -> dict[str, Any]:
+        lines = self._run([programs / "pg_controldata", folder]).splitlines()
+        return {
+            key.strip(): value.strip() for key, _, value in (one.partition(":") for one in lines)
+        }
+
+    def _ask(self, sql: str, *more: str, database: str = "postgres", port: str = "") -> str:
+        options = ("-d", database, "-XAtq", "-v", "ON_ERROR_STOP=1", *more)
+        return self._run([self.new / "psql", *self._at(port), *options], said=sql).strip()
+
+    def _at(self, port: str = "") -> tuple[str, ...]:
+        """How programs connect: to the server that serves, or to the one on that port."""
+        return ("-h", self.sockets, "-p", port or self.port, "-U", self.user)
+
+    def _databases(self, port: str = "") -> list[str]:
+        found = self._ask("SELECT datname FROM pg_database WHERE datallowconn", port=port)
+        return found.splitlines()
+
+    def _run(self, words: list[Any], said: str = "") -> str:
+        done = self._started(words, said)
+        if done.returncode != 0:
+            name = Path(words[0]).name
+            raise Failed(f"{name}: {_tail_of(done.stderr or done.stdout)}")
+        return done.stdout
+
+    def _started(self, words: list[Any], said: str = "") -> subprocess.CompletedProcess[str]:
+        """Servers that it starts keep neither our output nor the lock open."""
+        out, err = self.work / "out", self.work / "err"
+        with out.open("w+b") as output, err.open("w+b") as errors:
+            done = subprocess.run(
+                list(map(str, words)),
+                input=said.encode(),
+                stdout=output,
+                stderr=errors,
+                cwd=self.work,
+                check=False,
+            )
+        texts = (one.read_bytes().decode(errors="replace") for one in (out, err))
+        return subprocess.CompletedProcess(done.args, done.returncode, *texts)
+
+
+def _is_running(folder: Path) -> bool:
+    return (folder / "postmaster.pid").exists()
+
+
+def _files(folder: Path) -> Iterator[Path]:
+    for place, _, names in os.walk(folder):
+        for name in names:
+            yield Path(place, name)
+
+
+def _fork(name: str) -> str:
+    """The path of a table's main file, for any of its forks and segments."""
+    return re.sub(r"(_[a-z]+)?(\.\d+)?$", "", name)
+
+
+def _tail(path: Path) -> str:
+    return _tail_of(path.read_bytes().decode(errors="replace")) if path.exists() else ""
+
+
+def _tail_of(text: str) -> str:
+    return "\n".join([line for line in text.splitlines() if line.strip()][-6:])
+
+
+def _become(name: str) -> None:
+    """PostgreSQL's programs refuse to work for root."""
+    if os.geteuid() == 0:
+        user = pwd.getpwnam(name)
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+        os.environ["HOME"] = user.pw_dir
+
+
+def main(verb: str, options: str) -> int:
+    """Do what the verb says, once whatever an earlier pgstead began has ended."""
+    _become("postgres")
+    os.umask(0o077)
+    upgrade = Upgrade(json.loads(options))
+    upgrade.work.mkdir(mode=0o700, exist_ok=True)
+    with Path(__file__).open("rb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            answer = getattr(upgrade, verb)()
+        except Failed as error:
+            sys.stderr.write(f"{error}\n")
+            return 1
+        except OSError as error:
+            sys.stderr.write(f"{error.filename or verb}: {error.strerror}\n")
+            return 1
+    sys.stdout.write(answer if isinstance(answer, str) else json.dumps(answer))
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(*sys.argv[1:]))

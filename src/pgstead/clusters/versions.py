@@ -1,0 +1,265 @@
+"""The versions of the servers' programs: what runs, what is installed, and what can be had.
+
+What runs is what the server itself says. What is installed, and what can be had, comes from the
+machine's own lists of packages; nothing is asked of the network.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from pgstead.clients.etcd import EtcdClient
+from pgstead.clients.postgres import Login, connect
+from pgstead.clusters.condition import in_time
+from pgstead.clusters.groups import status_of
+from pgstead.errors import PgsteadError
+from pgstead.machine import Machine, binary, path
+from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.platforms.base import Platform
+from pgstead.platforms.guests.packages import SHOW, PackageVersions, parse
+
+SECONDS = 5.0
+"""For all machines together; one that has not answered by then is left out."""
+
+POSTGRESQL, PATRONI, ETCD, HAPROXY = "PostgreSQL", "Patroni", "etcd", "HAProxy"
+
+_FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy"}
+"""What the local platform calls them in its facts."""
+
+_HAPROXY_SOCKET = path("/run/haproxy/admin.sock")
+_VENV = re.compile(r"@\{path:(/opt/patroni/newest)/bin/patroni\}")
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """A server's program. A version is None where it is not known.
+
+    `available` is newer than the installed one, and None if there is none; `held` tells that its
+    package is kept as it is. `packages` are those that bring it, `venv` the folder of a Python
+    environment that does.
+    """
+
+    name: str
+    runs: str | None
+    installed: str | None = None
+    available: str | None = None
+    held: bool = False
+    packages: tuple[str, ...] = ()
+    venv: str | None = None
+
+    @property
+    def needs_restart(self) -> bool:
+        """Whether an older version runs than the installed one."""
+        return bool(self.runs and self.installed) and is_newer(self.installed, self.runs)
+
+    @property
+    def can_be_had(self) -> bool:
+        """Whether a newer version may be installed."""
+        return self.available is not None and not self.held
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether an upgrade brings in a newer version."""
+        return self.needs_restart or self.can_be_had
+
+    @property
+    def newest(self) -> str | None:
+        """The version that it should run."""
+        return self.available if self.can_be_had else self.installed
+
+
+def is_newer(there: str | None, runs: str | None) -> bool:
+    """Whether a version is newer than the one that runs.
+
+    Of two packages of one release, the other revision is the newer one; it only counts where the
+    server says which one it is, as Debian's HAProxy does.
+    """
+    if there is None or runs is None:
+        return False
+    ours, theirs = _numbers(runs), _numbers(there)
+    return theirs > ours or (theirs == ours and "-" in runs and "-" in there and there != runs)
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    release = re.split(r"[-+~]", version, maxsplit=1)[0]
+    return tuple(int(part) for part in release.split(".") if part.isdigit())
+
+
+def _plain(version: str) -> str:
+    """A package's version without its epoch."""
+    return version.partition(":")[2] or version
+
+
+def look(
+    platform: Platform,
+    machines: Iterable[Machine],
+    local: Mapping[str, str],
+    *,
+    seconds: float = SECONDS,
+) -> dict[str, tuple[Program, ...]]:
+    """The programs of each machine that answers in time, by its name.
+
+    `local` are the versions that the platform's facts have, for machines without packages of their
+    own.
+    """
+    if platform.kind == "memory":
+        return {}
+    asked = {one.name: _asking(platform, one, local, seconds) for one in machines if _programs(one)}
+    answers = in_time(asked, seconds)
+    return {name: found for name in asked if (found := answers.get(name)) is not None}
+
+
+def _asking(
+    platform: Platform, machine: Machine, local: Mapping[str, str], seconds: float
+) -> Callable[[], tuple[Program, ...] | None]:
+    def ask() -> tuple[Program, ...] | None:
+        with suppress(PgsteadError):
+            return tuple(_look(platform, machine, local, seconds))
+        return None
+
+    return ask
+
+
+def has_programs(machine: Machine) -> bool:
+    """Whether its server's programs are looked at."""
+    return bool(_programs(machine))
+
+
+def _programs(machine: Machine) -> dict[str, tuple[str, ...]]:
+    """The programs that the machine's own packages bring, each with its packages.
+
+    Left out are containers, and versions that the stack file names: `up` brings those in.
+    """
+    member, found = machine.membership, dict[str, tuple[str, ...]]()
+    commands = {one.name: one.command[0] for one in machine.software.services}
+    if isinstance(member, PatroniMember) or commands.get("postgres") == binary("postgres"):
+        major = machine.postgresql
+        found[POSTGRESQL] = (f"postgresql-{major}", f"postgresql-client-{major}", "libpq5")
+    if isinstance(member, PatroniMember):
+        found[PATRONI] = ("patroni",) if commands.get("patroni") == binary("patroni") else ()
+    if isinstance(member, EtcdMember) and commands.get("etcd") == binary("etcd"):
+        found[ETCD] = ("etcd-server", "etcd-client")
+    if isinstance(member, LoadBalancer) and commands.get("haproxy") == binary("haproxy"):
+        found[HAPROXY] = ("haproxy",)
+    return found
+
+
+def _look(
+    platform: Platform, machine: Machine, local: Mapping[str, str], seconds: float
+) -> Iterator[Program]:
+    wanted = _programs(machine)
+    venv = _venv(machine)
+    names = [names[0] for names in wanted.values() if names]
+    balancer = isinstance(machine.membership, LoadBalancer)
+    words = (_HAPROXY_SOCKET if balancer else "", path(venv) if venv else "")
+    on_system = platform.kind != "local"
+    lines: list[str] = []
+    if any(words) or on_system:  # else the machine has nothing to add
+        asked = ["sh", "-c", _LOOK, "look", *words, *(names if on_system else ())]
+        lines = platform.reach(machine.name).run(asked, timeout=seconds).stdout.splitlines()
+    packages = parse(lines)
+    told_of = {line.split()[0]: line.split()[1] for line in lines if len(line.split()) > 1}
+    runs = _running(machine, told_of.get("haproxy"))
+    for name, of_it in wanted.items():
+        if not on_system:
+            key = f"postgresql-{machine.postgresql}" if name == POSTGRESQL else _FACTS[name]
+            yield Program(name, runs.get(name), local.get(key))
+        elif name == PATRONI and machine.release is not None:
+            yield Program(name, runs.get(name))  # the stack file names its version
+        elif of_it and of_it[0] in packages:
+            yield _from_package(name, runs.get(name), packages[of_it[0]], of_it)
+        elif name == PATRONI and venv is not None:
+            yield Program(name, runs.get(name), told_of.get("venv"), venv=venv)
+        else:
+            yield Program(name, runs.get(name))
+
+
+def _venv(machine: Machine) -> str | None:
+    """The folder of a Python environment whose Patroni may be of any version."""
+    found = (_VENV.fullmatch(one.command[0]) for one in machine.software.services)
+    return next((one[1] for one in found if one), None)
+
+
+def _from_package(
+    name: str, runs: str | None, seen: PackageVersions, packages: tuple[str, ...]
+) -> Program:
+    available = _plain(seen.available) if seen.available else None
+    return Program(name, runs, _plain(seen.installed), available, seen.held, packages)
+
+
+def _running(machine: Machine, haproxy: str | None) -> dict[str, str]:
+    """The versions that the machine's servers say they are."""
+    member = machine.membership
+    if isinstance(member, PatroniMember):
+        status = status_of(member)
+        if status is None:
+            return {}
+        server = {POSTGRESQL: _release(status.server_version)} if status.server_version else {}
+        return {**server, PATRONI: status.version}
+    if isinstance(member, EtcdMember):
+        place = (member.address, member.client_port)
+        with suppress(PgsteadError):
+            return {ETCD: EtcdClient([place], member.operator).version()}
+    if isinstance(member, StandaloneServer):
+        role = member.access.superuser
+        login = Login(member.address, member.port, role.name, role.password, member.ca)
+        with suppress(PgsteadError), connect(login) as client:
+            return {POSTGRESQL: _release(client.version)}
+    return {HAPROXY: haproxy} if haproxy else {}
+
+
+def _release(number: int) -> str:
+    """A version as people write it: 150018 is 15.18."""
+    return f"{number // 10000}.{number % 10000}"
+
+
+# HAProxy's own statistics do not tell its version: `stats hide-version`.
+_LOOK = f"""{SHOW}
+socket=$1 venv=$2
+shift 2
+[ -z "$socket" ] || python3 - "$socket" <<'END'
+import socket, sys
+with socket.socket(socket.AF_UNIX) as haproxy:
+    haproxy.settimeout(3)
+    haproxy.connect(sys.argv[1])
+    haproxy.sendall(b"show info\\n")
+    for line in haproxy.makefile():
+        if line.startswith("Version: "):
+            print("haproxy", line.split()[1])
+END
+[ -z "$venv" ] || for one in "$venv"/lib/python3*/site-packages/patroni-*.dist-info; do
+    one=${{one##*/patroni-}}
+    echo "venv ${{one%.dist-info}}"
+done
+for one; do show "$one"; done
+"""
+
+
+def sentences(seen: Mapping[str, Collection[Program]]) -> tuple[str, ...]:
+    """What does not run the newest version, a sentence for all machines alike."""
+    found: dict[str, list[str]] = {}
+    for machine, programs in seen.items():
+        for one in programs:
+            if words := _words(one):
+                found.setdefault(words, []).append(machine)
+    return tuple(f"{', '.join(machines)}: {words}" for words, machines in found.items())
+
+
+def _words(program: Program) -> str:
+    runs = f"{program.name} {program.runs or program.installed}"
+    if program.available is not None:
+        newer = _short(program.available, program.runs or program.installed)
+        held = ", but its package is held" if program.held else ""
+        return f"{runs} runs, and {newer} is available{held}"
+    if program.needs_restart:
+        return f"{runs} runs, and {_short(program.installed, program.runs)} is installed"
+    return ""
+
+
+def _short(version: str | None, other: str | None) -> str:
+    """A package's version without its revision, unless only that tells it from the other one."""
+    release = re.split(r"[-+~]", version or "", maxsplit=1)[0]
+    return (version or "") if _numbers(release) == _numbers(other or "") else release

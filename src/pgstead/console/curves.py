@@ -1,0 +1,130 @@
+"""Draws lag and latency over time: coordinates in the units of an SVG's view box. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from pgstead.clusters.condition import in_words
+from pgstead.console.record import LONG, Outage, Point
+
+WIDTH, HEIGHT = 600.0, 100.0
+STEPS = 200
+"""So many places on the curve at most: each shows the highest figure of its time."""
+
+SHORTEST = 60
+"""Seconds that the axis shows at least."""
+
+PAUSE = 15
+"""Seconds without a look after which a line is interrupted."""
+
+NARROWEST = 3.0
+"""A short outage is drawn so wide, to be seen."""
+
+LEAST_LAG, LEAST_LATENCY = 1024.0**2, 0.05
+"""The axis goes up to at least so much, so that what is harmless looks harmless."""
+
+
+Figure = tuple[int, float]
+"""A second, and a value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """A line: its name, its last and highest figure in words, and the pieces of its path."""
+
+    name: str
+    last: str
+    most: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class Curve:
+    """Lines over the same time, which began so many seconds ago; `top` is the axis' end.
+
+    `outages` are begin and width of each time without writes.
+    """
+
+    lines: tuple[Line, ...]
+    top: str
+    seconds: int
+    outages: tuple[tuple[float, float], ...] = ()
+
+
+def lag(points: Sequence[Point], outages: Iterable[Outage] = ()) -> Curve:
+    """The lag of each standby."""
+    figures: dict[str, list[Figure]] = {}
+    for point in points:
+        for name, value in point.lags.items():
+            figures.setdefault(name, []).append((point.at, float(value)))
+    return _curve(points, dict(sorted(figures.items())), LEAST_LAG, in_words, outages)
+
+
+def latency(points: Sequence[Point], outages: Iterable[Outage] = ()) -> Curve:
+    """How long a write took, other than in an outage."""
+    known = ((point.at, point.latency) for point in points)
+    found = [(at, value) for at, value in known if value is not None and value < LONG]
+    return _curve(points, {"a write": found} if found else {}, LEAST_LATENCY, milliseconds, outages)
+
+
+def milliseconds(value: float) -> str:
+    """Seconds in words."""
+    return f"{value * 1000:.0f} ms" if value < 1 else f"{value:.1f} s"
+
+
+def _curve(
+    points: Sequence[Point],
+    figures: Mapping[str, Sequence[Figure]],
+    least: float,
+    words: Callable[[float], str],
+    outages: Iterable[Outage],
+) -> Curve:
+    if not points:
+        return Curve((), words(least), SHORTEST)
+    last = points[-1].at
+    seconds = max(SHORTEST, last - points[0].at)
+    top = max((value for one in figures.values() for _, value in one), default=0.0)
+    top = _round_up(max(top, least), least)
+    lines = (
+        Line(
+            name,
+            words(found[-1][1]),
+            words(max(value for _, value in found)),
+            _path(found, last - seconds, seconds, top),
+        )
+        for name, found in figures.items()
+    )
+    bands = (_band(one, last, seconds) for one in outages)
+    return Curve(tuple(lines), words(top), seconds, tuple(one for one in bands if one[0] >= 0))
+
+
+def _band(outage: Outage, last: int, seconds: int) -> tuple[float, float]:
+    """Where an outage begins, negative before the axis does, and how wide it is."""
+    scale = WIDTH / seconds
+    begin = outage.began.timestamp()
+    length = last - begin if outage.seconds is None else outage.seconds
+    return round((begin - last + seconds) * scale, 1), round(max(NARROWEST, length * scale), 1)
+
+
+def _round_up(value: float, least: float) -> float:
+    """The next of `least`, twice, four times it and so on: an axis that seldom changes."""
+    while least < value:
+        least *= 2
+    return least
+
+
+def _path(figures: Sequence[Figure], begin: int, seconds: int, top: float) -> str:
+    width = max(1, seconds // STEPS)
+    places: dict[int, float] = {}
+    for at, value in figures:
+        place = at // width * width
+        places[place] = max(places.get(place, 0.0), value)
+    drawn, before = [], None
+    for at, value in places.items():
+        x = max(0.0, WIDTH * (at - begin) / seconds)
+        y = HEIGHT * (1 - value / top)
+        joined = before is not None and at - before <= max(PAUSE, 2 * width)
+        drawn.append(f"{'L' if joined else 'M'}{x:.0f} {y:.1f}")
+        before = at
+    return " ".join(drawn)

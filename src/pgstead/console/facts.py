@@ -1,0 +1,82 @@
+"""What the pages are made of: frozen, so that a page can be made from any moment."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from pgstead.console.jobs import Job
+from pgstead.console.record import Outage, Point
+from pgstead.engine.plan import Plan
+from pgstead.errors import PgsteadError
+from pgstead.operations.backup import Backups
+from pgstead.operations.drill_reports import Kept
+from pgstead.operations.plan import SavedPlan
+from pgstead.operations.watching import Look
+
+
+@dataclass(frozen=True, slots=True)
+class Planned:
+    """What `up` would do, or why that cannot be said.
+
+    `saved` is what keeps `up` from doing anything else. It is None for a plan that is refused, and
+    for a stack that does not exist yet.
+    """
+
+    plan: Plan | None = None
+    saved: SavedPlan | None = None
+    error: PgsteadError | None = None
+    warnings: tuple[str, ...] = ()
+    exists: bool = True
+
+    @property
+    def fingerprint(self) -> str:
+        """Tells this plan from another one."""
+        return self.saved.fingerprint if self.saved else "" if self.exists else "new"
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The backups of each cluster and server, or why they cannot be seen."""
+
+    found: tuple[Backups, ...] = ()
+    error: PgsteadError | None = None
+    configured: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """Something that happened: a `command`, another `leader`, or what a `sentinel` tells."""
+
+    at: datetime
+    kind: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """All that is known of one stack. What is None was not looked at yet.
+
+    `opened` is when the console was started, and `succeeded` when another leader took over last, as
+    far as the console saw it. `measures` tells that it writes to know how long that takes, and
+    `not_measured` why it cannot.
+    """
+
+    name: str
+    file: Path
+    opened: datetime
+    may_change: bool = False
+    measures: bool = False
+    not_measured: str = ""
+    look: Look | None = None
+    points: Sequence[Point] = ()
+    outages: Sequence[Outage] = ()
+    succeeded: datetime | None = None
+    plan: Planned | None = None
+    archive: Archive | None = None
+    events: Sequence[Event] = ()
+    drills: Sequence[Kept] = ()
+    job: Job | None = None
+    log: str = ""

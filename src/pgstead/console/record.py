@@ -1,0 +1,186 @@
+"""What was seen of a stack since the console was opened: lag, and each time writes stood still."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from pgstead.operations.results import Status
+from pgstead.operations.watching import Look
+
+HOUR = 3600
+"""The record holds so many seconds, one point for each."""
+
+GAP = 10.0
+"""Seconds between two looks after which nothing is concluded from them."""
+
+LONG = 1.0
+"""A write that takes so many seconds counts as an outage."""
+
+SOON = 10.0
+"""Seconds after an outage in which a look shows who leads instead."""
+
+BALANCER = "load balancer"
+WRITERS = ("leader", "standalone")
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """One second: the lag of each standby in bytes, and the slowest write in seconds, if known."""
+
+    at: int
+    lags: Mapping[str, int] = field(default_factory=dict)
+    latency: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """A time without writes; `seconds` is None while it lasts.
+
+    It was `measured` by writing, or else concluded from who led when. `during` is the command that
+    was changing the stack, `why` what the last attempt to write was told, and `leaders` who led
+    before and after, if that changed.
+    """
+
+    began: datetime
+    seconds: float | None = None
+    measured: bool = False
+    during: str = ""
+    why: str = ""
+    leaders: tuple[str, str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Succession:
+    """A machine was seen to lead in place of another."""
+
+    at: datetime
+    leaders: tuple[str, str]
+
+
+def leader(status: Status) -> str:
+    """The machine that takes writes; empty if none does."""
+    return next((one.machine for one in status.members if one.role in WRITERS and one.healthy), "")
+
+
+def takes_writes(status: Status) -> bool:
+    """Whether a leader confirms writes, and a load balancer leads to it."""
+    balancers = [one for one in status.members if one.role == BALANCER]
+    reached = not balancers or any(one.healthy for one in balancers)
+    return bool(leader(status)) and not status.writes_wait and reached
+
+
+class Record:
+    """Gets every look from the thread that looks, and every write from the one that writes."""
+
+    def __init__(self) -> None:
+        self._guard = threading.Lock()
+        self._points: deque[Point] = deque(maxlen=HOUR)
+        self._outages: deque[Outage] = deque(maxlen=100)
+        self._successions: deque[_Succession] = deque(maxlen=100)
+        self._last: Look | None = None
+        self._leader = ""
+        self._measures = False
+
+    def notice(self, look: Look) -> None:
+        """Take a look into the record."""
+        if look.status is None:
+            return
+        with self._guard:
+            lags = {one.machine: one.lag for one in look.status.members if one.lag is not None}
+            self._add(Point(int(look.at.timestamp()), lags))
+            now = leader(look.status)
+            if now and self._leader and now != self._leader:
+                self._successions.append(_Succession(look.at, (self._leader, now)))
+            self._leader = now or self._leader
+            if not self._measures:
+                self._conclude(look, works=takes_writes(look.status))
+            self._last = look
+
+    def _conclude(self, look: Look, *, works: bool) -> None:
+        """Without a measurement, an outage begins and ends in the middle between two looks."""
+        lasting = self._lasting()
+        if self._last is None or (look.at - self._last.at).total_seconds() > GAP:
+            if lasting:
+                self._outages.pop()  # nobody has seen its end
+            return
+        middle = self._last.at + (look.at - self._last.at) / 2
+        if works and lasting:
+            self._outages[-1] = replace(lasting, seconds=(middle - lasting.began).total_seconds())
+        elif not works and not lasting and self._leader:
+            self._outages.append(Outage(middle, during=self._command(look)))
+
+    def _lasting(self) -> Outage | None:
+        """The outage that has not ended yet."""
+        last = self._outages[-1] if self._outages else None
+        return last if last and last.seconds is None else None
+
+    def _command(self, look: Look | None) -> str:
+        return look.changing.command if look and look.changing else ""
+
+    def wrote(self, began: datetime, ended: datetime) -> None:
+        """Take a write into the record: when it was first tried, and when it was confirmed."""
+        seconds = (ended - began).total_seconds()
+        with self._guard:
+            self._measures = True
+            self._add(Point(int(ended.timestamp()), {}, seconds))
+            if lasting := self._lasting():
+                seconds = (ended - lasting.began).total_seconds()
+                self._outages[-1] = replace(lasting, seconds=seconds)
+            elif seconds >= LONG:
+                self._outages.append(Outage(began, seconds, True, self._command(self._last)))
+
+    def cannot_write(self, began: datetime, why: str) -> None:
+        """A write that was first tried at that moment is not confirmed yet."""
+        with self._guard:
+            self._measures = True
+            if lasting := self._lasting():
+                self._outages[-1] = replace(lasting, why=why)
+            elif self._leader:  # else the cluster has never worked since the console was opened
+                self._outages.append(Outage(began, None, True, self._command(self._last), why))
+
+    def _add(self, new: Point) -> None:
+        """Add to the second's point: the highest figures count."""
+        if not self._points or self._points[-1].at < new.at:
+            self._points.append(new)
+            return
+        last = self._points[-1]
+        lags = {
+            name: max(last.lags.get(name, 0), new.lags.get(name, 0))
+            for name in {**last.lags, **new.lags}
+        }
+        latency = max((one for one in (last.latency, new.latency) if one is not None), default=None)
+        self._points[-1] = Point(last.at, lags, latency)
+
+    @property
+    def points(self) -> Sequence[Point]:
+        """The last hour, the oldest first."""
+        with self._guard:
+            return tuple(self._points)
+
+    @property
+    def outages(self) -> Sequence[Outage]:
+        """The newest first."""
+        with self._guard:
+            found = reversed(self._outages)
+            return tuple(replace(one, leaders=self._leaders(one)) for one in found)
+
+    def _leaders(self, outage: Outage) -> tuple[str, str] | None:
+        """Who led before and after it."""
+        return next(
+            (
+                one.leaders
+                for one in self._successions
+                if 0 <= (one.at - outage.began).total_seconds() <= (outage.seconds or 0) + SOON
+            ),
+            None,
+        )
+
+    @property
+    def succeeded(self) -> datetime | None:
+        """When another machine was last seen to take over."""
+        with self._guard:
+            return self._successions[-1].at if self._successions else None

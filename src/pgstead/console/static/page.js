@@ -1,0 +1,125 @@
+// Keeps the page as the server tells it. All HTML is made there, where every text is escaped.
+"use strict";
+
+const SILENT = 6000; // the server says something at least every two seconds
+const live = document.getElementById("live");
+let events = null;
+let heard = 0;
+
+// Makes `old` like `fresh`, and leaves alone what is the same: focus, scrolling and selections stay.
+function morph(old, fresh) {
+  if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName) return old.replaceWith(fresh);
+  if (old.nodeType !== Node.ELEMENT_NODE) {
+    if (old.data !== fresh.data) old.data = fresh.data;
+    return;
+  }
+  // What a question says does not change while somebody reads it.
+  if ("keep" in old.dataset || ("frozen" in old.dataset && old.open)) return;
+  for (const { name, value } of fresh.attributes)
+    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  for (const { name } of [...old.attributes])
+    if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
+  children(old, fresh);
+}
+
+function children(old, fresh) {
+  const log = old.nodeName === "PRE" && old.scrollTop + old.clientHeight >= old.scrollHeight - 4;
+  const have = [...old.childNodes];
+  const want = [...fresh.childNodes];
+  want.forEach((one, place) => (have[place] ? morph(have[place], one) : old.append(one)));
+  have.slice(want.length).forEach((one) => one.remove());
+  if (log) old.scrollTop = old.scrollHeight;
+}
+
+function show(parts) {
+  for (const [id, html] of Object.entries(parts)) {
+    const fresh = document.createElement("template");
+    fresh.innerHTML = html;
+    children(document.getElementById(id), fresh.content);
+  }
+  const title = document.querySelector("[data-title]");
+  if (title) document.title = title.dataset.title;
+}
+
+function say(state, words) {
+  if (live.textContent !== words) live.textContent = words;
+  document.body.dataset.connection = state;
+}
+
+function listen() {
+  events = new EventSource("events");
+  heard = Date.now();
+  events.onmessage = (message) => {
+    heard = Date.now();
+    say("live", "live");
+    show(JSON.parse(message.data));
+  };
+  events.addEventListener("beat", () => {
+    heard = Date.now();
+    say("live", "live");
+  });
+  events.onerror = lost;
+}
+
+async function lost() {
+  events.close();
+  say("lost", "Connection lost: trying again");
+  try {
+    const answer = await fetch("events?once", { cache: "no-store" });
+    if (answer.status === 403)
+      return say("lost", "This console has ended: open the address that the new one has printed");
+  } catch {
+    // still away
+  }
+  setTimeout(listen, 1000);
+}
+
+setInterval(() => {
+  if (events.readyState !== EventSource.CLOSED && Date.now() - heard > SILENT) lost();
+}, 1000);
+
+async function start(button) {
+  const dialog = button.closest("dialog");
+  const answer = dialog.querySelector(".answer");
+  button.disabled = true;
+  answer.textContent = "";
+  try {
+    const done = await fetch(`do/${button.dataset.start}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json", "X-Pgstead": "1" },
+      body: JSON.stringify({ seen: button.dataset.seen }),
+    });
+    const said = await done.json();
+    if (done.ok) {
+      dialog.close();
+      show(said);
+      document.getElementById("log").showModal();
+    } else answer.textContent = said.error;
+  } catch {
+    answer.textContent = "The console does not answer. Look at the cluster before you try again.";
+  }
+  button.disabled = false;
+}
+
+async function copy(button) {
+  try {
+    await navigator.clipboard.writeText(button.dataset.copy);
+    button.dataset.copied = "";
+    setTimeout(() => delete button.dataset.copied, 1500);
+  } catch {
+    getSelection().selectAllChildren(button.previousElementSibling);
+  }
+}
+
+document.addEventListener("click", (event) => {
+  const button = event.target.closest("button");
+  if (event.target.nodeName === "DIALOG") event.target.close(); // beside its content
+  if (!button) return;
+  const { ask, start: kind, copy: text, close } = button.dataset;
+  if (ask !== undefined) document.getElementById(ask).showModal();
+  if (close !== undefined) button.closest("dialog").close();
+  if (kind !== undefined) start(button);
+  if (text !== undefined) copy(button);
+});
+
+listen();

@@ -1,0 +1,47 @@
+"""The newest backup is restored and checked beside the leader's data, while clients write."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, replace
+
+from pgstead.clusters.full_wal import has_backups
+from pgstead.drills.cluster import DrilledCluster
+from pgstead.drills.faults.striking import Struck, ending, strike
+from pgstead.errors import NotReady
+from pgstead.machine import path
+from pgstead.modules.parts.pgbackrest import SCRIPT
+
+LONGEST = 24 * 3600.0
+"""Seconds for a copy of all data."""
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """What `pgstead backup --verify` does."""
+
+    name: str = "restore"
+    title: str = "a backup restored and checked beside the leader's data"
+
+    def refused(self, cluster: DrilledCluster) -> str | None:
+        """Not possible without backups."""
+        return None if has_backups(cluster.machines[cluster.leader]) else "there are no backups"
+
+    def strike(self, cluster: DrilledCluster) -> Struck:
+        """Restore it; returns when the copy was checked and is gone."""
+        began = time.monotonic()
+        said: list[str] = []
+
+        def verify() -> None:
+            words = ("/bin/sh", path(SCRIPT), "verify")
+            done = cluster.platform.reach(cluster.leader).run(words, timeout=LONGEST)
+            said.extend(line for line in done.stdout.splitlines()[1:] if line.strip())
+            if done.code != 0:
+                why = said[-1] if said else done.stderr.strip()
+                raise NotReady(f"the newest backup could not be restored: {why}")
+
+        struck = strike(cluster, f"restored a backup beside {cluster.leader}", ending(verify))
+        return replace(struck, at=began, what="; ".join((struck.what, *said[:1])))
+
+
+FAULTS = (Restore(),)

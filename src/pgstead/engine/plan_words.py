@@ -1,0 +1,81 @@
+"""A plan's changes in words, for the terminal and the console."""
+
+from __future__ import annotations
+
+from pgstead.engine.plan import Action, Change, Difference
+from pgstead.machine import OnChange
+
+WORDS = {
+    Action.FORGET: "remove from the state",
+    Action.LEAVE: "postponed",
+    Action.REFUSE: "refused",
+}
+"""Actions whose own names would not be understood."""
+
+EFFECTS = {
+    OnChange.RELOAD: "reload, no downtime",
+    OnChange.RESTART: "restart, one member at a time",
+    OnChange.IN_PLACE: "change in place",
+    OnChange.REPLACE: "replace, data kept",
+    OnChange.REFUSE: "refused",
+}
+
+
+RUNS = {
+    "stopped": "is not running: start it",
+    "unsupervised": "runs without its supervisor: take it over",
+}
+"""What is done about a service, by its state."""
+
+DAMAGED = "damaged"
+"""The attribute of standbys whose data is too damaged to serve."""
+
+STARTED = "start, no downtime"
+
+
+def effect(change: Change) -> str:
+    """What an update does to the service; empty if there is nothing to say."""
+    if change.action is not Action.UPDATE or change.effect not in EFFECTS:
+        return ""
+    return STARTED if _only_starts(change) else EFFECTS[change.effect]
+
+
+def differences(change: Change) -> list[Difference]:
+    """The differences, without the permissions of files that are missing anyway."""
+    absent = {each.key for each in change.differences if each.before is None}
+
+    def implied(difference: Difference) -> bool:
+        kind, _, name = difference.key.partition(":")
+        return kind == "mode" and bool(absent & {f"file:{name}", f"directory:{name}"})
+
+    return [each for each in change.differences if not implied(each)]
+
+
+def _only_starts(change: Change) -> bool:
+    """Whether the only problem is that services are not running."""
+    return all(
+        difference.key.startswith("running:") and difference.before == "stopped"
+        for difference in change.differences
+    )
+
+
+def in_words(difference: Difference) -> str:
+    kind, _, name = difference.key.partition(":")
+    if kind == "running" and difference.before in RUNS:
+        return f"{name} {RUNS[str(difference.before)]}"
+    if difference.key == DAMAGED:
+        return f"replace its damaged data with a new copy from the leader: {difference.before}"
+    origin = " (changed by hand)" if difference.drift else ""
+    if difference.hidden:
+        return f"{difference.label}: {_hidden(difference)}{origin}"
+    return f"{difference.label}: {_value(difference.before)} -> {_value(difference.after)}{origin}"
+
+
+def _hidden(difference: Difference) -> str:
+    if difference.before is None:
+        return "missing" if difference.drift else "new"
+    return "removed" if difference.after is None else "differs"
+
+
+def _value(value: object) -> str:
+    return "absent" if value is None else str(value)

@@ -1,0 +1,55 @@
+"""Single files in a bucket of S3, by curl; backups of PostgreSQL go there by pgBackRest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from pgstead.machine import File, OnChange, path
+from pgstead.modules.parts.model import reveal
+from pgstead.spec.backup import S3
+
+__all__ = ["address", "curl_files", "listing"]
+
+
+def curl_files(s3: S3, place: str, *, owner: str) -> Iterator[File]:
+    """The configuration of curl at `place`. S3 wants a content's hash, or to be told of none."""
+    authority = f"{place}-ca.crt"
+    options = {
+        "user": f"{reveal(s3.key)}:{reveal(s3.secret)}",
+        "aws-sigv4": f"aws:amz:{s3.region}:s3",
+        "header": "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+        "proto": "=https",
+        "connect-timeout": "10",
+        "retry": "3",
+        **({"cacert": path(authority)} if s3.ca_certificate else {}),
+    }
+    lines = [f"{name} = {_quoted(value)}" for name, value in options.items()]
+    text = "\n".join(["silent", "show-error", "fail", "globoff", *lines, ""])
+    yield _secret(place, text, owner)
+    if s3.ca_certificate:
+        yield _secret(authority, s3.ca_certificate, owner)
+
+
+def _secret(place: str, text: str, owner: str) -> File:
+    return File(place, text, mode=0o600, owner=owner, secret=True, on_change=OnChange.RELOAD)
+
+
+def _quoted(value: str) -> str:
+    return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def address(s3: S3, place: str) -> str:
+    """The address of a place in the bucket, which begins with a slash."""
+    return f"{_top(s3)}{quote(place)}"
+
+
+def listing(s3: S3, place: str) -> str:
+    """What lists the files of that place, after the one whose name is added at the end."""
+    prefix = quote(f"{place.lstrip('/')}/", safe="")
+    return f"{_top(s3)}/?list-type=2&prefix={prefix}&start-after={prefix}"
+
+
+def _top(s3: S3) -> str:
+    host = s3.server.netloc
+    return f"https://{host}/{s3.bucket}" if s3.path_style else f"https://{s3.bucket}.{host}"

@@ -1,0 +1,69 @@
+"""From the roles and databases of a stack file to what a server should hold."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+
+from pgstead.membership import Database, PostgresAccess, Role
+from pgstead.modules.base import Context
+from pgstead.modules.parts.model import reveal
+from pgstead.spec.databases import DeclaredDatabase, DeclaredRole
+
+__all__ = ["with_declared"]
+
+
+def with_declared(
+    access: PostgresAccess,
+    roles: Mapping[str, DeclaredRole],
+    databases: Mapping[str, DeclaredDatabase],
+    context: Context,
+    owner: str,
+) -> PostgresAccess:
+    """`access`, and what the stack file declares, which may say more about the same names.
+
+    Passwords that are not given are made, and kept for `owner`, the resource that has the roles.
+    """
+    there = {role.name: role for role in access.roles}
+    for name, role in roles.items():
+        there[name] = _role(name, role, there.get(name), partial(_password, context, owner))
+    held = {database.name: database for database in access.databases}
+    for name, database in databases.items():
+        before = held.get(name)
+        held[name] = Database(
+            name,
+            database.owner or _owner(name, there, before) or access.superuser.name,
+            locale=database.locale,
+            extensions=tuple(sorted(set(database.extensions))),
+            drop=database.drop,
+        )
+    return replace(access, roles=tuple(there.values()), databases=tuple(held.values()))
+
+
+def _owner(name: str, roles: Mapping[str, Role], before: Database | None) -> str | None:
+    if before is not None:
+        return before.owner
+    return name if name in roles and not roles[name].drop else None
+
+
+def _password(context: Context, owner: str, role: str) -> str:
+    return context.materials.password(f"{owner}/{role}")
+
+
+def _role(
+    name: str, role: DeclaredRole, before: Role | None, password: Callable[[str], str]
+) -> Role:
+    word = reveal(role.password) or (before.password if before else "")
+    if not word and role.login and not role.drop:
+        word = password(name)
+    return Role(
+        name,
+        word,
+        superuser=role.superuser,
+        replication=role.replication,
+        login=role.login,
+        member_of=None if role.member_of is None else tuple(sorted(set(role.member_of))),
+        connection_limit=role.connection_limit,
+        drop=role.drop,
+    )

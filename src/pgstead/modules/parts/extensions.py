@@ -1,0 +1,129 @@
+"""Extensions that PostgreSQL does not bring: their packages, and libraries to load at its start."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from types import MappingProxyType
+
+from pgstead.errors import MissingSoftware
+from pgstead.machine import Package
+from pgstead.modules.base import Context
+from pgstead.spec.databases import CRON, DeclaredDatabase
+from pgstead.spec.source import TreePath
+
+__all__ = ["extension_packages", "wanted_extensions", "with_libraries"]
+
+CRON_DATABASE = "cron.database_name"
+LIBRARIES = "shared_preload_libraries"
+
+
+@dataclass(frozen=True, slots=True)
+class Extension:
+    """`package` is a Debian package's name, with the major version for `{}`."""
+
+    package: str
+    preloaded: bool = False
+
+
+def _known() -> dict[str, Extension]:
+    plain = "age h3 hll hypopg ip4r orafce periods pgrouting pgtap prefix q3c rum semver unit"
+    found = {name: Extension(f"postgresql-{{}}-{name}") for name in plain.split()}
+    others = {
+        "http": "http",
+        "icu_ext": "icu-ext",
+        "mysql_fdw": "mysql-fdw",
+        "ogr_fdw": "ogr-fdw",
+        "pg_partman": "partman",
+        "pg_repack": "repack",
+        "pg_sphere": "pgsphere",
+        "plpgsql_check": "plpgsql-check",
+        "plr": "plr",
+        "postgis": "postgis-3",
+        "postgis_raster": "postgis-3",
+        "postgis_sfcgal": "postgis-3",
+        "postgis_tiger_geocoder": "postgis-3",
+        "postgis_topology": "postgis-3",
+        "roaringbitmap": "roaringbitmap",
+        "tdigest": "tdigest",
+        "tds_fdw": "tds-fdw",
+        "vector": "pgvector",
+    }
+    preloaded = {
+        CRON: "cron",
+        "credcheck": "credcheck",
+        "pg_hint_plan": "pg-hint-plan",
+        "pg_qualstats": "pg-qualstats",
+        "pg_squeeze": "squeeze",
+        "pg_stat_kcache": "pg-stat-kcache",
+        "pg_wait_sampling": "pg-wait-sampling",
+        "pgaudit": "pgaudit",
+        "pglogical": "pglogical",
+        "set_user": "set-user",
+        "timescaledb": "timescaledb",
+    }
+    found |= {name: Extension(f"postgresql-{{}}-{end}") for name, end in others.items()}
+    found |= {name: Extension(f"postgresql-{{}}-{end}", True) for name, end in preloaded.items()}
+    for language in ("plperl", "plperlu", "plpython3u", "pltcl", "pltclu"):
+        found[language] = Extension(f"postgresql-{language.removesuffix('u')}-{{}}")
+    return found
+
+
+KNOWN: Mapping[str, Extension] = MappingProxyType(_known())
+"""By the name for CREATE EXTENSION. Others are PostgreSQL's own, or installed by the user."""
+
+
+def wanted_extensions(
+    named: Iterable[str], databases: Mapping[str, DeclaredDatabase]
+) -> tuple[str, ...]:
+    """The extensions of a server: those that are named, and those of its databases."""
+    kept = (one for one in databases.values() if not one.drop)
+    return tuple(dict.fromkeys((*named, *(name for one in kept for name in one.extensions))))
+
+
+def extension_packages(
+    context: Context, names: Collection[str], major: str | None, variable: TreePath
+) -> tuple[Package, ...]:
+    """The packages of those extensions, for servers of that major version.
+
+    Where the servers run on this machine, nothing is installed. Raises `MissingSoftware` for an
+    extension that is not there, or whose package cannot be named.
+    """
+    found: dict[str, None] = {}
+    for name in names:
+        known = KNOWN.get(name)
+        package = None if known is None or major is None else known.package.format(major)
+        if context.facts.shares_kernel:
+            if context.facts.lacks_extension(name, major):
+                words = f"there is no extension {name} for PostgreSQL {major or 'here'}"
+                what = "it" if package is None else f"the package {package}"
+                hint = f"Install {what}, or leave it out."
+                raise MissingSoftware(context.problem(variable, words), hint=hint)
+        elif package is not None:
+            found[package] = None
+        elif known is not None:
+            words = f"{name} has a package for each version of PostgreSQL, and none is chosen"
+            raise MissingSoftware(context.problem(variable, words), hint="Add `version`.")
+    return tuple(map(Package, found))
+
+
+def with_libraries(
+    parameters: Mapping[str, object],
+    names: Collection[str],
+    databases: Mapping[str, DeclaredDatabase],
+) -> dict[str, object]:
+    """The parameters, with the libraries that extensions need from the start.
+
+    pg_cron works in one database, the one that has it.
+    """
+    found = dict(parameters)
+    needed = [name for name in names if name in KNOWN and KNOWN[name].preloaded]
+    if not needed:
+        return found
+    given = [one.strip() for one in str(found.get(LIBRARIES, "")).split(",") if one.strip()]
+    plain = {one.strip('"').removeprefix("$libdir/") for one in given}
+    found[LIBRARIES] = ", ".join([*given, *(name for name in needed if name not in plain)])
+    homes = [name for name, one in databases.items() if CRON in one.extensions and not one.drop]
+    if homes:
+        found.setdefault(CRON_DATABASE, homes[0])
+    return found

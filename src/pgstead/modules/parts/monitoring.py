@@ -1,0 +1,110 @@
+"""PostgreSQL's numbers: the program that finds them, and the service that load balancers ask.
+
+`exporter.py` runs on the machine itself, so that it needs no login over the network, and also knows
+disks and backups.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from importlib import resources
+
+from pgstead.machine import (
+    Directory,
+    File,
+    OnChange,
+    Package,
+    Probe,
+    Service,
+    Software,
+    directory_of,
+    path,
+)
+from pgstead.membership import NUMBERS_PORT
+from pgstead.modules.base import Context
+from pgstead.modules.parts.pgbackrest import NOTES, Server, passfile
+from pgstead.modules.parts.scripts import FOLDER, call, folders, script
+
+__all__ = ["SERVICE", "monitoring_software", "numbers_command"]
+
+SERVICE = "metrics"
+CONFIGURATION = "/etc/pgstead-metrics"
+PROGRAM = f"{FOLDER}/exporter.py"
+SETTINGS = f"{CONFIGURATION}/settings.json"
+PASSWORDS = f"{CONFIGURATION}/pgpass"
+
+
+def numbers_command() -> tuple[str, ...]:
+    """The command line that prints the numbers, as root or as PostgreSQL's user."""
+    return call(SERVICE)
+
+
+def monitoring_software(
+    context: Context, server: Server, address: str, *, serve: bool, install: bool
+) -> Software:
+    """What finds the numbers of that server.
+
+    Load balancers may ask for them only if it is to `serve`; alerts need the program alone. Its
+    files are reloaded, not restarted with: PostgreSQL has nothing to do with them.
+    """
+    if not serve and not context.alerts:
+        return Software()
+    settings = {
+        "programs": directory_of("postgresql"),
+        "sockets": path(server.sockets),
+        "role": server.superuser,
+        "passwords": path(PASSWORDS),
+        "data": path(server.data),
+        "notes": path(NOTES) if context.backups else None,
+        "tls": path(server.tls),
+        "address": address,
+        "port": NUMBERS_PORT,
+        "command": call(SERVICE, "--serve"),
+    }
+    local = context.facts.shares_kernel
+    python = f"{directory_of('patroni')}/python3" if local else "/usr/bin/python3"
+    service = SERVICE if serve else None
+    program = resources.files("pgstead.modules.parts").joinpath("exporter.py")
+    return Software(
+        packages=(Package("python3"),) if install else (),
+        directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
+        files=(
+            _file(SETTINGS, json.dumps(settings, indent=1) + "\n", service),
+            File(
+                PASSWORDS,
+                passfile(server),
+                mode=0o600,
+                owner="postgres",
+                secret=True,
+                on_change=OnChange.RELOAD,
+            ),
+            _file(PROGRAM, program.read_text(encoding="utf-8"), service, owner="root"),
+            replace(
+                script(
+                    "pgstead.modules.parts",
+                    "metrics.j2",
+                    python=python,
+                    program=path(PROGRAM),
+                    settings=path(SETTINGS),
+                ),
+                service=service,
+            ),
+        ),
+        services=(
+            Service(
+                SERVICE,
+                call(SERVICE, "--serve"),
+                user="postgres",
+                stop_seconds=5,
+                ready=Probe(NUMBERS_PORT),
+                on_change=OnChange.RELOAD,
+            ),
+        )
+        if serve
+        else (),
+    )
+
+
+def _file(place: str, text: str, service: str | None, *, owner: str = "postgres") -> File:
+    return File(place, text, mode=0o644, owner=owner, on_change=OnChange.RELOAD, service=service)

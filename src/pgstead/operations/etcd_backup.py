@@ -1,0 +1,160 @@
+"""Snapshots of the etcd clusters that serve others than the stack's own Patroni."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from pgstead.clusters.condition import Problem
+from pgstead.clusters.etcd_view import roles
+from pgstead.clusters.groups import EtcdCluster, Previous, group, never
+from pgstead.clusters.recovery import shown
+from pgstead.errors import ClientError, NotReady, PgsteadError
+from pgstead.machine import path
+from pgstead.modules.etcd_server.backup import SCRIPT, SERVICE
+from pgstead.operations.session import StackView
+from pgstead.spec.backup import Backup, seconds
+from pgstead.waiting import waiting_for
+
+LONGEST = 3600.0
+"""Seconds for a snapshot of the largest etcd, of 8 GiB, to be taken or restored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A snapshot of all keys and users: when it was taken, at which revision, its size in bytes."""
+
+    label: str
+    kind: str
+    end: float
+    stored: int
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshots:
+    """The snapshots of one cluster, the oldest first; `failed` says why the last try failed."""
+
+    target: str
+    taken: tuple[Snapshot, ...]
+    failed: str = ""
+
+
+def clusters(
+    session: StackView, name: str | None = None, previous: Previous = never
+) -> tuple[EtcdCluster, ...]:
+    """The etcd clusters that have snapshots, or the one of that name.
+
+    With `previous`, they are asked with the password that they still have.
+    """
+    groups = group(session.machines, previous)
+    return tuple(
+        cluster
+        for cluster in groups.etcd.values()
+        if name in (None, cluster.name)
+        and any(
+            service.name == SERVICE
+            for machine in cluster.members
+            for service in groups.machines[machine].software.services
+        )
+    )
+
+
+def call(session: StackView, machine: str, *words: str, seconds: float = 120.0) -> str:
+    """What the machine's script of that verb says. Raises `NotReady` with why it failed."""
+    done = session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), *words), timeout=seconds)
+    if done.code != 0:
+        raise NotReady(f"{machine}: {_reason(done.stderr or done.stdout) or f'exit {done.code}'}")
+    return done.stdout
+
+
+def _reason(said: str) -> str:
+    """The last words; etcd's tools tell in JSON what they do before."""
+    lines = [line.strip() for line in said.splitlines()]
+    return "; ".join([line for line in lines if line and not line.startswith("{")][-2:])
+
+
+def take(session: StackView, cluster: EtcdCluster, *, say: Callable[[str], None]) -> Snapshots:
+    """Take a snapshot now. Raises `NotReady` with why it failed."""
+    try:
+        machine = next(name for name, role in roles(cluster).items() if role == "leader")
+    except (ClientError, StopIteration):
+        raise NotReady(
+            f"no member of etcd cluster {cluster.name} leads", hint="see `pgstead status`"
+        ) from None
+    say(f"{cluster.name}: taking a snapshot of etcd on {machine}")
+    with waiting_for(f"the snapshot of {cluster.name}", LONGEST):
+        call(session, machine, "backup", seconds=LONGEST)
+    return look(session, cluster)
+
+
+def look(session: StackView, cluster: EtcdCluster) -> Snapshots:
+    """The snapshots of a cluster, as the first of its machines that answers tells of them."""
+    said: list[str] = []
+    taken: tuple[Snapshot, ...] | None = None
+    failures: list[tuple[float, str]] = []
+    for machine in cluster.members:
+        try:
+            if taken is None:
+                taken = parse(call(session, machine, "names"))
+            at, _, words = call(session, machine, "failed").partition("\n")
+        except PgsteadError as error:
+            said.append(error.message)
+        else:
+            failures += [(float(at), _reason(words))] if at else []
+    if taken is None:
+        raise NotReady(f"the snapshots of {cluster.name} cannot be seen: {'; '.join(said)}")
+    # A member that led once may have failed before another one succeeded.
+    since, failed = max(failures, default=(0.0, ""))
+    return Snapshots(cluster.name, taken, failed if not taken or since > taken[-1].end else "")
+
+
+def parse(text: str) -> tuple[Snapshot, ...]:
+    """Snapshots from lines such as `20261218T140307Z-1234 5678`: time, revision, size."""
+    return tuple(
+        Snapshot(
+            label=label,
+            kind="snapshot",
+            end=datetime.strptime(label[:16], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC).timestamp(),
+            stored=int(size),
+            revision=int(label[17:]),
+        )
+        for label, size in map(str.split, text.splitlines())
+    )
+
+
+def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tuple[Problem, ...]]:
+    """How the snapshots are, a sentence for each cluster, and what is wrong with them."""
+    sentences: list[str] = []
+    problems: list[Problem] = []
+    for cluster in clusters(session):
+        name = f"backups of {cluster.name}"
+        try:
+            found = look(session, cluster)
+        except PgsteadError as error:
+            problems.append(Problem(error.message, f"{cluster.name} backups"))
+            continue
+        sentences.append(f"{name}: {_in_words(found)}")
+        problems += (
+            Problem(f"{name}: {words}", f"{cluster.name} backups {what}")
+            for what, words in _wrong(found, settings)
+        )
+    return tuple(sentences), tuple(problems)
+
+
+def _in_words(found: Snapshots) -> str:
+    if not found.taken:
+        return "none yet"
+    number = len(found.taken)
+    many = f"{number} snapshots" if number > 1 else "a snapshot"
+    return f"{many} of etcd, the last one taken on {shown(found.taken[-1].end)}"
+
+
+def _wrong(found: Snapshots, settings: Backup) -> Iterator[tuple[str, str]]:
+    """What is wrong: a word that stays the same, and a sentence."""
+    if found.failed:
+        yield "failed", f"the last one failed: {found.failed}"
+    elif found.taken and time.time() - found.taken[-1].end > 2 * seconds(settings.incremental):
+        yield "late", f"the last one was taken on {shown(found.taken[-1].end)}"

@@ -1,0 +1,370 @@
+"""Take an etcd cluster that serves others back to a snapshot.
+
+The new data is laid beside the old while etcd runs, so that a damaged snapshot stops nothing. What
+is being done is noted in a file first: a run that was killed is finished by the next.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from pgstead.clients.etcd import EtcdClient, alarms, disarm
+from pgstead.clusters.asking import together
+from pgstead.clusters.etcd_view import as_root, peer_url, roles, serving
+from pgstead.clusters.groups import EtcdCluster, group
+from pgstead.clusters.recovery import shown
+from pgstead.engine.resource import Step
+from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
+from pgstead.modules.etcd_server.backup import SERVICE
+from pgstead.modules.etcd_server.machine import DATA
+from pgstead.operations.etcd_backup import LONGEST, Snapshot, call, clusters, look
+from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.recording import run_steps
+from pgstead.operations.restore import forget
+from pgstead.operations.session import ETCD_RESTORE, Session, open_session
+from pgstead.operations.status import await_serving
+from pgstead.operations.stopping import Tell, nobody
+from pgstead.platforms.base import KEPT, stamp
+from pgstead.platforms.local.files import write_file
+from pgstead.waiting import wait, waiting_for
+
+RAISE = 1_000_000_000
+"""How much revisions are raised: more than a cluster counts between a snapshot and its restore."""
+
+NAMESPACE, IDENTITY = "/service/", "initialize"
+"""Below which Patroni keeps its keys unless it is told otherwise, and the one that always stays."""
+
+SERVES = 60.0
+"""Seconds for the members to find each other once they were started with restored data."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What to go back to: the last snapshot before a moment (seconds since 1970), or of all."""
+
+    moment: float | None = None
+    target: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Restoring:
+    """A restore that is planned, or under way.
+
+    `revision` is the snapshot's, and `lost` how many changes came after it, where that is known.
+    `raises` tells that etcd's tool can raise revisions, so that clients notice that keys went back.
+    `stamp` ends the names of what is laid beside the data; once that is there on every member, it
+    is `prepared`.
+    """
+
+    target: str
+    snapshot: str
+    taken: float
+    revision: int
+    lost: int | None
+    raises: bool
+    stamp: str
+    token: str
+    prepared: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """What was restored, where its former data is on each machine, and how many seconds it took."""
+
+    target: str
+    taken: float
+    raised: bool
+    machines: tuple[str, ...]
+    kept: str
+    seconds: float
+
+
+def restore(
+    file: Path,
+    wanted: Wanted | None,
+    *,
+    accept: Callable[[Restoring], bool],
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+) -> Restored | None:
+    """Restore; None if the user declined. What was interrupted is finished, whatever is `wanted`.
+
+    Raises `SpecError`, `Refused` and `NotReady` before anything stops; where etcd does not serve
+    with the restored data, the former is put back.
+    """
+    with open_session(file, command=ETCD_RESTORE) as session:
+        session.must_exist()
+        began = time.monotonic()
+        planned = _unfinished(session)
+        if planned is None:
+            if wanted is None:
+                raise SpecError("say what to go back to", hint="--to TIME or --latest")
+            planned = _plan(session, wanted)
+            if not accept(planned):
+                return None
+        (cluster,) = clusters(session, planned.target, session.materials.server_passwords)
+        run_steps(
+            session,
+            ETCD_RESTORE,
+            cluster.address,
+            _steps(session, cluster, planned),
+            say=say,
+            message=f"interrupted: etcd cluster {cluster.name} is not restored yet",
+            hint=f"`pgstead etcd restore {file}` goes on from here",
+            tell=tell,
+        )
+        await_serving(session, tuple(cluster.members))
+        return Restored(
+            cluster.name,
+            planned.taken,
+            planned.raises,
+            tuple(cluster.members),
+            f"{DATA}/member{KEPT}{planned.stamp}",
+            time.monotonic() - began,
+        )
+
+
+def _unfinished(session: Session) -> Restoring | None:
+    with suppress(OSError, ValueError, TypeError):
+        return Restoring(**json.loads(session.restoring_etcd.read_text(encoding="utf-8")))
+    return None
+
+
+def _write(session: Session, planned: Restoring) -> None:
+    write_file(session.restoring_etcd, json.dumps(asdict(planned), indent=1) + "\n")
+
+
+# -- what to restore ---------------------------------------------------------------------------
+
+
+def _plan(session: Session, wanted: Wanted) -> Restoring:
+    """Which snapshot. Raises `SpecError` and `Refused`; changes nothing."""
+    if wanted.moment is not None and wanted.moment > time.time():
+        raise SpecError(f"{shown(wanted.moment)} is yet to come")
+    cluster = _cluster(session, wanted.target)
+    _must_not_serve_patroni(session, cluster)
+    chosen = _choose(look(session, cluster).taken, wanted.moment, cluster.name)
+    return Restoring(
+        target=cluster.name,
+        snapshot=chosen.label,
+        taken=chosen.end,
+        revision=chosen.revision,
+        lost=_changes_since(session, cluster, chosen),
+        raises=all(call(session, one, "raises").strip() == "yes" for one in cluster.members),
+        stamp=stamp(),
+        token=f"{cluster.name}-{secrets.token_hex(4)}",
+    )
+
+
+def _cluster(session: Session, name: str | None) -> EtcdCluster:
+    found = clusters(session, name, session.materials.server_passwords)
+    if len(found) == 1:
+        return found[0]
+    if found:
+        names = ", ".join(one.name for one in found)
+        raise SpecError("the stack has several etcd clusters", hint=f"name one: --server {names}")
+    groups = group(session.machines)
+    for scope in groups.patroni.values():
+        if scope.first.etcd_cluster and name in (None, scope.first.etcd_cluster):
+            raise _of_patroni(scope.first.etcd_cluster, scope.name)
+    if session.stack.backup is None and groups.etcd:
+        hint = f"add `backup: {{}}` to {session.file}, and run `pgstead up`"
+        raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
+    names = ", ".join(one.name for one in clusters(session)) or "none"
+    raise SpecError(
+        f"no etcd cluster {name or ''}".rstrip() + " has snapshots",
+        hint=f"those that have: {names}",
+    )
+
+
+def _of_patroni(cluster: str, scope: str) -> Refused:
+    return Refused(
+        f"etcd cluster {cluster} is not restored: Patroni cluster {scope} uses it, and an old"
+        " snapshot would name a leader of former times",
+        hint=f"if etcd's data is lost, `pgstead up --recreate etcd.{cluster}` makes it anew",
+    )
+
+
+def _must_not_serve_patroni(session: Session, cluster: EtcdCluster) -> None:
+    """Raise `Refused` if the stack's Patroni keeps its keys there, or another one has a leader."""
+    with suppress(ClientError):  # it may be down, which is a reason to restore it
+        client = as_root(cluster, session.materials.server_passwords)
+        for scope in group(session.machines).patroni.values():
+            if client.range(scope.prefix):
+                raise _of_patroni(cluster.name, scope.name)
+        for prefix, leads in _patronis(client).items():
+            if leads:
+                raise Refused(
+                    f"the Patroni cluster {prefix} runs on etcd cluster {cluster.name}, and could"
+                    " lose rows when an old snapshot names another leader",
+                    hint="stop it first, and start it again after the restore",
+                )
+
+
+def _patronis(client: EtcdClient) -> dict[str, bool]:
+    """The prefixes of Patroni clusters, and whether each has a leader now."""
+    keys = {one.key for one in client.range(NAMESPACE)}
+    found = (key.removesuffix(IDENTITY) for key in keys if key.endswith(f"/{IDENTITY}"))
+    return {prefix: f"{prefix}leader" in keys for prefix in found}
+
+
+def _forget_leaders(session: Session, cluster: EtcdCluster) -> None:
+    client = as_root(cluster, session.materials.server_passwords)
+    for prefix in _patronis(client):
+        forget(client, prefix)
+
+
+def _choose(taken: Iterable[Snapshot], moment: float | None, name: str) -> Snapshot:
+    """The newest, or the newest of that moment."""
+    usable = [one for one in taken if moment is None or one.end <= moment]
+    if not usable:
+        before = "" if moment is None else f" from before {shown(moment)}"
+        raise Refused(f"{name} has no snapshot{before}", hint="`pgstead backups` lists them all")
+    return usable[-1]
+
+
+def _changes_since(session: Session, cluster: EtcdCluster, chosen: Snapshot) -> int | None:
+    """How many changes came after the snapshot; None if etcd is silent, or was restored since."""
+    with suppress(ClientError):
+        endpoints = serving(cluster).endpoints
+        client = as_root(cluster, session.materials.server_passwords, endpoints=endpoints)
+        changes = client.status().revision - max(chosen.revision, 1)  # an empty etcd begins at 1
+        return changes if 0 <= changes < RAISE // 2 else None
+    return None
+
+
+# -- the steps ---------------------------------------------------------------------------------
+
+
+def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterator[Step]:
+    if not planned.prepared:
+        yield Step("note what is about to be done", partial(_write, session, planned))
+        title = f"unpack the snapshot of {shown(planned.taken)} on every member"
+        yield Step(title, partial(_prepare, session, cluster, planned))
+        ready = replace(planned, prepared=True)
+        yield Step("note that it is there", partial(_write, session, ready))
+    yield Step(
+        f"restart etcd cluster {cluster.name} with it", partial(_swap, session, cluster, planned)
+    )
+    for resource in session.desired:
+        if resource.address == cluster.address:
+            yield from session.providers[resource.kind].update(resource, {})
+    title = "forget who led Patroni clusters at that time"
+    yield Step(title, partial(_forget_leaders, session, cluster))
+    yield Step("clear alarms of that time", partial(_clear_alarms, session, cluster))
+    yield Step("check what etcd says", partial(_check, session, cluster, planned))
+    yield Step("note that it is done", partial(session.restoring_etcd.unlink, missing_ok=True))
+
+
+def _on(machines: Collection[str], work: Callable[[str], object]) -> None:
+    """On all of them at once: etcd does not serve before most of its members are there."""
+    together(work, {one: one for one in machines})
+
+
+def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
+    """Lay the new data beside the old; etcd's tool checks the snapshot's checksum."""
+    members = cluster.members.values()
+    raised = (f"--bump-revision={RAISE}", "--mark-compacted") if planned.raises else ()
+
+    def work(machine: str) -> None:
+        member = cluster.members[machine]
+        options = (
+            f"--name={member.name}",
+            f"--initial-cluster={','.join(f'{m.name}={peer_url(m)}' for m in members)}",
+            f"--initial-cluster-token={planned.token}",
+            f"--initial-advertise-peer-urls={peer_url(member)}",
+            *raised,
+        )
+        words = ("prepare", planned.snapshot, planned.stamp, *options)
+        call(session, machine, *words, seconds=LONGEST)
+
+    try:
+        with waiting_for("the snapshot to be unpacked", LONGEST):
+            _on(cluster.members, work)
+    except (NotReady, PlatformError) as error:
+        _back(session, cluster, planned)
+        raise NotReady(
+            f"the snapshot of {shown(planned.taken)} cannot be restored, so nothing was stopped:"
+            f" {error.message}",
+            hint="`pgstead backups` lists the others",
+        ) from error
+
+
+def _back(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
+    words = ("back", planned.stamp, f"{KEPT}{planned.stamp}")
+    _on(cluster.members, lambda machine: call(session, machine, *words, seconds=LONGEST))
+    session.restoring_etcd.unlink(missing_ok=True)
+
+
+def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
+    """Restart all members with the new data; with the former, where they do not serve with it."""
+    words = ("swap", planned.stamp, f"{KEPT}{planned.stamp}")
+    try:
+        _stop_all(session, cluster)
+        _on(cluster.members, lambda machine: call(session, machine, *words))
+        _start_all(session, cluster)
+    except (NotReady, PlatformError) as error:
+        _stop_all(session, cluster)
+        _back(session, cluster, planned)
+        _start_all(session, cluster)
+        raise NotReady(
+            f"etcd cluster {cluster.name} was not restored, and serves as before: {error.message}",
+            hint="see `pgstead logs`",
+        ) from error
+
+
+def _stop_all(session: Session, cluster: EtcdCluster) -> None:
+    """Stop the leader last: it would wait seconds for a successor that stops as well."""
+
+    def stop(machine: str) -> None:
+        stop_servers(session, machine, "etcd", SERVICE)
+
+    leader = ""
+    with suppress(ClientError):
+        leader = next((name for name, role in roles(cluster).items() if role == "leader"), "")
+    _on(set(cluster.members) - {leader}, stop)
+    _on({leader} - {""}, stop)
+
+
+def _start_all(session: Session, cluster: EtcdCluster) -> None:
+    _on(cluster.members, lambda machine: start_servers(session, machine, "etcd", SERVICE))
+    client = cluster.client()
+    places = [(member.address, member.client_port) for member in cluster.members.values()]
+    wait(
+        lambda: all(client.health(*place).serves for place in places),
+        deadline=SERVES,
+        what=f"all members of etcd cluster {cluster.name} to serve",
+        error=lambda: "; ".join(filter(None, (client.health(*place).reason for place in places))),
+    )
+
+
+def _clear_alarms(session: Session, cluster: EtcdCluster) -> None:
+    """They are part of a snapshot; where one still has its reason, etcd raises it again."""
+    client = as_root(cluster, session.materials.server_passwords)
+    for alarm in alarms(client):
+        disarm(client, alarm)
+
+
+def _check(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
+    """Whether every member has the snapshot's keys, and they are the members of the cluster."""
+    client = as_root(cluster, session.materials.server_passwords)
+    names = {member.name for member in client.members()}
+    expected = planned.revision + (RAISE if planned.raises else 0)
+    behind = [
+        name
+        for name, member in cluster.members.items()
+        if client.at(member.address, member.client_port).status().revision < expected
+    ]
+    if behind or names != {member.name for member in cluster.members.values()}:
+        raise PgsteadError(
+            f"etcd cluster {cluster.name} has the members {', '.join(sorted(names))}, and"
+            f" {', '.join(behind) or 'none'} lack changes of the snapshot",
+            hint="`pgstead etcd restore` tries again",
+        )

@@ -1,0 +1,299 @@
+"""Take a host out of service, to reboot it or work on it, and take it back.
+
+The state notes which hosts are in maintenance, so that other commands leave their machines stopped.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from itertools import chain
+from pathlib import Path
+
+from pgstead.clusters import etcd_membership, patroni_steps, patroni_view, rolling
+from pgstead.clusters.deciding import decided
+from pgstead.clusters.etcd_view import glance, look, peer_url
+from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, layers
+from pgstead.engine.resource import Step, Steps
+from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
+from pgstead.operations.power import started
+from pgstead.operations.recording import run_steps
+from pgstead.operations.session import Session, open_session
+from pgstead.operations.stopping import Tell, nobody
+from pgstead.platforms.base import HasHosts, Platform
+from pgstead.waiting import wait
+
+BOOT_SECONDS = 1800.0
+"""For a host to boot: large servers test their memory first."""
+
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+HINT = "see `pgstead status`; to accept an interruption, use `pgstead stop MACHINE`"
+
+
+@dataclass(frozen=True, slots=True)
+class Resting:
+    """What is to be stopped on a host; `leads` are those machines whose Patroni leads now."""
+
+    host: str
+    machines: tuple[str, ...]
+    leads: tuple[str, ...]
+
+
+def begin(
+    file: Path,
+    host: str,
+    *,
+    reboot: bool = False,
+    accept: Callable[[Resting], bool],
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+) -> Resting | None:
+    """Hand over a host's roles and stop its machines; None if the user declined.
+
+    With `reboot`, also reboot it and take it back. Every step can be repeated. Raises `Refused` if
+    the others cannot do without the host, and `NotReady` if they do not get healthy.
+    """
+    with open_session(file, command="maintenance") as session:
+        platform, machines = _on(session, host)
+        if others := session.state.maintenance().keys() - {host}:
+            raise Refused(
+                f"host {min(others)} is in maintenance, so {host} has to stay",
+                hint=f"first take it back: `pgstead maintenance {file} {min(others)} --end`",
+            )
+        if reboot and platform.boot_of(host) == BOOT_ID.read_text().strip():
+            raise Refused(
+                f"pgstead runs on {host} itself, and would end with it",
+                hint=f"run `pgstead maintenance {file} {host}`, reboot, then run it with --end",
+            )
+        groups = group(session.machines, session.materials.server_passwords)
+        _check(groups, machines)
+        planned = Resting(host, machines, _leading(groups, machines))
+        if not accept(planned):
+            return None
+        steps = _stop(session, groups, host, machines)
+        if reboot:
+            steps = chain(
+                steps,
+                _reboot(session, platform, host),
+                _take_back(session, platform, host, machines),
+            )
+        _run(session, host, steps, say=say, tell=tell, again="--reboot" if reboot else "")
+        return planned
+
+
+def end(
+    file: Path, host: str, *, say: Callable[[str], None], tell: Tell = nobody
+) -> tuple[str, ...]:
+    """Wait until a host answers, and start its machines; gives their names.
+
+    Raises `NotReady` if it does not answer, or its machines do not get healthy.
+    """
+    with open_session(file, command="maintenance") as session:
+        platform, machines = _on(session, host)
+        steps = _take_back(session, platform, host, machines)
+        _run(session, host, steps, say=say, tell=tell, again="--end")
+        return machines
+
+
+def _on(session: Session, host: str) -> tuple[HasHosts, tuple[str, ...]]:
+    """The platform, and the machines on that host. Raises `SpecError` if there is no such host."""
+    session.must_exist()
+    platform = session.platform
+    if not isinstance(platform, HasHosts):
+        raise SpecError(
+            f"maintenance is for stacks with platform.kind hosts, not {platform.kind}",
+            hint="`pgstead stop MACHINE` and `pgstead start MACHINE` work everywhere",
+        )
+    if host not in platform.hosts:
+        names = ", ".join(platform.hosts)
+        raise SpecError(f"platform.hosts has no host {host}", hint=f"it has {names}")
+    there = platform.machines_on(host)
+    return platform, tuple(one.name for one in session.machines if one.name in there)
+
+
+def _run(
+    session: Session,
+    host: str,
+    steps: Steps,
+    *,
+    say: Callable[[str], None],
+    tell: Tell,
+    again: str,
+) -> None:
+    words = f"pgstead maintenance {session.file} {host} {again}".strip()
+    run_steps(
+        session,
+        "maintenance",
+        f"host.{host}",
+        steps,
+        say=say,
+        message=f"interrupted: some machines on {host} may be running, others not",
+        hint=f"run `{words}` again to continue",
+        tell=tell,
+    )
+
+
+# -- whether the others can do without it
+
+Decide = Callable[[], rolling.Next | etcd_membership.Next]
+
+
+def _decisions(groups: Groups, machines: tuple[str, ...]) -> dict[str, Decide]:
+    """For each machine that its cluster may need: whether it may be stopped."""
+    return {
+        **{
+            name: partial(_etcd, cluster, name)
+            for cluster in groups.etcd.values()
+            for name in cluster.members
+            if name in machines
+        },
+        **{
+            name: partial(_patroni, scope, name)
+            for scope in groups.patroni.values()
+            for name in scope.members
+            if name in machines
+        },
+    }
+
+
+def _etcd(cluster: EtcdCluster, name: str) -> etcd_membership.Next:
+    return etcd_membership.rest(glance(cluster), peer_url(cluster.members[name]))
+
+
+def _patroni(scope: PatroniScope, name: str) -> rolling.Next:
+    return rolling.rest(patroni_view.look(scope), scope.members[name].name)
+
+
+def _check(groups: Groups, machines: tuple[str, ...]) -> None:
+    """Raise `Refused` if waiting would not help."""
+    for name, decide in _decisions(groups, machines).items():
+        decision = decide()
+        if decision.do == "refuse":
+            raise Refused(f"{name} cannot be stopped: {decision.reason}", hint=HINT)
+    if alone := [name for name in machines if name in groups.standalone]:
+        raise Refused(f"{alone[0]} cannot be stopped: no other server has its data", hint=HINT)
+
+
+def _leading(groups: Groups, machines: tuple[str, ...]) -> tuple[str, ...]:
+    leaders = {
+        scope.machine_of(patroni_view.leader(scope) or "") for scope in groups.patroni.values()
+    }
+    return tuple(name for name in machines if name in leaders)
+
+
+# -- steps
+
+
+def _stop(session: Session, groups: Groups, host: str, machines: tuple[str, ...]) -> Steps:
+    """Load balancers first, so that their clients reconnect just before the leader changes."""
+    for name, decide in _decisions(groups, machines).items():
+        yield from decided(decide, what=f"stopping {name}", hint=HINT)
+    yield Step(f"note that {host} is in maintenance", partial(_note, session, host))
+    for layer in reversed(layers(groups.machines[name] for name in machines)):
+        for scope in groups.patroni.values():
+            for name in scope.members.keys() & set(layer):
+                yield from patroni_steps.make_rest(scope, scope.members[name].name)
+        for name in layer:
+            etcd = next((one for one in groups.etcd.values() if name in one.members), None)
+            work = partial(session.platform.stop, name)
+            if etcd is not None:
+                work = partial(_stop_etcd, session.platform, etcd, name)
+            yield Step(f"stop {name}", work)
+
+
+def _stop_etcd(platform: Platform, cluster: EtcdCluster, name: str) -> None:
+    """Hand over its leadership, then end it at once.
+
+    While etcd shuts down it gives answers that make Patroni's leader step down (patroni#3118);
+    Patroni only tries another member if there is no answer at all. Nothing is lost: etcd writes to
+    disk what it confirms.
+    """
+    member = cluster.members[name]
+    with suppress(ClientError):
+        view, client = look(cluster), cluster.client().at(member.address, member.client_port)
+        seat = view.seat(peer_url(member)) if view else None
+        if view and seat and client.status().leader == seat.id:
+            client.move_leader(next(one.id for one in view.voters if one.id != seat.id))
+    breaking = platform.breaking()
+    running = [one.identity for one in breaking.processes(name)]
+    breaking.signal(name, running, signal.SIGKILL)
+    platform.stop(name)
+
+
+def _note(session: Session, host: str) -> None:
+    now = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+    noted = session.state.maintenance()
+    session.state.note_maintenance({host: {"since": now}, **noted})
+
+
+def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
+    """The boot that ends is noted: a repeated command does not reboot the host once more."""
+
+    def reboot() -> None:
+        noted = session.state.maintenance()
+        before = noted[host].get("boot")
+        try:
+            now = platform.boot_of(host)
+        except PlatformError:
+            if before is None:
+                raise
+            return  # it is rebooting already
+        if before in (None, now):
+            session.state.note_maintenance({**noted, host: {**noted[host], "boot": now}})
+            platform.reboot(host)
+
+    def is_back(boot: str) -> bool:
+        return boot != session.state.maintenance()[host].get("boot")
+
+    yield Step(f"reboot {host}", reboot)
+    what = f"{host} to boot"
+    yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what, is_back))
+
+
+def _take_back(session: Session, platform: HasHosts, host: str, machines: tuple[str, ...]) -> Steps:
+    """From the first start on, other commands may repair what does not start."""
+    what = f"{host} to answer"
+    yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what))
+    noted = session.state.maintenance()
+    noted.pop(host, None)
+    title = f"note that {host} is back"
+    yield Step(title, partial(session.state.note_maintenance, noted))
+    _must_be_there(session, host, machines)
+    yield Step(f"start {', '.join(machines)}", partial(started, session, machines))
+
+
+def _must_be_there(session: Session, host: str, machines: tuple[str, ...]) -> None:
+    recorded = session.state.recorded()
+    targets = {address: recorded[address] for address in (f"machine.{name}" for name in machines)}
+    seen = session.platform.observe(targets, session.materials.digest)
+    if lost := [address for address, one in seen.items() if one is None]:
+        raise NotReady(
+            f"{', '.join(lost)} is no longer on {host}; was it reinstalled?",
+            hint=f"`pgstead up {session.file}` sets it up again",
+        )
+
+
+def _wait_answers(
+    platform: HasHosts, host: str, what: str, enough: Callable[[str], bool] = bool
+) -> None:
+    """Wait until the host is at a boot that is `enough`."""
+    reasons: list[str] = []
+
+    def look() -> bool:
+        try:
+            return enough(platform.boot_of(host))
+        except PlatformError as error:
+            reasons[:] = [error.message]
+            return False
+
+    wait(
+        look,
+        deadline=BOOT_SECONDS,
+        what=what,
+        error=lambda: next(iter(reasons), None),
+        interval=(1.0, 2.0),
+    )

@@ -1,0 +1,152 @@
+"""A stack's metrics: what they are now, and what Prometheus needs to collect them."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import yaml
+
+from pgstead.clients.http import Https
+from pgstead.errors import ClientError, SpecError
+from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
+from pgstead.monitoring.pages import merged
+from pgstead.operations.connect import write_private
+from pgstead.spec.expansion import METRICS_PASSWORD
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from pgstead.operations.session import Session
+
+SECONDS = 15.0
+"""How long a server may take for its page; PostgreSQL's counts everything that it has."""
+
+INTERVAL = "15s"
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A server's metrics. `job` is the kind of server, `instance` its machine."""
+
+    job: str
+    instance: str
+    path: str
+    balancer: LoadBalancer
+
+
+def pages(session: Session) -> tuple[Page, ...]:
+    """All pages of the stack. Raises `SpecError` if it serves none.
+
+    Each load balancer serves those of all members. They are asked for through different ones, so
+    that one that is down hides no more than necessary: on hosts, those of its own host.
+    """
+    found = [one.membership for one in session.machines]
+    balancers = [one for one in found if isinstance(one, LoadBalancer) and one.metrics_port]
+    if not balancers:
+        raise SpecError(
+            f"the stack {session.stack.name} serves no metrics",
+            hint=f"add `metrics: {{}}` to cluster.load_balancer in {session.file}, and run"
+            " `pgstead up`",
+        )
+    return tuple(_pages(balancers))
+
+
+def _pages(balancers: list[LoadBalancer]) -> Iterator[Page]:
+    for one in balancers:
+        yield Page("haproxy", one.name, "/haproxy", one)
+    places: dict[str, int] = {}
+    for page in dict.fromkeys(page for one in balancers for page in one.metrics_pages):
+        job, _, instance = page.partition("/")
+        places[job] = places.get(job, -1) + 1
+        serving = [one for one in balancers if page in one.metrics_pages]
+        yield Page(job, instance, f"/{page}", serving[places[job] % len(serving)])
+
+
+def current(session: Session, tell: Callable[[str], None]) -> str:
+    """All metrics as they are now, in Prometheus's text format, with the labels that it adds.
+
+    `up` is 0 for a server that does not answer; `tell` gets the reason. Raises `ClientError` if
+    none does.
+    """
+    session.must_exist()
+    wanted = pages(session)
+    login = f"{METRICS_USER}:{session.materials.password(METRICS_PASSWORD)}"
+    headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
+
+    def ask(page: Page) -> str | ClientError:
+        there = page.balancer
+        try:
+            server = Https(there.address, there.metrics_port or 0, there.operator, SECONDS)
+            answer = server.ask("GET", page.path, headers=headers)
+            return answer.text if answer.ok else answer.error()
+        except ClientError as error:
+            return error
+
+    with ThreadPoolExecutor(len(wanted)) as pool:
+        answers = list(zip(wanted, pool.map(ask, wanted), strict=True))
+    failed = [(page, said) for page, said in answers if isinstance(said, ClientError)]
+    if len(failed) == len(wanted):
+        words = f"no load balancer serves metrics: {failed[0][1].message}"
+        raise ClientError(words, hint=f"`pgstead up {session.file}` repairs this")
+    for page, error in failed:
+        tell(f"{page.instance}: no metrics of {page.job}: {error.message}")
+    up = "# TYPE up gauge\nup {}\n"
+    return merged(
+        (
+            {"job": page.job, "instance": page.instance, "stack": session.stack.name},
+            up.format(0) if isinstance(said, ClientError) else up.format(1) + said,
+        )
+        for page, said in answers
+    )
+
+
+def scrape_configuration(session: Session) -> str:
+    """Prometheus's configuration for the stack.
+
+    Writes the password and the authority's certificate beside the state, since it names them.
+    """
+    wanted = pages(session)
+    folder = session.client_folder.absolute()
+    authority, password = folder / "ca.crt", folder / "metrics.password"
+    write_private(authority, _authority(session))
+    write_private(password, session.materials.password(METRICS_PASSWORD))
+    job = {
+        "job_name": session.stack.name,
+        "scheme": "https",
+        "scrape_interval": INTERVAL,
+        "scrape_timeout": INTERVAL,
+        "tls_config": {"ca_file": str(authority)},
+        "basic_auth": {"username": METRICS_USER, "password_file": str(password)},
+        "static_configs": [
+            {
+                "targets": [f"{page.balancer.address}:{page.balancer.metrics_port}"],
+                "labels": {
+                    "__metrics_path__": page.path,
+                    "job": page.job,
+                    "instance": page.instance,
+                    "stack": session.stack.name,
+                    "load_balancer": page.balancer.name,
+                },
+            }
+            for page in wanted
+        ],
+    }
+    return _about(authority, password) + yaml.safe_dump({"scrape_configs": [job]}, sort_keys=False)
+
+
+def _authority(session: Session) -> str:
+    members = (one.membership for one in session.machines)
+    return next(one.operator.ca for one in members if isinstance(one, PatroniMember))
+
+
+def _about(authority: Path, password: Path) -> str:
+    return (
+        "# For prometheus.yml. Prometheus has to be able to read these two files: copy them to a\n"
+        "# place where it can, and change the paths below.\n"
+        f"#   {authority}\n"
+        f"#   {password}\n"
+    )

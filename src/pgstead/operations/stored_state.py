@@ -1,0 +1,160 @@
+"""The stack's state, kept beside its backups: with it, everything comes back after a total loss.
+
+It is encrypted with a passphrase that no server knows, unlike that of the backups.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from pgstead.engine.export import SHORTEST_PASSPHRASE, export_state
+from pgstead.engine.snapshot import take_snapshot
+from pgstead.engine.vault import Vault
+from pgstead.errors import MissingSoftware, PgsteadError, SpecError, StateError
+from pgstead.machine import File
+from pgstead.modules.parts.pgbackrest import NOTES, STATE, reading
+from pgstead.operations.backup import Target, call, leading, servers
+from pgstead.operations.session import RECOVERY, Session, open_session
+from pgstead.platforms.local.files import read_file, write_file
+from pgstead.run import run
+from pgstead.spec.stack import Stack
+
+STORED = "stored-state"
+"""The file, in the stack's folder, with a digest of what was stored last."""
+
+
+TOLD = "If everything here is lost, the backups and one passphrase bring it back. Keep it elsewhere"
+
+
+def store(session: Session) -> tuple[str, ...]:
+    """Store the state if it has changed; gives what the user should know, in sentences."""
+    if session.stack.backup is None or session.platform.kind == "memory":
+        return ()
+    # Without a PostgreSQL there is no machine to store it; or its data is still to come.
+    chosen = servers(session)
+    if not chosen or session.filling.exists():
+        return ()
+    note = session.client_folder / STORED
+    before = read_file(note)
+    if before == _digest(session):
+        return ()
+    try:
+        for target in chosen:
+            session.materials.remember(f"system/{target.name}", system_of(session, target))
+        session.materials.save()
+        _put(session, leading(chosen[0]))
+    except PgsteadError as error:
+        words = f"The state was not stored beside the backups: {error.message}."
+        return (f"{words} The next `up` tries again.",)
+    write_file(note, _digest(session))
+    if before is not None or RECOVERY in session.stack.passwords:
+        return ()
+    return (f"{TOLD}: `pgstead state passphrase {session.file}`",)
+
+
+def system_of(session: Session, target: Target) -> str:
+    """The identifier of the target's data, under which its backups are."""
+    machine = leading(target)
+    call(session, machine, "state")  # which notes it
+    return (session.platform.reach(machine).read(f"{NOTES}/stanza") or "").strip()
+
+
+def _digest(session: Session) -> str:
+    content = take_snapshot(session.state, Vault(session.state).load()) | {"applies": []}
+    return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
+
+
+def _put(session: Session, machine: str) -> None:
+    passphrase = session.materials.password(RECOVERY)
+    if len(passphrase) < SHORTEST_PASSPHRASE:
+        raise SpecError(f"passwords.{RECOVERY} is shorter than {SHORTEST_PASSPHRASE} characters")
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder) / STATE
+        export_state(session.state, file, passphrase=passphrase)
+        text = file.read_text(encoding="utf-8")
+    pushed = File(f"{NOTES}/{STATE}", text, mode=0o600, owner="postgres", secret=True)
+    session.platform.reach(machine).push(pushed)
+    call(session, machine, "keep", STATE)
+
+
+def passphrase(file: Path) -> str:
+    """What the stored state is encrypted with. Raises `StateError` if none was stored yet."""
+    with open_session(file) as session:
+        session.must_exist()
+        if session.stack.backup is None:
+            raise SpecError(
+                f"the stack {session.stack.name} has no backups, and so no passphrase for them",
+                hint="`pgstead state export` takes a passphrase of yours",
+            )
+        found = session.materials.password(RECOVERY)
+        if f"password/{RECOVERY}" in session.materials.made():
+            raise StateError("there is no passphrase yet", hint=f"run `pgstead up {file}`")
+        return found
+
+
+def fetch(stack: Stack, place: str, target: Path) -> Path | None:
+    """Copy the newest stored state of that stack from a repository to `target`.
+
+    `place` is a folder, or `s3://` and the stack file's bucket. Gives the folder that the state was
+    in; None for a bucket. Raises `StateError` if there is none, `SpecError` for another bucket.
+    """
+    if place.startswith("s3://"):
+        _fetch_from_bucket(stack, place, target)
+        return None
+    found = sorted(_in_folder(stack, Path(place).expanduser()), key=lambda one: one.stat().st_mtime)
+    if not found:
+        raise _missing(stack, place)
+    try:
+        target.write_bytes(found[-1].read_bytes())
+    except OSError as error:
+        raise StateError(f"cannot read {found[-1]}: {error.strerror}") from error
+    return found[-1].parent.absolute()
+
+
+def _in_folder(stack: Stack, folder: Path) -> Iterator[Path]:
+    """The folder may be the stack's own, the repository, or what the local platform keeps it in."""
+    for pattern in ("", "backups/", f"{stack.name}-*/", f"{stack.name}-*/backups/"):
+        yield from (one for one in folder.glob(f"{pattern}{STATE}") if one.is_file())
+
+
+def _fetch_from_bucket(stack: Stack, place: str, target: Path) -> None:
+    repository = stack.backup.repository if stack.backup else None
+    s3 = repository.s3 if repository else None
+    if s3 is None or place.removeprefix("s3://").rstrip("/") != s3.bucket:
+        raise SpecError(
+            f"{place} is not the stack file's bucket",
+            hint="name the bucket, its server and its keys in backup.repository.s3",
+        )
+    with tempfile.TemporaryDirectory() as folder:
+        configuration = Path(folder) / "pgbackrest.conf"
+        write_file(configuration, reading(s3, Path(folder)))
+
+        def ask(*words: str) -> str:
+            command = ("pgbackrest", f"--config={configuration}", *words)
+            return run(command, timeout=120.0).stdout
+
+        try:
+            there = json.loads(ask("--output=json", "repo-ls"))
+            found: dict[str, float] = {}
+            for name in there:
+                if name.startswith(f"{stack.name}-"):
+                    inside = json.loads(ask("--output=json", "repo-ls", name))
+                    if STATE in inside:
+                        found[name] = inside[STATE]["time"]
+            if not found:
+                raise _missing(stack, place)
+            newest = max(found, key=lambda name: found[name])
+            write_file(target, ask("repo-get", f"{newest}/{STATE}"))
+        except MissingSoftware as error:
+            raise MissingSoftware(error.message, hint="apt-get install pgbackrest") from None
+
+
+def _missing(stack: Stack, place: str) -> StateError:
+    return StateError(
+        f"no state of a stack called {stack.name} is stored in {place}",
+        hint="name the folder of the repository, or `s3://` and its bucket",
+    )

@@ -1,0 +1,298 @@
+"""Bring in newer versions of the servers' packages, one machine at a time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from pathlib import Path
+
+from pgstead.clusters import condition, patroni_steps, upgrading, versions
+from pgstead.clusters.deciding import decided
+from pgstead.clusters.groups import Groups, group, those_made
+from pgstead.clusters.machines import MachineProvider
+from pgstead.clusters.upgrading import Do, Kind, Next, Server
+from pgstead.clusters.versions import HAPROXY, PATRONI, Program
+from pgstead.engine.resource import Step, Steps
+from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
+from pgstead.machine import Machine
+from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.operations.recording import run_steps
+from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.status import look
+from pgstead.operations.stopping import Tell, nobody, stoppable
+from pgstead.platforms.guests import packages
+from pgstead.spec.hosts import HostsPlatform
+from pgstead.waiting import wait
+
+SECONDS = 60.0
+"""For machines to tell the versions of their packages."""
+
+RELOAD_SECONDS = 60.0
+
+KINDS = {
+    LoadBalancer: (Kind.LOAD_BALANCER, "haproxy"),
+    EtcdMember: (Kind.ETCD, "etcd"),
+    PatroniMember: (Kind.POSTGRESQL, "patroni"),
+    StandaloneServer: (Kind.POSTGRESQL, "postgres"),
+}
+"""What each membership is in the order of upgrades, and its service."""
+
+
+@dataclass(frozen=True, slots=True)
+class Upgraded:
+    """What was done. `left` are sentences: what is still older than what can be had, and why."""
+
+    machines: tuple[str, ...]
+    seconds: float
+    left: tuple[str, ...]
+
+
+def upgrade_packages(
+    file: Path,
+    *,
+    accept: Callable[[tuple[str, ...]], bool],
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+) -> Upgraded | None:
+    """Install what is newer and restart what runs an older version; None if the user declined.
+
+    `accept` gets a sentence for each version that is brought in; `say` gets each step's title.
+    Nothing is changed if a source of packages does not answer (`PlatformError`). If a server does
+    not come back, `NotReady` says what to do, and no other one is touched.
+    """
+    with open_session(file, command=UPGRADE) as session:
+        session.must_exist()
+        session.must_be_finished("upgrade --packages")
+        work = _Upgrade(session)
+        stopping = {
+            "message": "interrupted: some servers may run newer versions than others",
+            "hint": f"run `pgstead upgrade --packages {file}` again to continue",
+        }
+        stoppable(lambda: work.ask_sources(say), **stopping, tell=tell)
+        seen = work.programs()
+        behind = {name: [p for p in found if p.is_behind] for name, found in seen.items()}
+        if not any(behind.values()):
+            return Upgraded((), 0.0, versions.sentences(seen))
+        if not accept(versions.sentences(behind)):
+            return None
+        began = time.monotonic()
+        run_steps(session, UPGRADE, "packages", work.steps(), say=say, **stopping, tell=tell)
+        left = versions.sentences(work.programs())
+        return Upgraded(tuple(work.done), time.monotonic() - began, left)
+
+
+@dataclass
+class _Upgrade:
+    """One run; `patroni` is what pip can install, by machine, and `done` the upgraded machines."""
+
+    session: Session
+    patroni: dict[str, str] = field(default_factory=dict)
+    done: list[str] = field(default_factory=list)
+
+    @cached_property
+    def machines(self) -> dict[str, Machine]:
+        """The machines with a server, as far as they were made."""
+        session = self.session
+        made = those_made((one.name for one in session.machines), session.state.recorded())
+        kinds = tuple(KINDS)
+        return {
+            one.name: one
+            for one in session.machines
+            if one.name in made and isinstance(one.membership, kinds)
+        }
+
+    @cached_property
+    def groups(self) -> Groups:
+        return group(self.machines.values(), self.session.materials.server_passwords)
+
+    @property
+    def proxy(self) -> str | None:
+        settings = self.session.stack.platform
+        return settings.http_proxy if isinstance(settings, HostsPlatform) else None
+
+    def ask_sources(self, say: Callable[[str], None]) -> None:
+        """Have each system get new lists of packages, and pip look for a newer Patroni."""
+        platform = self.session.platform
+        if platform.kind in ("local", "memory"):
+            return
+        say("get new lists of packages")
+        errors: dict[str, None] = {}
+
+        def lists(machine: str) -> None:
+            try:
+                packages.update_lists(platform.reach(machine), self._system(machine), self.proxy)
+            except PgsteadError as error:
+                errors[error.message] = None
+
+        def newest(machine: str, venv: str) -> None:
+            try:
+                reach = platform.reach(machine)
+                if found := packages.newest_patroni(reach, machine, venv, self.proxy):
+                    self.patroni[machine] = found
+            except PgsteadError as error:
+                errors[error.message] = None
+
+        systems = {one.address: name for name, one in self.machines.items()}
+        venvs = {
+            name: one.venv for name, found in self.programs().items() for one in found if one.venv
+        }
+        with ThreadPoolExecutor(len(systems) + len(venvs)) as pool:
+            list(pool.map(lists, systems.values()))
+            list(pool.map(newest, venvs, venvs.values()))
+        if errors:
+            raise PlatformError(
+                "not all sources of packages answer, so nothing was changed:\n  "
+                + "\n  ".join(errors),
+                hint="correct or remove the source on that machine, or try again later",
+            )
+
+    def _system(self, machine: str) -> str:
+        """The name of the system that the machine's packages are on."""
+        settings, address = self.session.stack.platform, self.machines[machine].address
+        hosts = settings.hosts if isinstance(settings, HostsPlatform) else {}
+        return next((name for name, one in hosts.items() if one.address == address), machine)
+
+    def programs(self) -> dict[str, tuple[Program, ...]]:
+        """The programs of all machines. Raises `NotReady` if one does not tell."""
+        local = self.session.facts.versions if self.session.platform.kind == "local" else {}
+        machines = self.machines.values()
+        seen = versions.look(self.session.platform, machines, local, seconds=SECONDS)
+        silent = [one.name for one in machines if versions.has_programs(one)]
+        if missing := [name for name in silent if name not in seen]:
+            raise NotReady(
+                f"no versions of packages could be read on: {', '.join(missing)}",
+                hint="`pgstead status` shows whether these machines answer",
+            )
+        return {name: tuple(self._with_patroni(name, found)) for name, found in seen.items()}
+
+    def _with_patroni(self, machine: str, found: tuple[Program, ...]) -> list[Program]:
+        newest = self.patroni.get(machine)
+        return [
+            replace(one, available=newest)
+            if one.name == PATRONI and one.venv and versions.is_newer(newest, one.installed)
+            else one
+            for one in found
+        ]
+
+    def steps(self) -> Steps:
+        """Steps until no server is behind."""
+        while True:
+            seen: dict[str, tuple[Program, ...]] = {}
+            following = yield from decided(
+                partial(self._decide, seen),
+                what="all servers to serve",
+                hint="see `pgstead status`",
+            )
+            if following.do is Do.DONE:
+                return
+            name = following.machine
+            behind = [one for one in seen[name] if one.is_behind]
+            if name in self.done:
+                raise NotReady(
+                    f"{'; '.join(versions.sentences({name: behind}))}, also after its upgrade",
+                    hint=f"`pgstead logs {self.session.file} {name}` may show why",
+                )
+            yield from self._upgrade(self.machines[name], behind)
+            self.done.append(name)
+
+    def _decide(self, seen: dict[str, tuple[Program, ...]]) -> Next:
+        """What is next; `seen` gets the versions that this is based on."""
+        seen.clear()
+        seen.update(self.programs())
+        status = {
+            one.machine: one for one in look(self.session, self.groups, conditions=False).members
+        }
+        return upgrading.following(
+            [
+                Server(
+                    name,
+                    KINDS[type(machine.membership)][0],
+                    behind=any(one.is_behind for one in seen.get(name, ())),
+                    serving=status[name].healthy,
+                    leader=status[name].role.endswith("leader"),
+                )
+                for name, machine in self.machines.items()
+            ]
+        )
+
+    def _upgrade(self, machine: Machine, behind: list[Program]) -> Steps:
+        """Install what is newer on that machine, and have its server run it."""
+        platform, name = self.session.platform, machine.name
+        new = [one for one in behind if one.can_be_had]
+        if new:
+            what = ", ".join(f"{one.name} {one.available}" for one in new)
+            yield Step(f"install {what} on {name}", partial(self._install, name, new))
+        service = KINDS[type(machine.membership)][1]
+        if behind[0].name == HAPROXY and platform.kind != "local":
+            # Its master starts itself again from the new program, and keeps the connections.
+            reload = partial(self._reload, machine, service)
+            yield Step(f"reload {service} of {name}", self._explained(machine, behind, reload))
+            return
+        provider = self.session.providers["machine"]
+        assert isinstance(provider, MachineProvider)  # noqa: S101 - memory has no programs
+        begun = False
+
+        def restart() -> Steps:
+            nonlocal begun
+            begun = True
+            yield Step(f"restart {service} of {name}", partial(platform.restart, name, service))
+            if isinstance(machine.membership, PatroniMember):
+                yield Step(f"wait until {name} is back", partial(self._wait_back, machine))
+
+        for step in provider.disturbed(name, restart()):
+            run = self._explained(machine, behind, step.run) if begun else step.run
+            yield replace(step, run=run)
+
+    def _install(self, name: str, new: list[Program]) -> None:
+        reach = self.session.platform.reach(name)
+        for one in new:
+            if one.venv and one.available:
+                packages.upgrade_patroni(reach, name, one.venv, one.available, self.proxy)
+        if names := [package for one in new if not one.venv for package in one.packages]:
+            packages.upgrade(reach, name, names, self.proxy)
+
+    def _reload(self, machine: Machine, service: str) -> None:
+        """Reload a service, and wait until the installed version answers."""
+        platform, name = self.session.platform, machine.name
+        done = platform.reach(name).run(("systemctl", "reload", service), timeout=60.0)
+        if done.code != 0:
+            raise PlatformError(f"systemctl reload {service}: {done.stderr.strip()}")
+
+        def is_new() -> bool:
+            seen = versions.look(platform, [machine], {}, seconds=SECONDS).get(name, ())
+            return bool(seen) and all(one.runs and not one.needs_restart for one in seen)
+
+        wait(is_new, deadline=RELOAD_SECONDS, what=f"the new {service} of {name}")
+
+    def _wait_back(self, machine: Machine) -> None:
+        member = machine.membership
+        assert isinstance(member, PatroniMember)  # noqa: S101 - the caller looked
+        words = partial(condition.last_words, self.session.platform, [machine.name])
+        patroni_steps.wait_back(self.groups.patroni[member.scope], member.name, words)
+
+    def _explained(
+        self, machine: Machine, behind: list[Program], run: Callable[[], None]
+    ) -> Callable[[], None]:
+        """The same work; if the server does not come back, the error says what to do."""
+
+        def explained() -> None:
+            try:
+                run()
+            except Interrupted:
+                raise
+            except PgsteadError as error:
+                newest = ", ".join(f"{one.name} {one.newest}" for one in behind)
+                former = ", ".join(f"{one.name} {one.runs or one.installed}" for one in behind)
+                file, name = self.session.file, machine.name
+                raise NotReady(
+                    f"{name} does not come back with {newest}: {error.message};"
+                    " no other server was touched after it",
+                    hint=f"`pgstead logs {file} {name}` shows why. Repair it, or install {former}"
+                    " there again and hold the package (apt-mark hold); then run"
+                    f" `pgstead upgrade --packages {file}` again to continue",
+                ) from error
+
+        return explained

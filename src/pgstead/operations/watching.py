@@ -1,0 +1,256 @@
+"""Look at a stack again and again: one thread looks, any number listen.
+
+`pgstead status --watch` and the console share it.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from pgstead.engine.lock import Holder, holder_of
+from pgstead.errors import PgsteadError
+from pgstead.operations.results import Status
+from pgstead.operations.session import Session, open_session
+from pgstead.operations.status import status
+
+T = TypeVar("T")
+
+EVERY = 0.4
+"""Seconds from one look to the next: a change is seen within half a second."""
+
+SELDOM = 20.0
+"""Seconds between two looks at disks, backups and settings, which take ten times the work."""
+
+AFTER_ERROR = 1.0
+"""Seconds until a stack that could not be looked at is opened again."""
+
+SHORTEST_PAUSE = 0.1
+"""Seconds without work after each look, however long it took."""
+
+OLDEST = 3600.0
+"""Seconds after which the session is opened anew: certificates may be due for renewal."""
+
+LINGER = 3.0
+"""Seconds for which looks go on when nobody listens any more: most come back at once."""
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """What one look at a stack has seen; looks are numbered from 1.
+
+    There is either a `status` or an `error`. `complete` tells that the status also has what takes
+    longer to find out: disks, backups, settings. `changing` is the command that works on the stack.
+    """
+
+    number: int
+    at: datetime
+    status: Status | None = None
+    error: PgsteadError | None = None
+    complete: bool = False
+    changing: Holder | None = None
+
+
+class Slowly(Generic[T]):
+    """Something that takes long to find out: `find` runs in a thread of its own, now and then.
+
+    Where it gives None, what was found before stays.
+    """
+
+    def __init__(self, find: Callable[[], T | None], every: float) -> None:
+        self._find, self._every = find, every
+        self._guard = threading.Lock()
+        self._running = False
+        self._due = 0.0
+        self._found: T | None = None
+
+    @property
+    def known(self) -> T | None:
+        """What was found last, or None so far."""
+        with self._guard:
+            return self._found
+
+    def latest(self) -> T | None:
+        """The same; begins to look again when it is time."""
+        with self._guard:
+            if not self._running and time.monotonic() >= self._due:
+                self._running = True
+                threading.Thread(target=self._run, name="looking slowly", daemon=True).start()
+            return self._found
+
+    def soon(self) -> None:
+        """Look again at the next call of `latest`: something has changed."""
+        with self._guard:
+            self._due = 0.0
+
+    def _run(self) -> None:
+        due = time.monotonic() + self._every
+        with self._guard:
+            self._due = due
+        found = None
+        try:
+            found = self._find()
+        finally:
+            with self._guard:
+                self._found = self._found if found is None else found
+                self._running = False
+
+
+@dataclass
+class _Opened:
+    """An open session, and what it was made from. `known` is the last complete status, if any."""
+
+    session: Session
+    made_from: tuple[object, ...]
+    closing: ExitStack
+    known: Status | None
+    slowly: Slowly[Status] = field(init=False)
+    at: float = field(default_factory=time.monotonic)
+    usable: bool = False
+    """Whether a look has succeeded: one that fails ends the session."""
+
+    def __post_init__(self) -> None:
+        self.slowly = Slowly(self._look, SELDOM)
+
+    def complete(self) -> None:
+        """Find out what a quick look leaves out, if it is time."""
+        self.known = self.slowly.latest() or self.known
+
+    def _look(self) -> Status | None:
+        if self.known and not self.known.whole:
+            self.session.ask_hosts_anew()
+        try:
+            return status(self.session)
+        except Exception:  # noqa: BLE001 - the next quick look tells of it
+            return None
+
+
+class Watcher:
+    """Looks at the stack of a file while somebody listens.
+
+    `notice` gets every look, in the thread that looks.
+    """
+
+    def __init__(self, file: Path, notice: Callable[[Look], None] = lambda _: None) -> None:
+        self.file = file
+        self._notice = notice
+        self._news = threading.Condition()
+        self._latest: Look | None = None
+        self._wanted_until = 0.0
+        self._thread: threading.Thread | None = None
+        self._closed = threading.Event()
+        self._opened: _Opened | None = None
+
+    def after(self, number: int, timeout: float) -> Look | None:
+        """The latest look, once there is one after this number; None if that takes too long.
+
+        Whoever waits here keeps the watcher looking.
+        """
+        with self._news:
+            if self._wanted_until < time.monotonic():
+                self._latest = None  # from before the pause
+            self._wanted_until = time.monotonic() + timeout + LINGER
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._run, name="watching", daemon=True)
+                self._thread.start()
+            self._news.notify_all()
+            self._news.wait_for(lambda: self._newer(number) is not None, timeout)
+            return self._newer(number)
+
+    def _newer(self, number: int) -> Look | None:
+        return self._latest if self._latest and self._latest.number > number else None
+
+    @property
+    def session(self) -> Session | None:
+        """The session of the last look, for questions that take longer; None if there is none."""
+        opened = self._opened
+        return opened.session if opened and opened.usable else None
+
+    def close(self) -> None:
+        """Stop looking, for good."""
+        self._closed.set()
+        with self._news:
+            self._news.notify_all()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _run(self) -> None:
+        number = 0
+        try:
+            while self._wanted():
+                began = time.monotonic()
+                number += 1
+                look = self._look(number)
+                self._notice(look)
+                with self._news:
+                    self._latest = look
+                    self._news.notify_all()
+                every = EVERY if look.error is None else AFTER_ERROR
+                self._closed.wait(max(SHORTEST_PAUSE, every - (time.monotonic() - began)))
+        finally:
+            self._close_session()
+
+    def _wanted(self) -> bool:
+        """Wait until somebody listens; False once the watcher is closed."""
+        with self._news:
+            self._news.wait_for(
+                lambda: self._closed.is_set() or self._wanted_until > time.monotonic()
+            )
+        return not self._closed.is_set()
+
+    def _look(self, number: int) -> Look:
+        try:
+            opened = self._open()
+            earlier = opened.known
+            seen = status(opened.session, conditions=False, earlier=earlier)
+            opened.usable = True
+            opened.complete()  # not before: it would delay the first look
+            return Look(
+                number,
+                datetime.now(UTC),
+                seen,
+                complete=earlier is not None,
+                changing=holder_of(opened.session.state),
+            )
+        except PgsteadError as error:
+            failed = error
+        except Exception as error:  # noqa: BLE001 - the next look may work
+            failed = PgsteadError(f"internal error: {type(error).__name__}: {error}")
+        self._close_session()
+        return Look(number, datetime.now(UTC), error=failed)
+
+    def _open(self) -> _Opened:
+        """The session; another one once the stack file or the state's materials have changed."""
+        file, known = _stamp(self.file), None
+        if self._opened is not None:
+            state = self._opened.session.state
+            young = time.monotonic() - self._opened.at < OLDEST
+            if young and self._opened.made_from == (file, state.version()):
+                return self._opened
+            known = self._opened.known
+            self._close_session()
+        with ExitStack() as closing:
+            session = closing.enter_context(open_session(self.file))
+            made_from = file, session.state.version()
+            self._opened = _Opened(session, made_from, closing.pop_all(), known)
+        return self._opened
+
+    def _close_session(self) -> None:
+        if self._opened is not None:
+            self._opened.closing.close()
+            self._opened = None
+
+
+def _stamp(file: Path) -> tuple[int, ...]:
+    """Differs once the file was written or replaced; empty for one that is not there."""
+    try:
+        found = file.stat()
+    except OSError:
+        return ()
+    return found.st_mtime_ns, found.st_ino, found.st_size

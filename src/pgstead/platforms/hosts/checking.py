@@ -1,0 +1,241 @@
+"""Look at the hosts before anything starts there: what is in the way, and who cannot reach whom.
+
+Only machines that are not there yet are looked at.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from pgstead.errors import PlatformError
+from pgstead.machine import Machine
+from pgstead.platforms.guests.roles import served
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.systems import ANYWHERE, Systems
+
+SECONDS = 60.0
+MEETING_SECONDS = 4
+"""For all connections between the hosts to be made; a firewall that drops packets takes it all."""
+
+DOWNLOADS = ("postgresql-packages", "download-", "pull")
+"""How the names of setup commands begin that download something which is no package."""
+
+PROGRAMS = {
+    "python3": "python3",
+    "systemctl": "systemd",
+    "apt-get": "apt",
+    "ss": "iproute2",
+}
+"""What pgstead needs on a host, with Debian's package."""
+
+
+@dataclass(frozen=True, slots=True)
+class HostReport:
+    """A host's answer: the programs it lacks, and who listens on ports that are wanted.
+
+    `unreachable` are the ports of other hosts that it could not connect to, by their addresses.
+    """
+
+    lacking: tuple[str, ...]
+    listeners: Mapping[int, str]
+    unreachable: Mapping[str, Sequence[int]]
+    has_address: bool = True
+
+
+def refusals(
+    deployment: Deployment, known: Systems, machines: Sequence[Machine]
+) -> Mapping[str, tuple[str, ...]]:
+    """Why new machines cannot be made, by their names: what is wrong, and what to do."""
+    new = [one for one in machines if not deployment.is_there(one)]
+    if not new:
+        return {}
+    ports = ports_of(deployment, machines)
+    wanted = ports_of(deployment, new)
+    looks = look(deployment, ports)
+    found: dict[str, tuple[str, ...]] = {}
+    for machine in new:
+        host = deployment.host_at(machine.address)
+        reasons = (
+            *_reasons(deployment, looks, host, machine, wanted),
+            *_sorting(deployment, known, machines, machine),
+        )
+        if deployment.settings.packages == "push":
+            reasons = (*reasons, *_not_pushed(machine))
+        if reasons:
+            found[machine.name] = reasons
+    return found
+
+
+def _sorting(
+    deployment: Deployment, known: Systems, machines: Sequence[Machine], machine: Machine
+) -> Iterator[str]:
+    """Whether its system sorts by the data's locale as those do that have the data already."""
+    if machine.locale is None or machine.locale in ANYWHERE:
+        return
+    others = [
+        deployment.host_at(one.address)
+        for one in machines
+        if one.locale == machine.locale and deployment.is_there(one)
+    ]
+    host = deployment.host_at(machine.address)
+    if others and (differing := known.differing([host, *others])):
+        yield f"its data is sorted by {machine.locale}, and {differing}"
+
+
+def _not_pushed(machine: Machine) -> Iterator[str]:
+    for one in machine.software.setup:
+        if one.name.startswith(DOWNLOADS):
+            yield (
+                f"its setup downloads software ({one.name}), which platform.packages: push cannot"
+                " bring: choose the distribution's packages"
+            )
+
+
+def _reasons(
+    deployment: Deployment,
+    looks: Mapping[str, HostReport],
+    host: str,
+    machine: Machine,
+    wanted: Mapping[str, Sequence[int]],
+) -> Iterator[str]:
+    own = sorted({port for port, _, _ in served(machine)} & set(wanted[host]))
+    for name in looks[host].lacking:
+        yield f"host {host} has no {name}: apt-get install {PROGRAMS[name]}"
+    if not looks[host].has_address:
+        yield (
+            f"host {host} has no interface with the address {machine.address}: give its own one in"
+            " platform.hosts"
+        )
+    neighbours = [
+        one
+        for one in deployment.machines.values()
+        if one.address == machine.address and one.name != machine.name
+    ]
+    for port in own:
+        for other in neighbours:
+            if port in {taken for taken, _, _ in served(other)}:
+                yield f"{other.name} has port {port} of host {host} too: give one of them another"
+        if port in looks[host].listeners:
+            yield (
+                f"port {port} of host {host} is used by {looks[host].listeners[port]}: stop it, or"
+                " choose another port or host"
+            )
+    for name, seen in looks.items():
+        closed = sorted(set(seen.unreachable.get(machine.address, ())) & set(own))
+        if closed:
+            ports = ", ".join(map(str, closed))
+            yield (
+                f"host {name} cannot reach port {ports} of host {host} ({machine.address}): open"
+                " it in the firewall between them"
+            )
+
+
+def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
+    """The ports that those machines serve, by host."""
+    found: dict[str, set[int]] = {}
+    for machine in machines:
+        mine = found.setdefault(deployment.host_at(machine.address), set())
+        mine.update(port for port, _, _ in served(machine))
+    return {host: sorted(ports) for host, ports in found.items()}
+
+
+def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str, HostReport]:
+    """What those hosts say, each of which tries the ports of the others. Raises `PlatformError`."""
+    addresses = {host: deployment.settings.hosts[host].address for host in ports}
+
+    def ask(host: str) -> HostReport:
+        way = deployment.on_host(deployment.login(host))
+        there = way.run(["sh", "-c", _PROGRAMS, "look", *PROGRAMS], timeout=SECONDS).stdout.split()
+        if there:
+            return HostReport(tuple(there), {}, {})
+        others = {addresses[one]: list(ports[one]) for one in ports if one != host}
+        asked = {
+            "address": addresses[host],
+            "ports": list(ports[host]),
+            "others": others,
+            "seconds": MEETING_SECONDS,
+            "mark": f"/pgstead_{deployment.stack}_",
+        }
+        done = way.run(["python3", "-c", _MEET, json.dumps(asked)], timeout=SECONDS)
+        if done.code != 0:
+            raise PlatformError(f"host {host} cannot be looked at: {done.stderr.strip()}")
+        told = json.loads(done.stdout)
+        listeners = {int(port): str(who) for port, who in told["listeners"].items()}
+        return HostReport((), listeners, told["unreachable"], has_address=told["has_address"])
+
+    with ThreadPoolExecutor(len(ports), thread_name_prefix="look") as pool:
+        return dict(zip(ports, pool.map(ask, ports), strict=True))
+
+
+_PROGRAMS = 'for one; do command -v "$one" >/dev/null || echo "$one"; done'
+
+# All hosts do this at the same time: each listens on its ports, where nobody does yet, and tries
+# those of the others until they answer. It ends early once everybody met everybody.
+_MEET = r"""
+import json, re, socket, subprocess, sys, threading, time
+asked = json.loads(sys.argv[1])
+until = time.monotonic() + asked["seconds"]
+def ours(pid):
+    try:
+        with open(f"/proc/{pid}/cgroup") as file:
+            return asked["mark"] in file.read()
+    except OSError:
+        return False
+def listeners():
+    said = subprocess.run(["ss", "-Hltnp"], stdout=subprocess.PIPE, check=True).stdout.decode()
+    found = {}
+    for line in said.splitlines():
+        place = line.split()[3]
+        address, _, port = place.rpartition(":")
+        address = address.strip("[]").partition("%")[0]
+        if int(port) in asked["ports"] and address in ("*", "0.0.0.0", "::", asked["address"]):
+            who = re.search(r'\("([^"]*)",pid=(\d+)', line)
+            if not (who and ours(who[2])):
+                found[port] = f"{who[1]} (process {who[2]})" if who else "somebody"
+    return found
+there = listeners()
+try:
+    socket.create_server((asked["address"], 0)).close()
+    has_address = True
+except OSError:
+    has_address = False
+inside, met = [], []
+for port in asked["ports"]:
+    try:
+        inside.append(socket.create_server((asked["address"], port)))
+    except OSError:
+        pass
+def accept(server):
+    server.settimeout(0.2)
+    seen = set()
+    while time.monotonic() < until and len(seen) < len(asked["others"]):
+        try:
+            connection, (address, _) = server.accept()
+            connection.close()
+            seen.add(address)
+        except OSError:
+            pass
+def meet(address, port):
+    while time.monotonic() < until:
+        try:
+            socket.create_connection((address, port), 1, (asked["address"], 0)).close()
+            met.append((address, port))
+            return
+        except OSError:
+            time.sleep(0.1)
+work = [threading.Thread(target=accept, args=(one,)) for one in inside]
+pairs = [(address, port) for address, ports in asked["others"].items() for port in ports]
+work += [threading.Thread(target=meet, args=one) for one in pairs]
+for one in work:
+    one.start()
+for one in work:
+    one.join()
+lost = {}
+for address, port in pairs:
+    if (address, port) not in met:
+        lost.setdefault(address, []).append(port)
+print(json.dumps({"listeners": there, "unreachable": lost, "has_address": has_address}))
+"""

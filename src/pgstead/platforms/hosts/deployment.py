@@ -1,0 +1,191 @@
+"""One stack on its hosts: the connections to them, and the ways into its machines."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from pgstead.engine.resource import Recorded
+from pgstead.errors import PlatformError
+from pgstead.machine import File, Machine
+from pgstead.platforms.guests.attributes import KIND
+from pgstead.platforms.guests.installing import OFFLINE
+from pgstead.platforms.guests.records import record_of
+from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.hosts.places import Places, recorded_places, wheels_folder
+from pgstead.reach.base import Finished
+from pgstead.reach.guest import GuestReach
+from pgstead.reach.host import HostConnection, HostLogin, HostTransport
+from pgstead.reach.ssh import sockets_folder
+from pgstead.spec.hosts import HostsPlatform
+
+Connect = Callable[[HostLogin], HostConnection]
+
+
+@dataclass
+class Deployment:
+    """A stack's settings and its connections; `machines` are the wanted ones, as on their hosts."""
+
+    settings: HostsPlatform
+    stack: str
+    stack_id: str
+    recorded: Callable[[], Mapping[str, Recorded]]
+    connect: Connect | None = None
+    machines: dict[str, Machine] = field(default_factory=dict)
+    prepared: set[str] = field(default_factory=set)
+    """The hosts that have the packages for all of their machines."""
+
+    preparing: dict[str, threading.Lock] = field(default_factory=dict)
+    """For each host, held while its packages are installed."""
+
+    guard: threading.RLock = field(default_factory=threading.RLock)
+    _connections: dict[HostLogin, HostConnection] = field(default_factory=dict)
+
+    def host_at(self, address: str) -> str:
+        """The name of the host with that address. Raises `PlatformError` for another address."""
+        for name, host in self.settings.hosts.items():
+            if host.address == address:
+                return name
+        names = ", ".join(f"{name}: {one.address}" for name, one in self.settings.hosts.items())
+        raise PlatformError(
+            f"no host of platform.hosts has the address {address}", hint=f"there are {names}"
+        )
+
+    def places(self, machine: Machine) -> Places:
+        """Where the machine's things are on its host."""
+        return Places(self.stack, machine.name, self.settings.folder, machine.postgresql)
+
+    def place(self, machine: Machine) -> dict[str, Any]:
+        """What is recorded of a machine, to find it again and to log in to its host."""
+        host = self.host_at(machine.address)
+        login = self.login(host)
+        return {
+            "machine": machine.name,
+            "host": host,
+            "address": machine.address,
+            "base": self.settings.folder,
+            "data": [one.path for one in machine.software.directories if one.data],
+            **({"postgresql": machine.postgresql} if machine.postgresql else {}),
+            **({"ssh": login.ssh} if login.ssh else {}),
+        }
+
+    def login(self, host: str) -> HostLogin:
+        """How to log in to a host of the stack file."""
+        settings = self.settings
+        found = settings.hosts[host]
+        return HostLogin(
+            host, found.address, found.ssh, settings.user, settings.ssh_key, settings.ssh_config
+        )
+
+    def login_of(self, place: Mapping[str, Any]) -> HostLogin:
+        """How to log in to the host of a recorded machine, also one that the file has no more."""
+        host, address = str(place["host"]), str(place["address"])
+        known = self.settings.hosts.get(host)
+        if known is not None and known.address == address:
+            return self.login(host)
+        settings, ssh = self.settings, place.get("ssh")
+        login = HostLogin(host, address, None, settings.user, settings.ssh_key, settings.ssh_config)
+        return replace(login, ssh=str(ssh)) if ssh else login
+
+    def is_wanted(self, place: Mapping[str, Any]) -> bool:
+        """Whether the stack file still has the host of a recorded machine."""
+        known = self.settings.hosts.get(str(place.get("host")))
+        return known is not None and known.address == place.get("address")
+
+    def is_there(self, machine: Machine) -> bool:
+        """Whether a machine was made on the host on which it is to be."""
+        known = self.known(machine.name)
+        return known is not None and known.place.get("host") == self.host_at(machine.address)
+
+    def connection(self, login: HostLogin) -> HostConnection:
+        """The one connection to a host."""
+        with self.guard:
+            if login not in self._connections:
+                self._connections[login] = (self.connect or self._by_ssh)(login)
+            return self._connections[login]
+
+    def _by_ssh(self, login: HostLogin) -> HostConnection:
+        return HostConnection(login, sockets_folder(), self.stack_id)
+
+    def on_host(self, login: HostLogin) -> GuestReach:
+        """The way into a host itself."""
+        return GuestReach(HostTransport(login.name, lambda: self.connection(login)))
+
+    def guest(self, machine: Machine) -> RunningMachine:
+        """A machine as it is on its host, to work in."""
+        host = self.host_at(machine.address)
+        way = self.on_host(self.login(host))
+        return RunningMachine(machine, host, way, self._installing)
+
+    @property
+    def _installing(self) -> Mapping[str, str]:
+        """Variables for what installs software on the hosts."""
+        settings = self.settings
+        if settings.packages == "push":
+            wheels = wheels_folder(f"{settings.folder}/{self.stack}")
+            return {OFFLINE: "1", "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": wheels}
+        proxy = settings.http_proxy
+        return {"http_proxy": proxy, "https_proxy": proxy} if proxy else {}
+
+    def record(self, machine: str) -> Recorded:
+        """What the state recorded. Raises `PlatformError` for a machine that was never made."""
+        return record_of(self.recorded(), machine, "host")
+
+    def units(self, machine: str) -> tuple[str, ...]:
+        """The names of a machine's services on its host, in the order of their start."""
+        wanted = self.machines.get(machine)
+        if wanted is not None:
+            return tuple(one.name for one in wanted.software.services)
+        record = self.record(machine)
+        places = recorded_places(self.stack, record.place)
+        keys = (key for key in record.values if key.startswith("service:"))
+        return tuple(places.service(key.partition(":")[2]) for key in keys)
+
+    def close(self) -> None:
+        """Close all connections."""
+        with self.guard:
+            for one in self._connections.values():
+                one.close()
+
+    def known(self, machine: str) -> Recorded | None:
+        """What the state recorded of a machine, if anything."""
+        return self.recorded().get(f"{KIND}.{machine}")
+
+
+@dataclass(frozen=True)
+class MachineReach:
+    """Implements `reach.base.Reach`: paths and services are the machine's own."""
+
+    host: GuestReach
+    places: Places
+
+    def push(self, file: File) -> None:
+        """Write the file whole or not at all, with its owner and mode."""
+        content = self.places.text(file.content)
+        self.host.push(replace(file, path=self.places.of(file.path), content=content))
+
+    def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
+        """Run a command as root; its words may hold tokens. systemctl gets the machine's units."""
+        words = [self.places.text(word) for word in argv]
+        if words[0] == "systemctl":
+            verb, *units = words[1:]
+            words = ["systemctl", verb, *map(self.places.service, units)]
+        return self.host.run(words, timeout=timeout)
+
+    def read(self, path: str) -> str | None:
+        """The text of a file, or None where there is none."""
+        return self.host.read(self.places.of(path))
+
+    def logs(
+        self,
+        service: str,
+        *,
+        follow: bool = False,
+        lines: int = 100,
+        since: float | None = None,
+    ) -> Iterator[str]:
+        """The last lines of a service's log, then new ones as they come."""
+        unit = self.places.service(service)
+        return self.host.logs(unit, follow=follow, lines=lines, since=since)

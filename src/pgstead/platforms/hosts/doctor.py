@@ -1,0 +1,157 @@
+"""Check all hosts of a stack at once: login, system, room, clock, and the ways between them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from pgstead import programs
+from pgstead.errors import PgsteadError
+from pgstead.platforms.finding import Finding, program_finding
+from pgstead.platforms.hosts import checking
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.spec.hosts import HostsPlatform
+
+SECONDS = 30.0
+GIB = 1024**3
+LEAST_MEMORY = GIB
+LEAST_FREE = 5 * GIB
+
+CLOCK_SECONDS = 1.0
+"""How far apart clocks may be: etcd warns of more, and logs get hard to read together."""
+
+RELEASES = ("debian 12", "debian 13", "ubuntu 24.04")
+
+_LOOK = """set -eu
+. /etc/os-release
+echo "$ID ${VERSION_ID:-}"
+echo "$PRETTY_NAME"
+sed -n 's/^MemTotal: *\\([0-9]*\\) kB$/\\1/p' /proc/meminfo
+there=$1
+while [ ! -d "$there" ]; do there=$(dirname -- "$there"); done
+df -PB1 -- "$there" | awk 'NR == 2 { print $4 }'
+date +%Z%z
+date +%s.%N
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """What a host says of itself; sizes in bytes, `ahead` is its clock's lead in seconds."""
+
+    release: str
+    name: str
+    memory: int
+    free: int
+    zone: str
+    ahead: float
+
+
+def doctor(
+    settings: HostsPlatform, stack: str, ports: Mapping[str, Sequence[int]]
+) -> list[Finding]:
+    """What is right and wrong with the hosts; `ports` are those that each of them will serve."""
+    found = [program_finding(*each) for each in programs.SSH.items()]
+    if not all(one.ok for one in found):
+        return found
+    deployment = Deployment(settings, stack, "", dict)
+    try:
+        seen: dict[str, Host] = {}
+        with ThreadPoolExecutor(len(settings.hosts), thread_name_prefix="doctor") as pool:
+            for host, one in zip(
+                settings.hosts,
+                pool.map(lambda host: _look(deployment, host), settings.hosts),
+                strict=True,
+            ):
+                if isinstance(one, Finding):
+                    found.append(one)
+                else:
+                    seen[host] = one
+                    found += _own(host, one, settings.folder)
+        found += _alike(seen)
+        if len(seen) == len(settings.hosts):
+            found += _between(deployment, ports)
+        return found
+    finally:
+        deployment.close()
+
+
+def _look(deployment: Deployment, host: str) -> Host | Finding:
+    way = deployment.on_host(deployment.login(host))
+    try:
+        way.run(["true"], timeout=SECONDS)  # opens the connection, which takes its time
+        began = time.time()
+        words = ["sh", "-c", _LOOK, "look", deployment.settings.folder]
+        done = way.run(words, timeout=SECONDS)
+        here = (began + time.time()) / 2
+    except PgsteadError as error:
+        return Finding(f"{host}: login", False, error.message, hint=error.hint)
+    lines = done.stdout.splitlines()
+    if done.code != 0 or len(lines) != 6:  # noqa: PLR2004 - what `_LOOK` prints
+        said = done.stderr.strip() or "it gave no answer"
+        return Finding(f"{host}: system", False, said, hint="pgstead needs Debian or Ubuntu")
+    release, name, memory, free, zone, clock = lines
+    return Host(release, name, int(memory) * 1024, int(free), zone, float(clock) - here)
+
+
+def _own(host: str, seen: Host, folder: str) -> Iterator[Finding]:
+    yield Finding(f"{host}: login", True, "becomes root")
+    tried = f"pgstead is tried on {', '.join(RELEASES)}"
+    known = seen.release in RELEASES
+    yield Finding(f"{host}: system", known, seen.name, hint=None if known else tried)
+    for what, size, least, hint in (
+        ("memory", seen.memory, LEAST_MEMORY, "PostgreSQL and etcd need more together"),
+        ("free disk", seen.free, LEAST_FREE, f"make room, or choose another folder than {folder}"),
+    ):
+        enough = size >= least
+        words = f"{size / GIB:.1f} GiB"
+        yield Finding(f"{host}: {what}", enough, words, hint=None if enough else hint)
+
+
+def _alike(seen: Mapping[str, Host]) -> Iterator[Finding]:
+    """What should be the same on all hosts."""
+    if len(seen) < 2:  # noqa: PLR2004 - one alone differs from none
+        return
+    clocks = [one.ahead for one in seen.values()]
+    apart = max(clocks) - min(clocks)
+    together = apart <= CLOCK_SECONDS
+    hint = None if together else "have them follow a time server, e.g. apt-get install chrony"
+    yield Finding("clocks", together, f"{apart:.1f} s apart", hint=hint)
+    for what, values, advice in (
+        ("time zones", {host: one.zone for host, one in seen.items()}, "timedatectl set-timezone"),
+        ("releases", {host: one.name for host, one in seen.items()}, None),
+    ):
+        same = len(set(values.values())) == 1
+        words = next(iter(values.values())) if same else ", ".join(map(" ".join, values.items()))
+        way = advice or "text sorts differently there: only a cluster with C.UTF-8 can have both"
+        yield Finding(what, same, words, hint=None if same else way)
+
+
+def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iterator[Finding]:
+    """Each port of each host, tried from each other one."""
+    try:
+        looks = checking.look(deployment, ports)
+    except PgsteadError as error:
+        yield Finding("ports", False, error.message, hint=error.hint)
+        return
+    addresses = {one.address: host for host, one in deployment.settings.hosts.items()}
+    for host, seen in looks.items():
+        for program in seen.lacking:
+            package = checking.PROGRAMS[program]
+            hint = f"on {host}: apt-get install {package}"
+            yield Finding(f"{host}: {program}", False, "not installed", hint=hint)
+        for port, who in seen.listeners.items():
+            hint = "stop it, or have pgstead use another port or host"
+            yield Finding(f"{host}: port {port}", False, f"used by {who}", hint=hint)
+        if not seen.has_address:
+            address = deployment.settings.hosts[host].address
+            hint = "give the host's own address in platform.hosts"
+            yield Finding(f"{host}: address", False, f"no interface has {address}", hint=hint)
+        for address, closed in seen.unreachable.items():
+            words = f"cannot reach {addresses[address]}: {', '.join(map(str, closed))}"
+            hint = "open these ports in the firewall between them"
+            yield Finding(f"{host}: ports", False, words, hint=hint)
+        if not (seen.lacking or seen.unreachable):
+            yield Finding(f"{host}: ports", True, "reaches all others")

@@ -1,0 +1,258 @@
+"""The steps that make, change and remove a machine on its host. Each can be run again."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps
+from pgstead.errors import PlatformError, Unreachable
+from pgstead.machine import File, Machine, OnChange
+from pgstead.platforms.base import KEPT, stamp
+from pgstead.platforms.guests.installing import write_and_set_up
+from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.guests.updating import SoftwareUpdate, settle
+from pgstead.platforms.hosts import packages
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.observe import HOST, card
+from pgstead.platforms.hosts.packages import LEFT_ALONE, NO_MAIN_CLUSTER
+from pgstead.platforms.hosts.places import CARD, Places, recorded_places
+from pgstead.platforms.hosts.processes import KILL_SECONDS, Processes
+from pgstead.reach.base import Finished
+from pgstead.reach.guest import GuestReach
+from pgstead.waiting import wait
+
+STOP_SECONDS = 300.0
+REMOVE_SECONDS = 600.0
+
+
+def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, str]) -> Steps:
+    """Install packages, write and set up everything, and wait until it is ready."""
+    machine: Machine = resource.body
+    host = deployment.host_at(machine.address)
+    places = deployment.places(machine)
+    settings = deployment.settings
+    files = places.setup_files(settings.http_proxy, pushed=settings.packages == "push")
+
+    def set_up() -> None:
+        guest = deployment.guest(machine)
+        if _has(guest, str(files.done)):
+            return  # services that run are not to be started again
+        guest.way.push(File(places.card, card(deployment, resource_place(resource)), mode=0o644))
+        write_and_set_up(guest, bindings, setup=files)
+
+    def ready() -> None:
+        guest = deployment.guest(machine)
+        settle(guest, _there(resource, places))
+        guest.wait_ready(machine.software.services)
+
+    yield Step(f"install packages on {host}", partial(packages.prepare, deployment, host))
+    yield Step(f"set up {machine.name} on {host}", set_up)
+    yield Step(f"wait until {machine.name} is ready", ready)
+
+
+def resource_place(resource: Resource) -> Mapping[str, object]:
+    """What the platform itself recorded of a machine; clusters add what is theirs."""
+    return {key: one for key, one in resource.place.items() if key in _PLACE}
+
+
+_PLACE = ("machine", HOST, "address", "base", "data", "postgresql", "ssh")
+
+
+def _has(guest: RunningMachine, path: str) -> bool:
+    return guest.way.run(["test", "-e", path]).code == 0
+
+
+def _there(resource: Resource, places: Places) -> Resource:
+    """The resource with the keys that its attributes have on the host."""
+    keys = {places.key_there(key): one for key, one in resource.attributes.items() if key != HOST}
+    return replace(resource, attributes=keys)
+
+
+def update(deployment: Deployment, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+    """Files first, then packages, reloads and restarts."""
+    machine: Machine = resource.body
+    places = deployment.places(machine)
+    there = {places.key_there(key): effect for key, effect in changed.items()}
+    brought = any(key.partition(":")[0] in ("package", "setup") for key in changed)
+    if brought and deployment.settings.packages == "push":
+        host = deployment.host_at(machine.address)
+        yield Step(f"install packages on {host}", partial(packages.prepare, deployment, host))
+    software = SoftwareUpdate(_there(resource, places), lambda: deployment.guest(machine))
+    yield from software.steps(there)
+
+
+def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
+    """Stop the services, then remove all that pgstead wrote; data as it is told."""
+    if HOST not in recorded.place:  # nothing was made
+        return
+    place = recorded.place
+    places = recorded_places(deployment.stack, place)
+    name, host = str(place["machine"]), str(place[HOST])
+    way = deployment.on_host(deployment.login_of(place))
+
+    def unless_given_up(work: Callable[[], None]) -> Callable[[], None]:
+        """A host that was taken out of the stack file may be gone for good."""
+
+        def step() -> None:
+            try:
+                work()
+            except Unreachable:
+                if deployment.is_wanted(place):
+                    raise
+
+        return step
+
+    data_folders = [str(one) for one in place.get("data", ())]
+    stop = partial(_stop, way, places)
+    remove = partial(_remove, way, places, data_folders, data)
+    yield Step(f"stop {name} on {host}", unless_given_up(stop))
+    yield Step(f"remove {name} from {host}{_FATES[data]}", unless_given_up(remove))
+
+
+_FATES = {
+    Data.KEEP: "; its data stays there",
+    Data.ASIDE: "; its data is put aside",
+    Data.DELETE: ", with its data",
+}
+
+
+def _stop(way: GuestReach, places: Places) -> None:
+    """Stop its services for good; what one leaves behind ends as well."""
+    _run(way, ["sh", "-c", _STOP, "stop", places.units], STOP_SECONDS)
+    here = Processes(places.machine, way, places, ())
+    if left := here.running():
+        here.signal([one.identity for one in left], signal.SIGKILL)
+        what = f"the end of all processes of {places.machine}"
+        wait(lambda: not here.running(), deadline=KILL_SECONDS, what=what)
+
+
+def _remove(way: GuestReach, places: Places, folders: list[str], data: Data) -> None:
+    aside = f"{places.of_stack}/{ASIDE}/{places.machine}-{stamp()}"
+    tmpfiles = places.setup_files().volatile
+    _run(way, ["sh", "-c", _REMOVE_UNITS, "remove", places.units, tmpfiles, places.runtime])
+    words = [data.value, KEPT, places.folder, aside, *folders]
+    _run(way, ["python3", "-c", _REMOVE, *words], REMOVE_SECONDS)
+
+
+def kept(deployment: Deployment) -> tuple[Path, ...]:
+    """Data of removed machines, and old copies of others."""
+    return _on_all(deployment, _KEPT)
+
+
+def dispose(deployment: Deployment, data: Data) -> tuple[Path, ...]:
+    """Remove what the stack's machines shared on each host; gives the places of remaining data."""
+    left = _on_all(deployment, _DISPOSE, data.value, NO_MAIN_CLUSTER.path, LEFT_ALONE.path)
+    return () if data is Data.DELETE else left
+
+
+def _on_all(deployment: Deployment, script: str, *words: str) -> tuple[Path, ...]:
+    """Run a script on all hosts; gives the paths that it prints, each with its host."""
+    base, hosts = deployment.settings.folder, list(deployment.settings.hosts)
+
+    def ask(host: str) -> list[Path]:
+        way = deployment.on_host(deployment.login(host))
+        argv = ["sh", "-c", script, "pgstead", base, deployment.stack, *words]
+        said = _run(way, argv, REMOVE_SECONDS).stdout
+        return [Path(f"{host}:{line}") for line in said.splitlines()]
+
+    with ThreadPoolExecutor(len(hosts), thread_name_prefix="hosts") as pool:
+        return tuple(one for each in pool.map(ask, hosts) for one in each)
+
+
+def _run(way: GuestReach, argv: list[str], seconds: float = 60.0) -> Finished:
+    done = way.run(argv, timeout=seconds)
+    if done.code != 0:
+        host = way.transport.machine
+        raise PlatformError(f"host {host}: {done.stderr.strip() or f'exit code {done.code}'}")
+    return done
+
+
+ASIDE = "kept"
+"""The folder of a stack, on its hosts, for data that is put aside."""
+
+# The units' files name them, whatever the state knows of them.
+_STOP = """set -eu
+cd /etc/systemd/system
+begin=$1
+set --
+for unit in "$begin"*.service; do
+    [ ! -e "$unit" ] || set -- "$@" "$unit"
+done
+[ $# -eq 0 ] || { systemctl disable -q "$@"; systemctl stop "$@"; }
+"""
+
+_REMOVE_UNITS = """set -eu
+rm -f -- /etc/systemd/system/"$1"*.service "$2"
+systemctl daemon-reload
+systemctl reset-failed "$1*" 2>/dev/null || true
+rm -rf -- "$3"
+"""
+
+# Data is never moved away and back: whoever is interrupted finds it where it was, or put aside.
+_REMOVE = """
+import glob, os, shutil, sys
+fate, mark, folder, aside, *data = sys.argv[1:]
+full = [
+    one for path in data for one in (path, *glob.glob(glob.escape(path + mark) + "*"))
+    if os.path.isdir(one) and os.listdir(one)
+]
+if fate == "aside":
+    for one in full:
+        target = aside + one[len(folder):]
+        os.makedirs(os.path.dirname(target), exist_ok=True)
+        os.rename(one, target)
+stay = full if fate == "keep" else []
+def clear(place):
+    if place in stay:
+        return
+    if any(one.startswith(place + "/") for one in stay):
+        for each in os.listdir(place):
+            clear(os.path.join(place, each))
+    elif os.path.isdir(place) and not os.path.islink(place):
+        shutil.rmtree(place)
+    elif os.path.lexists(place):
+        os.unlink(place)
+clear(folder)
+"""
+
+_KEPT = f"""set -eu
+cd "$1/$2" 2>/dev/null || exit 0
+for one in */; do
+    one=${{one%/}}
+    [ -d "$one" ] || continue
+    if [ "$one" = {ASIDE} ]; then
+        for each in "$one"/*; do [ ! -d "$each" ] || echo "$PWD/$each"; done
+    elif [ ! -e "$one/{CARD}" ]; then
+        echo "$PWD/$one"
+    else
+        find "$PWD/$one" -xdev -type d -name '*{KEPT}*' -prune
+    fi
+done
+"""
+
+_DISPOSE = f"""set -eu
+base=$1 stack=$2 fate=$3 no_main=$4 left_alone=$5
+if [ -d "$base/$stack" ]; then
+    rm -rf -- "$base/$stack/new-packages" "$base/$stack/.wheels"
+    if [ "$fate" = delete ] && ! ls "$base/$stack"/*/{CARD} >/dev/null 2>&1; then
+        rm -rf -- "$base/$stack"
+    else
+        find "$base/$stack" -xdev -depth -type d -empty -delete
+    fi
+fi
+rmdir -- "/run/pgstead/$stack" /run/pgstead 2>/dev/null || true
+if [ -z "$(ls -A "$base" 2>/dev/null)" ]; then
+    for file in "$no_main" "$left_alone"; do
+        rm -f -- "$file"
+        folder=$(dirname -- "$file")
+        [ ! -d "$folder" ] || dpkg-query -S "$folder" >/dev/null 2>&1 ||
+            rmdir -p --ignore-fail-on-non-empty -- "$folder"
+    done
+    rmdir -- "$base" 2>/dev/null || true
+fi
+{_KEPT}"""

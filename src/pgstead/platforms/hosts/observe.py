@@ -1,0 +1,167 @@
+"""Observe machines on their hosts: one request for each host, side by side."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from typing import Any
+
+from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
+from pgstead.errors import PgsteadError, Unreachable
+from pgstead.platforms.base import Digest, Found
+from pgstead.platforms.guests import inside
+from pgstead.platforms.guests.inside import Seen
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.places import CARD, Places, recorded_places
+from pgstead.reach.host import HostLogin
+
+SECONDS = 30.0
+HOST = "host"
+
+
+def card(deployment: Deployment, place: Mapping[str, Any]) -> str:
+    """The text of the file that says whose machine it is, and what the state has recorded."""
+    told = {"stack": deployment.stack, "id": deployment.stack_id, "place": dict(place)}
+    return json.dumps(told, indent=1, sort_keys=True) + "\n"
+
+
+def observe(
+    deployment: Deployment, targets: Mapping[str, Resource | Recorded], digest: Digest
+) -> dict[str, Observed]:
+    """What is on the hosts of those machines. Each host is asked once for all of them."""
+    looks = {address: _look_at(deployment, one) for address, one in targets.items()}
+    keys: dict[HostLogin, set[str]] = {}
+    for look in filter(None, looks.values()):
+        keys.setdefault(look.login, set()).update(look.keys)
+    if not keys:
+        return dict.fromkeys(targets)
+    with ThreadPoolExecutor(len(keys), thread_name_prefix="observe") as pool:
+        told = pool.map(lambda login: _ask(deployment, login, keys[login]), keys)
+        answers = dict(zip(keys, told, strict=True))
+    return {
+        address: None if look is None else _machine(deployment, look, answers[look.login], digest)
+        for address, look in looks.items()
+    }
+
+
+@dataclass(frozen=True, slots=True)
+class _Look:
+    """Where a machine is, and what is asked of it there; `gone` are keys that should be no more."""
+
+    login: HostLogin
+    place: Mapping[str, Any]
+    places: Places
+    there: Resource | Recorded
+    wanted: tuple[str, ...]
+    gone: tuple[str, ...]
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """All that is asked, and whose machine it is."""
+        return (*self.wanted, *self.gone, f"file:{self.places.card}")
+
+
+def _look_at(deployment: Deployment, target: Resource | Recorded) -> _Look | None:
+    """A machine where the state says it is: the stack file may want it on another host by now."""
+    if HOST not in target.place:  # nothing was made
+        return None
+    known = deployment.recorded().get(target.address)
+    place = known.place if known is not None and HOST in known.place else target.place
+    places = recorded_places(deployment.stack, place)
+    there = _there(target, places)
+    gone = inside.unwanted(there, None if known is None else _recorded_there(known, places))
+    wanted = [key for key in there.values if key.partition(":")[0] in _SEEN]
+    return _Look(deployment.login_of(place), place, places, there, tuple(wanted), tuple(gone))
+
+
+def _ask(deployment: Deployment, login: HostLogin, keys: Iterable[str]) -> Seen | PgsteadError:
+    try:
+        return inside.look(deployment.on_host(login), keys)
+    except PgsteadError as error:
+        return error
+
+
+def _machine(
+    deployment: Deployment, look: _Look, seen: Seen | PgsteadError, digest: Digest
+) -> Observed:
+    if isinstance(seen, Unreachable):
+        # A host that was taken out of the stack file is given up, with what is on it.
+        return Unknown(seen.message, down=True) if deployment.is_wanted(look.place) else None
+    if isinstance(seen, PgsteadError):
+        return Unknown(seen.message)
+    text = seen.text(look.places.card)
+    if text is None:
+        return None
+    if (foreign := _foreign(deployment, look.place, text)) is not None:
+        return Unknown(foreign)
+    values = inside.seen_values(seen, look.there, [*look.wanted, *look.gone], digest)
+    here = {look.places.key_inside(key): one for key, one in values.items()}
+    return Present({**here, HOST: look.place[HOST]})
+
+
+_SEEN = ("file", "mode", "directory", "service", "running", "package", "setup")
+
+
+def _foreign(deployment: Deployment, place: Mapping[str, Any], text: str) -> str | None:
+    """Why a machine is not this stack's, but that of another one with the same name."""
+    if _read(text).get("id") == deployment.stack_id:
+        return None
+    return (
+        f"{place['machine']} on {place[HOST]} belongs to another stack called {deployment.stack}:"
+        " choose another `name`, or `pgstead adopt` if the state was lost"
+    )
+
+
+def _read(text: str) -> Mapping[str, Any]:
+    try:
+        found = json.loads(text)
+    except ValueError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _there(target: Resource | Recorded, places: Places) -> Resource | Recorded:
+    """The target with the keys that its values have on the host."""
+    if isinstance(target, Recorded):
+        return _recorded_there(target, places)
+    keys = {places.key_there(key): one for key, one in target.attributes.items() if key != HOST}
+    return replace(target, attributes=keys)
+
+
+def _recorded_there(known: Recorded, places: Places) -> Recorded:
+    values: dict[str, Value] = {
+        places.key_there(key): one for key, one in known.values.items() if key != HOST
+    }
+    return replace(known, values=values)
+
+
+def found(deployment: Deployment) -> tuple[Found, ...]:
+    """The machines of stacks of this name on all hosts, whatever their id."""
+    hosts = list(deployment.settings.hosts)
+    with ThreadPoolExecutor(len(hosts), thread_name_prefix="find") as pool:
+        return tuple(one for each in pool.map(lambda h: _on(deployment, h), hosts) for one in each)
+
+
+def _on(deployment: Deployment, host: str) -> list[Found]:
+    way = deployment.on_host(deployment.login(host))
+    folder = shlex.quote(Places(deployment.stack, "any", deployment.settings.folder).of_stack)
+    done = way.run(["sh", "-c", f"ls -d {folder}/*/{CARD} 2>/dev/null || true"], timeout=SECONDS)
+    texts = way.look(done.stdout.splitlines(), timeout=SECONDS)
+    return list(_told(host, (one.content for one in texts.values() if one is not None)))
+
+
+def _told(host: str, texts: Iterator[str]) -> Iterator[Found]:
+    for told in map(_read, texts):
+        place = told.get("place", {})
+        if "machine" in place:
+            yield Found(
+                str(place["machine"]),
+                str(told.get("id", "")),
+                str(place.get("address", "")),
+                place,
+                holds_data=bool(place.get("data")),
+                where=f"on {host}",
+            )

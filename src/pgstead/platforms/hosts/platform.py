@@ -1,0 +1,233 @@
+"""The hosts platform: machines side by side on systems that somebody else set up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import ClassVar
+
+from pgstead.engine.resource import (
+    Attribute,
+    Data,
+    Observed,
+    Recorded,
+    Resource,
+    Steps,
+)
+from pgstead.errors import PlatformError, Unreachable
+from pgstead.machine import Machine, OnChange
+from pgstead.modules.base import Facts
+from pgstead.platforms.base import Digest, Found, Power
+from pgstead.platforms.guests.attributes import inside, machine_resource
+from pgstead.platforms.guests.records import nothing_recorded
+from pgstead.platforms.hosts import checking, making, observe, placing, processes, systems
+from pgstead.platforms.hosts.breaking import HostBreaking, ProcessSuspender
+from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
+from pgstead.platforms.hosts.places import recorded_places
+from pgstead.platforms.hosts.power import HostPower
+from pgstead.spec.hosts import HostsPlatform as Settings
+
+HOST = "host"
+BOOT = "/proc/sys/kernel/random/boot_id"
+
+
+class HostsPlatform:
+    """Implements `platforms.base.Platform`. Its methods may be used from several threads.
+
+    `kinds` says what each machine is (`placing.kind`), `recorded` gives the state's records, and
+    `connect` replaces ssh as the way to a host.
+    """
+
+    kind: ClassVar[str] = "hosts"
+
+    def __init__(
+        self,
+        settings: Settings,
+        stack_name: str,
+        stack_id: str,
+        *,
+        kinds: Mapping[str, str],
+        recorded: Callable[[], Mapping[str, Recorded]] = nothing_recorded,
+        connect: Connect | None = None,
+    ) -> None:
+        self.kinds = kinds
+        self.deployment = Deployment(settings, stack_name, stack_id, recorded, connect)
+        self.systems = systems.Systems(self.deployment)
+        self.host_power: HostPower | None = None
+        if settings.power is not None:
+            self.host_power = HostPower(settings, settings.power, self._host, self.power)
+
+    def resolve(self) -> Facts:
+        """The version of PostgreSQL that the hosts' packages have; they are asked if need be."""
+        known = self.systems
+        return Facts(
+            self.kind,
+            known.versions,
+            has_watchdog=False,
+            lacks_locale=known.lacks_locale,
+        )
+
+    def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
+        """For each machine the address of a host that has none of its kind."""
+        addresses = (one.address for one in self.deployment.settings.hosts.values())
+        return placing.place(machines, taken, addresses, self.kinds)
+
+    def occupied(self, given: Mapping[str, str]) -> Mapping[str, str]:
+        """None: a host's address is its own, and ports are looked at before anything starts."""
+        del given
+        return {}
+
+    def resources_of(self, machines: Iterable[Machine], digest: Digest) -> tuple[Resource, ...]:
+        """The machines as they are on their hosts; new ones only where nothing is in their way."""
+        deployment = self.deployment
+        there = [deployment.places(one).machine_there(one) for one in machines]
+        deployment.machines |= {one.name: one for one in there}
+        refused = checking.refusals(deployment, self.systems, there)
+        return tuple(self._resource(one, digest, refused.get(one.name, ())) for one in there)
+
+    def _resource(self, machine: Machine, digest: Digest, refused: tuple[str, ...]) -> Resource:
+        deployment = self.deployment
+        places = deployment.places(machine)
+        software = {
+            places.key_inside(key): one
+            for key, one in inside(machine, digest, sees_inside=True).items()
+        }
+        host = Attribute(deployment.host_at(machine.address), OnChange.REPLACE, "host")
+        made = machine_resource(machine, {HOST: host, **software}, deployment.place(machine))
+        return replace(made, refused=refused)
+
+    def observe(
+        self, targets: Mapping[str, Resource | Recorded], digest: Digest
+    ) -> Mapping[str, Observed]:
+        """What is on the hosts; the machines of one that does not answer are Unknown."""
+        return observe.observe(self.deployment, targets, digest)
+
+    def found(self) -> tuple[Found, ...]:
+        """The machines on the hosts of stacks of this name."""
+        return observe.found(self.deployment)
+
+    def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
+        """Install packages, write and set up everything, and wait until it is ready."""
+        return making.create(self.deployment, resource, bindings)
+
+    def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+        """Push, reload, restart: only what the changes need."""
+        return making.update(self.deployment, resource, changed)
+
+    def delete(self, recorded: Recorded, *, data: Data) -> Steps:
+        """Stop and remove what pgstead brought; packages and their users stay."""
+        return making.delete(self.deployment, recorded, data)
+
+    def keeps_data(self, machine: str) -> bool:
+        """Whether its data is on the host on which it is to be."""
+        wanted = self.deployment.machines.get(machine)
+        return wanted is not None and self.deployment.is_there(wanted)
+
+    def kept(self) -> tuple[Path, ...]:
+        """Data of removed machines, and old copies of others, as HOST:PATH."""
+        return making.kept(self.deployment)
+
+    def dispose(self, *, data: Data) -> tuple[Path, ...]:
+        """Remove what the machines on a host shared; gives the places of remaining data."""
+        left = making.dispose(self.deployment, data)
+        self.deployment.close()
+        return left
+
+    def reach(self, machine: str) -> MachineReach:
+        """The way into a machine, which has the paths and services of one with a system."""
+        deployment = self.deployment
+        wanted = deployment.machines.get(machine)
+        if deployment.known(machine) is None and wanted is not None:
+            host = deployment.login(deployment.host_at(wanted.address))
+            return MachineReach(deployment.on_host(host), deployment.places(wanted))
+        place = deployment.record(machine).place
+        places = recorded_places(deployment.stack, place)
+        return MachineReach(deployment.on_host(deployment.login_of(place)), places)
+
+    def start(self, machine: str) -> None:
+        """Start all services of a machine, suspended ones too; returns when they run."""
+        self._processes(machine).start()
+        if (wanted := self.deployment.machines.get(machine)) is not None:
+            self.deployment.guest(wanted).wait_ready(wanted.software.services)
+
+    def stop(self, machine: str) -> None:
+        """Stop all services cleanly; data stays, and only `start` or `up` starts them again."""
+        self._processes(machine).stop()
+
+    def restart(self, machine: str, service: str) -> None:
+        """Restart one service."""
+        self._processes(machine).restart(service)
+
+    def power(self, machine: str) -> Power:
+        """Whether any process of the machine lives, and since which start."""
+        return self._processes(machine).power()
+
+    def power_off(self, machine: str, boot: str) -> None:
+        """Kill every process of the machine at once and verify that all are gone."""
+        self._processes(machine).kill(boot)
+
+    @property
+    def hosts(self) -> Collection[str]:
+        """The names of the hosts in the stack file."""
+        return self.deployment.settings.hosts
+
+    def machines_on(self, host: str) -> tuple[str, ...]:
+        """The machines that were made on that host."""
+        places = (one.place for one in self.deployment.recorded().values())
+        return tuple(str(one["machine"]) for one in places if one.get(HOST) == host)
+
+    def boot_of(self, host: str) -> str:
+        """Which boot the host is at; a connection to an earlier boot is closed."""
+        login = self.deployment.login(host)
+        try:
+            done = self.deployment.on_host(login).run(["cat", BOOT], timeout=10.0)
+        except PlatformError:
+            self.deployment.connection(login).close()
+            raise
+        if done.code != 0:
+            raise PlatformError(f"host {host}: {done.stderr.strip()}")
+        return done.stdout.strip()
+
+    def reboot(self, host: str) -> None:
+        """Have the host reboot; the connection to it ends."""
+        login = self.deployment.login(host)
+        with suppress(Unreachable):  # it may be gone before it has answered
+            done = self.deployment.on_host(login).run(["systemctl", "reboot"])
+            if done.code != 0:
+                raise PlatformError(f"host {host} does not reboot: {done.stderr.strip()}")
+        self.deployment.connection(login).close()
+
+    def power_from_outside(self, machine: str) -> Power:
+        """As `power`; of a silent host's machine, whether the host has power."""
+        return self.host_power.power(machine) if self.host_power else self.power(machine)
+
+    def switch_host_off(self, machine: str) -> None:
+        """Take the power of the machine's host away, by the user's command, and verify it."""
+        self._switch().switch_off(machine)
+
+    def switch_host_on(self, machine: str) -> None:
+        """Switch the machine's host on, by the user's command; its servers start at boot."""
+        self._switch().switch_on(machine)
+
+    def _switch(self) -> HostPower:
+        if self.host_power is None:
+            raise PlatformError("there is no platform.power, so that no host can be switched")
+        return self.host_power
+
+    def _host(self, machine: str) -> str:
+        """The name of the host that a machine is on."""
+        return str(self.deployment.record(machine).place["host"])
+
+    def trouble(self) -> str:
+        """Nothing is shared: systemd runs the services."""
+        return ""
+
+    def breaking(self) -> HostBreaking:
+        """Ways to break machines, from the inside."""
+        return HostBreaking(self.reach, ProcessSuspender(self._processes), self._processes)
+
+    def _processes(self, machine: str) -> processes.Processes:
+        way = self.reach(machine)
+        return processes.Processes(machine, way.host, way.places, self.deployment.units(machine))

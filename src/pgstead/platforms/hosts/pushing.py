@@ -1,0 +1,242 @@
+"""Packages for hosts without internet access: downloaded here, pushed by SSH, installed there.
+
+apt on this computer decides as the host's own would: it is given the host's sources, keys and list
+of installed packages, and keeps all of that apart from this computer's own.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import hashlib
+import io
+import os
+import re
+import shutil
+import tarfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from pgstead.caches import cache_folder
+from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
+from pgstead.image.recipe import Recipe
+from pgstead.image.sources import ARCHITECTURE
+from pgstead.image.wheels import fetch_wheels
+from pgstead.machine import Machine
+from pgstead.platforms.guests.installing import INSTALL_FILES
+from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.places import wheels_folder
+from pgstead.programs import find
+from pgstead.reach.guest import GuestReach
+from pgstead.run import run, tail
+from pgstead.waiting import waiting_for
+
+SECONDS = 1800.0
+"""For downloads and pushes over a slow line."""
+
+ASK_SECONDS = 60.0
+
+FRESH_SECONDS = 3600.0
+"""For how long downloaded Python packages count as the newest."""
+
+# What apt needs to know of a host. Links are followed: keys are often links to other folders.
+_TELL = """
+cd /
+set --
+for one in etc/apt/sources.list etc/apt/sources.list.d etc/apt/preferences etc/apt/preferences.d \\
+    etc/apt/trusted.gpg etc/apt/trusted.gpg.d etc/apt/keyrings usr/share/keyrings \\
+    var/lib/dpkg/status; do
+    [ ! -e "$one" ] || set -- "$@" "$one"
+done
+dpkg --print-architecture
+python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])'
+tar -chz "$@" | base64 -w0
+"""
+
+_KEYRING = re.compile(r"(signed-by\s*[=:]\s*)/", re.IGNORECASE)
+
+_URI = re.compile(r"^'[^']+' (\S+\.deb) \d+ ", re.MULTILINE)
+"""A line of `apt-get --print-uris`: address, name of the file, size, checksum."""
+
+
+def push(deployment: Deployment, host: str, guest: RunningMachine, lacking: Sequence[str]) -> None:
+    """Install those packages on a host, and put Python packages there for its machines' setup."""
+    here = [one for one in deployment.machines.values() if deployment.host_at(one.address) == host]
+    wheels = _python_packages(guest, here)
+    if not lacking and not wheels:
+        return
+    login = deployment.login(host)
+    of_stack = f"{deployment.settings.folder}/{deployment.stack}"
+    target = f"{of_stack}/.packages/packages.tar"
+    with TemporaryDirectory(prefix="pgstead-") as name:
+        archive = Path(name) / "packages.tar"
+        with waiting_for(f"packages to be downloaded for {host}", SECONDS):
+            _pack(host, deployment.on_host(login), lacking, wheels, archive)
+        with waiting_for(f"packages to be copied to {host}", SECONDS):
+            deployment.connection(login).send(archive, target, timeout=SECONDS)
+    words = [target, wheels_folder(of_stack), INSTALL_FILES, *lacking]
+    with waiting_for("packages to be installed", SECONDS):
+        guest.run(["sh", "-c", _UNPACK, "unpack", *words], timeout=SECONDS)
+
+
+def _pack(
+    host: str, way: GuestReach, lacking: Sequence[str], wheels: Sequence[str], archive: Path
+) -> None:
+    """Download those packages of apt's and of pip's into an archive."""
+    with apt_of(host, way) as apt, tarfile.open(archive, "w") as packed:
+        for one in apt.fetch(lacking) if lacking else ():
+            packed.add(one, f"debs/{one.name}")
+        if wheels:
+            packed.add(apt.fetch_wheels(wheels), "wheels")
+
+
+_UNPACK = """set -eu
+archive=$1 wheels=$2 install=$3
+shift 3
+folder=$(dirname "$archive")
+trap 'rm -rf "$folder"' EXIT
+tar -x -f "$archive" -C "$folder" --no-same-owner
+rm "$archive"
+if [ -d "$folder/wheels" ]; then
+    rm -rf "$wheels"
+    mv "$folder/wheels" "$wheels"
+    chmod -R a+rX "$wheels"
+fi
+[ ! -d "$folder/debs" ] || sh -c "$install" install "$folder/debs" "$@"
+"""
+
+
+def _python_packages(guest: RunningMachine, machines: Iterable[Machine]) -> list[str]:
+    """What pip still has to install for those machines, as it is asked for."""
+    found = dict[str, None]()
+    for machine in machines:
+        for command in machine.software.setup:
+            is_pip = command.argv[0].endswith("/bin/pip")
+            if is_pip and guest.way.run(["test", "-e", command.creates]).code != 0:
+                found[command.argv[-1]] = None
+    return list(found)
+
+
+@dataclass(frozen=True)
+class AptOfHost:
+    """apt of this computer, as if it ran on a host whose settings are below `root`."""
+
+    host: str
+    root: Path
+    architecture: str
+    python: str
+    cache: Path
+
+    def fetch(self, words: Sequence[str]) -> list[Path]:
+        """Download those packages and all that they need and the host lacks."""
+        self._run("update")
+        with TemporaryDirectory(prefix="pgstead-") as empty:
+            listed = self._run("--print-uris", "install", *words, archives=Path(empty))
+        self._run("--download-only", "install", *words)
+        return [self.cache / "archives" / name for name in _URI.findall(listed)]
+
+    def fetch_wheels(self, wanted: Sequence[str]) -> Path:
+        """Download Python packages for the host's Python, with all that they need, into a folder.
+
+        Other hosts with this Python get the same ones for a while.
+        """
+        if self.architecture != ARCHITECTURE:
+            raise PlatformError(
+                f"Patroni can be pushed to {ARCHITECTURE} hosts only, and {self.host} is"
+                f" {self.architecture}",
+                hint="use platform.packages: install, or patroni_install: package",
+            )
+        name = hashlib.sha256("\n".join((self.python, *wanted)).encode()).hexdigest()[:16]
+        folder = self.cache / "wheels" / name
+        if not folder.exists() or time.time() - folder.stat().st_mtime > FRESH_SECONDS:
+            shutil.rmtree(folder, ignore_errors=True)
+            part = folder.with_suffix(".part")
+            shutil.rmtree(part, ignore_errors=True)
+            part.mkdir(parents=True)
+            for one in wanted:
+                fetch_wheels(Recipe("", (), (), patroni=one), self.python, part)
+            part.rename(folder)
+        return folder
+
+    def _run(self, *words: str, archives: Path | None = None) -> str:
+        archives = archives or self.cache / "archives"
+        (archives / "partial").mkdir(parents=True, exist_ok=True)
+        (self.cache / "lists/partial").mkdir(parents=True, exist_ok=True)
+        options = {
+            "Dir::Etc": self.root / "etc/apt",
+            "Dir::State::Lists": self.cache / "lists",
+            "Dir::State::Status": self.root / "var/lib/dpkg/status",
+            "Dir::State::Extended_States": self.root / "extended_states",
+            "Dir::Cache::Archives": archives,
+            "Dir::Cache::PkgCache": "",
+            "Dir::Cache::SrcPkgCache": "",
+            "APT::Architecture": self.architecture,
+            "APT::Architectures": self.architecture,
+            "APT::Sandbox::User": "root" if os.geteuid() == 0 else "",
+            "APT::Update::Error-Mode": "any",
+            "APT::Get::AllowDowngrades": "true",
+            "APT::Get::List-Cleanup": "false",
+        }
+        argv = ["apt-get", "-qq", "-y", *(f"-o{key}={one}" for key, one in options.items()), *words]
+        environment = {**os.environ, "LC_ALL": "C.UTF-8"}
+        try:
+            done = run(argv, check=False, timeout=SECONDS, env=environment)
+        except CommandFailed as error:
+            raise PlatformError(error.message, hint=_HINT.format(host=self.host)) from error
+        if done.code != 0:
+            raise PlatformError(
+                f"this computer cannot download packages for {self.host}: {tail(done.stderr, 5)}",
+                hint=_HINT.format(host=self.host),
+            )
+        return done.stdout
+
+
+_HINT = "it uses the apt sources of {host}, which have to be reachable from here"
+
+
+@contextmanager
+def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
+    """What apt would do on that host. Hosts of one kind share the downloads, one at a time."""
+    if find("apt-get") is None:
+        raise MissingSoftware(
+            "this computer has no apt-get, which downloads the hosts' packages",
+            hint="run pgstead on Debian or Ubuntu, or use platform.packages: install",
+        )
+    done = way.run(["sh", "-c", _TELL], timeout=ASK_SECONDS)
+    lines = done.stdout.splitlines()
+    if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what `_TELL` prints
+        raise PlatformError(f"host {host} does not tell its packages: {done.stderr.strip()}")
+    architecture, python, told = lines
+    cache = cache_folder() / "packages" / architecture
+    cache.mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory(prefix="pgstead-") as name, (cache / "lock").open("w") as lock:
+        root = Path(name)
+        _unpack(base64.b64decode(told), root)
+        _move_keyrings(root)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield AptOfHost(host, root, architecture, python, cache)
+
+
+def _unpack(packed: bytes, root: Path) -> None:
+    """Unpack files, and nothing else, below that folder."""
+    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
+        for one in archive:
+            content = archive.extractfile(one) if one.isfile() else None
+            if content is not None and ".." not in Path(one.name).parts:
+                target = root / one.name.lstrip("/")
+                target.parent.mkdir(parents=True, exist_ok=True)
+                target.write_bytes(content.read())
+
+
+def _move_keyrings(root: Path) -> None:
+    """Have the sources name the host's keys where they are here."""
+    folder = root / "etc/apt"
+    for each in (folder / "sources.list", *folder.glob("sources.list.d/*")):
+        if each.is_file():
+            text = each.read_text(errors="replace")
+            each.write_text(_KEYRING.sub(rf"\g<1>{root}/", text))

@@ -1,0 +1,116 @@
+"""What the hosts run: their releases, and the version of PostgreSQL that their packages have."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import cached_property
+
+from pgstead.errors import PlatformError
+from pgstead.platforms.hosts.deployment import Deployment
+
+SECONDS = 30.0
+
+ANYWHERE = ("C", "POSIX", "C.UTF-8")
+"""Locales that sort in the same way on every system."""
+
+OWN_POSTGRESQL = {"debian 12": "15", "debian 13": "17", "ubuntu 24.04": "16"}
+"""The version that a release brings, for a host that has no lists of packages yet."""
+
+_ASK = """
+. /etc/os-release
+printf '%s\\n%s\\n' "$ID $VERSION_ID" "$PRETTY_NAME"
+LC_ALL=C apt-cache policy postgresql | sed -n 's/^  Candidate: //p'
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class System:
+    """One host's system: `release` is e.g. `debian 12`, `name` what it calls itself."""
+
+    release: str
+    name: str
+    postgresql: str | None
+
+
+class Systems:
+    """What the hosts say of their systems; they are asked when that is first needed."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
+        self._guard = threading.Lock()
+
+    @property
+    def versions(self) -> Mapping[str, str]:
+        """The version of PostgreSQL that a new server gets, as `Facts.versions`."""
+        return _Versions(self)
+
+    def lacks_locale(self, locale: str, major: str | None) -> tuple[str, str] | None:
+        """Why a new cluster cannot be sorted by that locale, and what to do; None if it can."""
+        del major
+        if locale in ANYWHERE or (problem := self.differing(self.all)) is None:
+            return None
+        return problem, "Use hosts of one release, or the locale C.UTF-8."
+
+    def differing(self, hosts: Iterable[str]) -> str | None:
+        """Why data on those hosts cannot be sorted by a language's rules; None if it can."""
+        there = self.all
+        releases = {there[host].release: f"{host} has {there[host].name}" for host in hosts}
+        if len(releases) == 1:
+            return None
+        return f"{', '.join(releases.values())}: they sort differently, which breaks indexes"
+
+    @property
+    def all(self) -> Mapping[str, System]:
+        """Each host's system, by the host's name. Raises `PlatformError` if one cannot tell."""
+        with self._guard:
+            return self._all
+
+    @cached_property
+    def _all(self) -> Mapping[str, System]:
+        hosts = list(self._deployment.settings.hosts)
+        with ThreadPoolExecutor(len(hosts), thread_name_prefix="system") as pool:
+            return dict(zip(hosts, pool.map(self._ask, hosts), strict=True))
+
+    def _ask(self, host: str) -> System:
+        way = self._deployment.on_host(self._deployment.login(host))
+        done = way.run(["sh", "-c", _ASK], timeout=SECONDS)
+        lines = done.stdout.splitlines()
+        if done.code != 0 or len(lines) < 2:  # noqa: PLR2004 - what every system has
+            said = done.stderr.strip() or "it has no /etc/os-release"
+            raise PlatformError(f"host {host} does not say what it runs: {said}")
+        version = lines[2].partition("+")[0].partition("-")[0] if lines[2:] else ""
+        known = version if version[:1].isdigit() else OWN_POSTGRESQL.get(lines[0])
+        return System(lines[0], lines[1], known)
+
+    @property
+    def postgresql(self) -> str:
+        """The version that all hosts have. Raises `PlatformError` where they differ."""
+        found = {one.postgresql: host for host, one in self.all.items()}
+        if len(found) > 1 or None in found:
+            words = ", ".join(f"{host} has {version or 'none'}" for version, host in found.items())
+            raise PlatformError(
+                f"the hosts' packages have different versions of PostgreSQL: {words}",
+                hint="choose one: cluster.postgres.version, with package_source: postgresql",
+            )
+        return str(next(iter(found)))
+
+
+class _Versions(Mapping[str, str]):
+    """`Facts.versions`, which asks the hosts only when it is looked into."""
+
+    def __init__(self, systems: Systems) -> None:
+        self._systems = systems
+
+    def __getitem__(self, name: str) -> str:
+        if name != "postgresql":
+            raise KeyError(name)
+        return self._systems.postgresql
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(("postgresql",))
+
+    def __len__(self) -> int:
+        return 1

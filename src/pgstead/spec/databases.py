@@ -1,0 +1,130 @@
+"""Roles and databases that a stack file declares, of clusters and of single servers.
+
+What is declared is made, and put back when it was changed by hand. What others made is left alone,
+and so is what leaves the file: only `drop: true` removes something.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from typing import Annotated, Any
+
+from pydantic import AfterValidator, BeforeValidator, Field
+
+from pgstead.spec.models import Locale, Model, PostgresName, PostgresNames, Secret
+from pgstead.spec.source import TreePath
+
+
+class DeclaredRole(Model):
+    """A role of PostgreSQL, which may log in unless told otherwise."""
+
+    password: Secret | None = Field(
+        None, description="Its password. By default pgstead makes one; see `pgstead dsn --role`."
+    )
+    login: bool = Field(True, description="Whether it may log in. Others are groups of roles.")
+    superuser: bool = Field(False, description="Whether it may do everything.")
+    replication: bool = Field(
+        False, description="Whether it may read the stream of changes, e.g. for Debezium."
+    )
+    member_of: PostgresNames | None = Field(
+        None,
+        description=(
+            "Roles whose rights it has, e.g. [pg_read_all_data]; others are taken from it."
+            " By default its memberships are left alone."
+        ),
+    )
+    connection_limit: int | None = Field(
+        None, ge=0, description="How many connections it may have at once. By default any number."
+    )
+    drop: bool = Field(
+        False,
+        description="Whether the role is removed. That is refused while it owns something.",
+    )
+
+
+class DeclaredDatabase(Model):
+    """A database."""
+
+    owner: PostgresName | None = Field(
+        None,
+        description="The role that owns it. By default one of the same name, else the superuser.",
+    )
+    locale: Locale | None = Field(
+        None,
+        description=(
+            "Its locale, e.g. sv_SE.UTF-8 or icu:sv. By default that of the server. It cannot be"
+            " changed later."
+        ),
+    )
+    extensions: PostgresNames = Field(
+        (),
+        description=(
+            "Extensions that are created in it, and updated once a newer version is installed,"
+            " e.g. [pg_trgm]."
+        ),
+    )
+    drop: bool = Field(False, description="Whether the database is removed, with all its data.")
+
+
+class DeclaredSlot(Model):
+    """A replication slot of a subscriber, e.g. Debezium, which stays when the primary changes."""
+
+    database: PostgresName = Field(description="The database whose changes it gives.")
+    plugin: Annotated[str, Field(pattern=r"^[A-Za-z0-9_]+$")] = Field(
+        "pgoutput", description="The plugin that writes them: pgoutput for subscriptions."
+    )
+
+
+def _by_name(value: Any) -> Any:
+    """`shop:` with nothing behind it means the defaults."""
+    if not isinstance(value, Mapping):
+        return value
+    return {name: {} if one is None else one for name, one in value.items()}
+
+
+Roles = Annotated[dict[PostgresName, DeclaredRole], BeforeValidator(_by_name)]
+Databases = Annotated[dict[PostgresName, DeclaredDatabase], BeforeValidator(_by_name)]
+
+
+def _slot_name(value: str) -> str:
+    if not re.fullmatch(r"[a-z0-9_]{1,63}", value):
+        raise ValueError("must have 1 to 63 lower-case letters, digits and _")
+    return value
+
+
+SlotName = Annotated[str, AfterValidator(_slot_name)]
+Slots = dict[SlotName, DeclaredSlot]
+
+CRON = "pg_cron"
+"""An extension that runs jobs for all databases from one."""
+
+RESERVED = ("public", "none")
+"""Words that PostgreSQL reserves (`IsReservedName`, roleSpecs)."""
+
+OWN_DATABASES = ("postgres", "template0", "template1")
+
+
+def refusals(
+    roles: Mapping[str, DeclaredRole],
+    databases: Mapping[str, DeclaredDatabase],
+    own: Collection[str],
+) -> Iterator[tuple[TreePath, str]]:
+    """What cannot be, by its path; `own` are the roles that the servers live by."""
+    for name, role in roles.items():
+        if is_reserved(name, own):
+            yield ("roles", name), f"the role {name} is reserved for PostgreSQL and the cluster"
+        elif not role.login and role.password is not None:
+            yield ("roles", name, "password"), "has no use: this role may not log in"
+    for name in databases:
+        if name in OWN_DATABASES:
+            yield ("databases", name), f"the database {name} is reserved for PostgreSQL"
+    homes = [name for name, one in databases.items() if CRON in one.extensions and not one.drop]
+    for name in homes[1:]:
+        words = f"{CRON} works in one database, and {homes[0]} has it"
+        yield ("databases", name, "extensions"), words
+
+
+def is_reserved(role: str, own: Collection[str]) -> bool:
+    """Whether a role's name is taken by PostgreSQL or by the servers' own roles."""
+    return role in (*own, *RESERVED) or role.startswith("pg_")

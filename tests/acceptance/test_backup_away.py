@@ -1,0 +1,363 @@
+"""A repository that does not take WAL: writes go on, disks do not fill, and holes are told."""
+
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from pgstead.render import render
+from pgstead.waiting import wait
+from support.members import kill
+from support.namespaces import holding
+from support.processes import living, those
+from support.s3 import WEED, s3
+from support.stack import SMALL, Stack, stack_in
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.real,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
+]
+
+BACKUP: dict[str, Any] = {"verify": False, "queue": 64}
+"""Four files of WAL may wait."""
+
+MB = 2**20
+
+MOST_WAL = 500 * MB
+"""With those that wait, what comes between two checkpoints, and what is kept for later use."""
+
+TUNED: dict[str, Any] = {
+    **SMALL,
+    "postgres": {"members": 2, "parameters": {"max_wal_size": "64MB", "min_wal_size": "32MB"}},
+}
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-away") as made:
+        made.write(TUNED, backup=BACKUP)
+        made.up()
+        backed_up(made)
+        yield made
+
+
+def backups(stack: Stack) -> dict[str, Any]:
+    (found,) = stack.json("backups", str(stack.file))
+    return dict(found)
+
+
+def backed_up(stack: Stack) -> None:
+    wait(lambda: backups(stack)["taken"] or None, deadline=120, what="the first backup")
+
+
+def now() -> float:
+    """A moment between what was written before and what is written after."""
+    time.sleep(0.01)  # commits have times, of which no two may be equal
+    moment = time.time()
+    time.sleep(0.01)
+    return moment
+
+
+def shown(moment: float) -> str:
+    return datetime.fromtimestamp(moment, UTC).isoformat()
+
+
+FILL = """SELECT pg_logical_emit_message(true, 'fill', string_agg(md5(random()::text), ''))
+FROM generate_series(1, 500000)"""
+"""A file of WAL that hardly shrinks."""
+
+
+def fill(stack: Stack, files: int) -> None:
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        for _ in range(files):
+            session.execute(FILL)
+
+
+def size_of_wal(stack: Stack, machine: str) -> int:
+    folder = stack.machine(machine) / "var/lib/postgresql/data/pg_wal"
+    return sum(one.stat().st_size for one in folder.iterdir() if one.is_file())
+
+
+def told(stack: Stack, words: str, seconds: float = 60) -> None:
+    """Wait until `status` has a problem with those words."""
+    wait(
+        lambda: any(words in one for one in stack.status()["problems"]),
+        deadline=seconds,
+        what=f"status to say: {words}",
+        error=lambda: "; ".join(stack.status()["problems"]),
+    )
+
+
+@contextmanager
+def writing(stack: Stack) -> Iterator[Callable[[], float]]:
+    """Somebody who writes all the time; tells the longest pause between two confirmed writes."""
+    dsn, pauses, ended = stack.dsn(), [0.0], threading.Event()
+
+    def write() -> None:
+        last = time.monotonic()
+        while not ended.is_set():
+            with suppress(psycopg.Error), psycopg.connect(dsn, connect_timeout=2) as session:
+                while not ended.wait(0.05):
+                    session.execute("SELECT pg_logical_emit_message(true, 'probe', '')")
+                    session.commit()
+                    pauses.append(time.monotonic() - last)
+                    last = time.monotonic()
+        pauses.append(time.monotonic() - last)
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        yield lambda: max(pauses)
+    finally:
+        ended.set()
+        thread.join()
+
+
+def test_a_hole_is_told_and_nothing_is_restored_into_it(stack: Stack) -> None:
+    before = now()
+    fill(stack, 4)
+    wait(lambda: backups(stack)["waiting"] <= 1, deadline=60, what="the archive")
+    assert backups(stack)["holes"] == []
+    archived = sorted((stack.root / "backups").glob("*/archive/*/*/*/*.zst"))
+    archived[-2].unlink()
+    (hole,) = backups(stack)["holes"]
+    assert hole["end"] is None
+    assert before < hole["begin"] < time.time()
+    words = ["restore", str(stack.file), "--yes", "--to"]
+    with psycopg.connect(stack.dsn()) as session:
+        said = stack.run(*words, shown(hole["begin"] + 0.001), code=1).stderr
+        assert "can be restored: WAL is missing in the archive" in said
+        assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
+    for one in stack.root.glob("machines/*/var/lib/pgbackrest/notes/searched"):
+        one.unlink()  # as ten minutes later
+    wait(lambda: backups(stack)["holes"][0]["end"], deadline=120, what="a full backup")
+    found = backups(stack)
+    assert [one["end"] for one in found["holes"]] == [found["taken"][-1]["end"]]
+    assert "can be restored, but none from" in stack.run("backups", str(stack.file)).stdout
+    stack.becomes_whole()
+    stack.run(*words, shown(hole["begin"] + 0.001), code=1)
+    stack.run(*words, shown(hole["begin"] - 0.001))
+
+
+@pytest.mark.parametrize("mode", [0o000, 0o500], ids=["away", "read-only"])
+def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
+    """What is too much is dropped, on every member; a full backup closes the hole by itself."""
+    repository = stack.root / "backups"
+    folders = [repository, *(one for one in repository.rglob("*") if one.is_dir())]
+    modes = {one: one.stat().st_mode for one in folders}
+    for one in reversed(folders):
+        one.chmod(mode)
+    try:
+        with writing(stack) as pause:
+            fill(stack, 3)
+            told(stack, "wait for the repository")
+            fill(stack, 20)
+            leader = stack.leader()
+            stack.run("switchover", str(stack.file), "--yes")
+            assert stack.leader() != leader
+            fill(stack, 10)
+        assert pause() < 60
+        told(stack, "WAL was dropped to spare the disk")
+        for machine in stack.roles():
+            assert size_of_wal(stack, machine) < MOST_WAL
+    finally:
+        for one, former in modes.items():
+            one.chmod(former)
+    back = time.time()
+    stack.becomes_whole(200)
+    found = backups(stack)
+    assert found["taken"][-1]["kind"] == "full"
+    assert found["taken"][-1]["begin"] > back - 1
+    assert found["holes"][-1]["end"] == found["taken"][-1]["end"]
+
+
+def takes_writes(stack: Stack) -> bool:
+    """For a moment, a server that is promoted already counts as the leader."""
+    with suppress(psycopg.Error), psycopg.connect(stack.dsn()) as session:
+        found = session.execute("SELECT NOT pg_is_in_recovery()").fetchone()
+        return found == (True,)
+    return False
+
+
+@pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
+def test_a_repository_that_hangs_holds_up_nothing(own_folder: Path) -> None:
+    with s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-away-s3") as stack:
+        stack.write(TUNED, backup={**BACKUP, "repository": {"s3": bucket.settings}})
+        stack.up()
+        backed_up(stack)
+        bucket.process.send_signal(signal.SIGSTOP)
+        with writing(stack) as pause:
+            fill(stack, 6)
+            stack.run("switchover", str(stack.file), "--yes")
+            wait(lambda: takes_writes(stack), deadline=30, what="the new leader to take writes")
+            fill(stack, 10)
+            leader = stack.leader()
+            kill(stack, leader)
+            stack.run("stop", str(stack.file), leader, "--yes")
+            other = next(one for one in stack.roles() if one != leader)
+            wait(lambda: stack.roles()[other] == "leader", deadline=60, what="another leader")
+            stack.run("start", str(stack.file), leader)
+        assert pause() < 60
+        told(stack, "did not answer within")
+        for machine in stack.roles():
+            assert size_of_wal(stack, machine) < MOST_WAL
+        bucket.process.send_signal(signal.SIGCONT)
+        stack.becomes_whole(300)
+        found = backups(stack)
+        assert found["taken"][-1]["kind"] == "full"
+
+
+@contextmanager
+def disk(folder: Path, size: str) -> Iterator[tuple[str, ...]]:
+    """A small disk there, for commands that begin with these words."""
+    folder.mkdir(parents=True)
+    mount = (
+        f"mount -t tmpfs -o size={size},mode=777 tmpfs {folder} && echo there && exec sleep 1000"
+    )
+    with holding(["unshare", "--mount", "sh", "-c", mount]) as pid:
+        yield ("nsenter", "--mount", f"--target={pid}")
+
+
+def test_a_full_repository_stops_nothing_and_room_is_enough_to_go_on(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    place = own_folder / "disk"
+    with disk(place, "40m") as inside, stack_in(own_folder, "t-away", prefix=inside) as stack:
+        stack.write(TUNED, backup={**BACKUP, "repository": {"folder": str(place)}})
+        stack.up()
+        backed_up(stack)
+        with writing(stack) as pause:
+            fill(stack, 15)
+        assert pause() < 15
+        told(stack, "WAL was dropped to spare the disk")
+        subprocess.run([*inside, "mount", "-o", "remount,size=1g", str(place)], check=True)
+        stack.becomes_whole(200)
+        assert backups(stack)["taken"][-1]["kind"] == "full"
+
+
+def test_nothing_begins_below_a_folder_that_is_no_longer_mounted(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    place, elsewhere = own_folder / "disk", own_folder / "elsewhere"
+    elsewhere.mkdir()
+    with disk(place, "1g") as inside, stack_in(own_folder, "t-away", prefix=inside) as stack:
+        place.chmod(0o777)  # what is below the disk; the servers could write there
+        backup = {"verify": False, "repository": {"folder": str(place)}}
+        stack.write(SMALL, backup=backup)
+        stack.up()
+        backed_up(stack)
+        subprocess.run([*inside, "mount", "--bind", str(place), str(elsewhere)], check=True)
+        subprocess.run([*inside, "umount", "--lazy", str(place)], check=True)
+        stack.write(SMALL, backup={**backup, "keep": "15d"})
+        words = f"nothing is mounted on {place}"
+        assert any(words in one for one in stack.up()["left_to_do"])
+        fill(stack, 2)
+        told(stack, words)
+        assert words in stack.run("backup", str(stack.file), code=1).stderr
+        assert not list(place.iterdir())
+        subprocess.run([*inside, "mount", "--bind", str(elsewhere), str(place)], check=True)
+        stack.becomes_whole(200)
+        assert backups(stack)["holes"] == []
+
+
+def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) -> None:
+    function, fstab = own_folder / "mounted", own_folder / "fstab"
+    function.write_text(render("pgstead.modules.parts", "mounted.j2"))
+    (own_folder / "disk").mkdir()
+    fstab.write_text(f"/dev/a / ext4 defaults 0 1\n/dev/b {own_folder}/disk ext4 defaults 0 2\n")
+    script = f"""
+        mount --bind {fstab} /etc/fstab && . {function}
+        mounted {own_folder}/disk/shop {own_folder}/none {own_folder}/note || echo refused
+        mounted {own_folder}/other/shop {own_folder}/none {own_folder}/note && echo another
+        mount -t tmpfs tmpfs {own_folder}/disk
+        mounted {own_folder}/disk/shop {own_folder}/none {own_folder}/note && echo taken
+    """
+    done = subprocess.run(
+        ["unshare", "--mount", "sh", "-c", script], capture_output=True, text=True, check=True
+    )
+    assert done.stdout.split() == ["refused", "another", "taken"]
+    assert done.stderr.startswith(f"nothing is mounted on {own_folder}/disk")
+
+
+def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder: Path) -> None:
+    """Their archivers hang while they write, so that nothing is dropped."""
+    with (
+        disk(own_folder / "disk", "1m") as inside,
+        stack_in(own_folder, "t-away", prefix=inside) as stack,
+    ):
+        stack.write(TUNED, backup={"verify": False})
+        stack.up()
+        backed_up(stack)
+        with small_disks(stack, inside):
+            archivers = those(living(), lambda one: f"{stack.name}: archiver" in str(one.cmdline()))
+            servers = those(stack.processes(), lambda one: "-D" in one.cmdline()[:2])
+            assert len(archivers) == len(servers) == 2
+            for one in archivers:
+                one.suspend()
+            rows = written_until_it_stops(stack)
+            for one in (*servers, *archivers):
+                one.kill()
+            stack.up()
+            wait(
+                # that they crashed is told for some minutes
+                lambda: all("crashed" in one for one in stack.status()["problems"]),
+                deadline=60,
+                what="the servers to be back",
+            )
+            with psycopg.connect(stack.dsn()) as session:
+                (count,) = session.execute("SELECT count(*) FROM kept").fetchone() or (0,)
+            assert count >= rows > 0
+            assert backups(stack)["holes"] == []
+
+
+@contextmanager
+def small_disks(stack: Stack, inside: tuple[str, ...]) -> Iterator[None]:
+    """A disk of its own for the WAL of each member."""
+    places = {one: stack.machine(one) / "var/lib/postgresql/data/pg_wal" for one in stack.roles()}
+    for machine, place in places.items():
+        stack.run("stop", str(stack.file), machine, "--yes")
+        subprocess.run([*inside, "sh", "-euc", SMALL_DISK, "sh", str(place)], check=True)
+        stack.run("start", str(stack.file), machine)
+        stack.becomes_whole()
+    try:
+        yield
+    finally:
+        stack.run("stop", str(stack.file), "--yes")
+        subprocess.run([*inside, "umount", *map(str, places.values())], check=True)
+
+
+def written_until_it_stops(stack: Stack) -> int:
+    """How many rows were confirmed, each with a file of WAL after it."""
+    rows = 0
+    with suppress(psycopg.Error), psycopg.connect(stack.dsn(), autocommit=True) as session:
+        session.execute("CREATE TABLE kept (id int)")
+        session.execute("SET statement_timeout = '10s'")
+        while rows < 50:
+            began = time.monotonic()
+            session.execute("INSERT INTO kept VALUES (1)")
+            if time.monotonic() - began > 9:  # no standby has it
+                return rows
+            rows += 1
+            session.execute(FILL)
+    assert rows < 50
+    return rows
+
+
+SMALL_DISK = """
+mv "$1" "$1.former"
+mkdir "$1"
+mount -t tmpfs -o size=250m,mode=700 tmpfs "$1"
+cp -a "$1.former/." "$1"
+chown --reference="$1.former" "$1"
+rm -r "$1.former"
+"""
+"""The WAL on a disk of its own. What it holds is lost with the test's namespace."""

@@ -1,0 +1,144 @@
+"""The console in a real browser: what changes shows by itself, and changes can be made there."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO
+
+import pytest
+
+from pgstead.engine.lock import lock
+from pgstead.operations.session import open_session
+from support import chromium
+from support.chromium import Chromium, Page
+from support.stack import COMMAND, SMALL, Stack, stack_in
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.long,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(chromium.PROGRAM is None, reason=chromium.MISSING),
+]
+
+LEADER = ".machine.leads b"
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-console") as made:
+        made.write(SMALL)
+        made.up()
+        yield made
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Chromium]:
+    with chromium.chromium() as made:
+        yield made
+
+
+class Served:
+    """`pgstead console` as a process; `url` is what it printed."""
+
+    def __init__(self, stack: Stack, *words: str) -> None:
+        self.process = stack.start("console", str(stack.file), *words)
+        out: IO[str] | None = self.process.stdout
+        assert out
+        self.url = out.readline().strip()
+        assert self.url, self.process.communicate()[1]
+        self.port = re.findall(r":(\d+)/", self.url)[0]
+
+    def end(self) -> None:
+        if self.process.poll() is None:
+            self.process.terminate()
+            self.process.communicate(timeout=60)
+
+
+@pytest.fixture
+def console(stack: Stack) -> Iterator[Served]:
+    served = Served(stack, "--port", "0", "--allow-changes", "--measure-writes")
+    yield served
+    served.end()
+    assert served.process.returncode == 0
+
+
+@pytest.fixture
+def page(console: Served, browser: Chromium) -> Page:
+    made = browser.page()
+    made.open(console.url)
+    made.shows(".under", "takes writes")
+    return made
+
+
+def test_a_switchover_shows_to_every_browser(
+    console: Served, page: Page, browser: Chromium
+) -> None:
+    assert "token" not in page.ask("location.href")
+    other = browser.page(390, 844, dark=True)
+    other.open(console.url)
+    other.shows("h1", "Everything works")
+    before = page.text(LEADER)
+    after = next(name for name in ("postgres-1", "postgres-2") if name != before)
+    page.click("[data-ask=ask-switchover]")
+    page.shows("#ask-switchover", "Writes stop for about 2 s")
+    page.click("[data-start=switchover]")
+    page.shows("#log h2", "switchover")
+    for each in (page, other):
+        each.shows(LEADER, after)
+        each.shows(".chip", "switchover done")
+        each.shows("h1", "Everything works")
+        each.shows(".outages", f"{before} → {after}")
+    page.shows("#log pre", f"{after} is the new leader")
+    assert other.ask("document.documentElement.scrollWidth <= innerWidth"), "it fits a phone"
+    assert not page.errors
+    assert not other.errors
+
+
+def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
+    with open_session(stack.file) as session, lock(session.state, "rest"):
+        page.shows("h1", "rest is changing")
+        page.click("[data-ask=ask-switchover]")
+        page.click("[data-start=switchover]")
+        page.shows(".chip", "switchover failed")
+        page.shows("#log pre", "another command is changing the stack")
+    page.shows("h1", "Everything works")
+
+
+def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Page) -> None:
+    change = "ALTER SYSTEM SET work_mem = '99MB'"
+    stack.run("psql", str(stack.file), "--admin", "--", "-c", change, command=COMMAND)
+    page.shows("#picture", "changed by hand")
+    page.shows("#plan", "work_mem")
+    page.click("[data-ask=ask-up]")
+    page.shows("#ask-up", "No downtime")
+    page.click("[data-start=up]")
+    page.shows(".chip", "up done")
+    page.shows("#plan", "Nothing to do")
+
+
+def test_a_stack_that_is_down_and_a_console_that_is_gone(
+    stack: Stack, console: Served, browser: Chromium
+) -> None:
+    page = browser.page()
+    page.open(console.url)
+    page.shows("h1", "Everything works")
+    stack.run("stop", str(stack.file), "--yes")
+    page.shows("#headline", "The stack is stopped")
+    page.shows("#aside", "pgstead start")
+    stack.run("start", str(stack.file))
+    page.shows("h1", "Everything works")
+    console.end()
+    page.shows("#live", "Connection lost")
+    again = Served(stack, "--port", console.port)
+    try:
+        page.shows("#live", "This console has ended")
+        page.open(again.url)
+        page.shows("#live", "live")
+        assert page.ask("document.querySelector('[data-start]')") is None
+    finally:
+        again.end()
+
+
+def test_a_port_in_use_is_an_error(stack: Stack, console: Served) -> None:
+    said = stack.run("console", str(stack.file), "--port", console.port, code=1)
+    assert f"port {console.port} of 127.0.0.1 is in use" in said.stderr

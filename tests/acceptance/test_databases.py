@@ -1,0 +1,148 @@
+"""Roles, databases and extensions are what the stack file says, and nothing else is touched."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.stack import SMALL, Stack, stack_in
+
+pytestmark = [pytest.mark.real, pytest.mark.xdist_group("databases"), pytest.mark.timeout(300)]
+
+ROLES: dict[str, Any] = {
+    "shop": None,
+    "report-reader": {"member_of": ["pg_read_all_data"], "connection_limit": 5},
+    "Büro": {"login": False},
+}
+DATABASES: dict[str, Any] = {
+    "shop": {"extensions": ["pg_trgm"]},
+    "Shop-Archiv": {"owner": "Büro", "locale": "icu:sv"},
+}
+
+
+def stack_file(stack: Stack, roles: dict[str, Any], databases: dict[str, Any]) -> None:
+    postgres = {**SMALL["postgres"], "roles": roles, "databases": databases}
+    stack.write({**SMALL, "postgres": postgres})
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-databases") as made:
+        stack_file(made, ROLES, DATABASES)
+        made.up()
+        yield made
+
+
+def ask(stack: Stack, statement: str, *options: str) -> list[tuple[Any, ...]]:
+    with psycopg.connect(stack.dsn(*options), autocommit=True) as connection:
+        cursor = connection.execute(statement.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+def test_everything_declared_is_there(stack: Stack) -> None:
+    assert stack.plan() == {}
+    who = "select current_user::text, current_database()::text"
+    assert ask(stack, who) == [("app", "app")]
+    assert ask(stack, who, "--role", "shop") == [("shop", "shop")]
+    assert ask(stack, who, "--role", "report-reader", "--database", "Shop-Archiv") == [
+        ("report-reader", "Shop-Archiv")
+    ]
+    ask(stack, "create table words as select unnest(array['z', 'ä', 'å']) as word", "--role=shop")
+    reader = ("--role", "report-reader", "--database", "shop")
+    in_swedish = 'select word from words order by word collate "sv-x-icu"'
+    assert ask(stack, in_swedish, *reader) == [("z",), ("å",), ("ä",)]
+    sorted_by_default = "select * from (values ('z'), ('ä'), ('å')) as v(word) order by 1"
+    archive = ("--admin", "--database", "Shop-Archiv")
+    assert ask(stack, sorted_by_default, *archive) == [("z",), ("å",), ("ä",)]
+    assert ask(stack, "select similarity('word', 'words') > 0.5", "--role=shop") == [(True,)]
+
+
+def test_what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack: Stack) -> None:
+    for statement in (
+        'alter role "report-reader" connection limit 50',
+        'grant "Büro" to "report-reader"',
+        'alter database "Shop-Archiv" owner to postgres',
+        "create role somebody login",
+        "create database somebodys",
+    ):
+        ask(stack, statement, "--admin")
+    ask(stack, "drop extension pg_trgm", "--admin", "--database=shop")
+    changes = stack.plan().values()
+    labels = {difference["label"] for one in changes for difference in one["differences"]}
+    assert labels == {
+        "connection limit of role report-reader",
+        "roles that report-reader is a member of",
+        "owner of database Shop-Archiv",
+        "extensions of database shop",
+    }
+    stack.up()
+    assert stack.plan() == {}
+    assert ask(stack, "select 1 from pg_database where datname = 'somebodys'", "--admin")
+
+
+def test_indexes_are_rebuilt_when_the_system_sorts_otherwise(stack: Stack) -> None:
+    archive = ("--admin", "--database", "Shop-Archiv")
+    ask(stack, 'create table names ("Name" text primary key, n int unique)', *archive)
+    former = "update pg_database set datcollversion = '1' where datname = 'Shop-Archiv'"
+    ask(stack, former, *archive)
+    file = str(stack.file)
+    said = stack.run("status", file, code=None).stdout
+    assert "public.names_pkey; `pgstead reindex` rebuilds them" in " ".join(said.split())
+    assert "Indexes rebuilt: 1" in stack.run("reindex", file, "--yes").stdout
+    assert "in order" in stack.run("reindex", file, "--yes").stdout
+    stack.becomes_whole()
+
+
+def test_another_locale_is_refused(stack: Stack) -> None:
+    changed = {**DATABASES, "Shop-Archiv": {"owner": "Büro", "locale": "icu:de"}}
+    stack_file(stack, ROLES, changed)
+    said = stack.run("plan", str(stack.file), code=1).stderr
+    assert "locale of database Shop-Archiv is icu:sv, which cannot become icu:de" in said
+
+
+def test_what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
+    roles = {name: one for name, one in ROLES.items() if name != "report-reader"}
+    databases = {"shop": DATABASES["shop"]}
+    stack_file(stack, roles, databases)
+    said = stack.run("plan", str(stack.file), code=None).stderr
+    assert "database Shop-Archiv is no longer in the stack file, and stays" in said
+    stack.up()
+    assert ask(stack, "select 1 from pg_database where datname = 'Shop-Archiv'", "--admin")
+    stack_file(stack, {**roles, "Büro": {"drop": True}}, {"Shop-Archiv": {"drop": True}})
+    changes = stack.plan()
+    assert changes.pop(f"extensions.{stack.name}")["action"] == "forget"
+    (change,) = changes.values()
+    assert {difference["label"] for difference in change["differences"]} == {
+        "role Büro",
+        "database Shop-Archiv, with all its data",
+    }
+    stack.up()
+    assert stack.plan() == {}
+    assert not ask(stack, "select 1 from pg_database where datname = 'Shop-Archiv'", "--admin")
+
+
+def test_rules_decide_who_connects(stack: Stack) -> None:
+    postgres = {**SMALL["postgres"], "roles": {"shop": None, "report-reader": None}}
+    rules = [{"roles": ["app", "shop"], "from": "127.0.0.0/8"}]
+    postgres |= {"databases": {"shop": None}, "access": rules}
+    stack.write({**SMALL, "postgres": postgres, "load_balancer": {"allow_from": ["127.0.0.0/8"]}})
+    said = stack.run("plan", str(stack.file), code=None)
+    assert "no rule lets the role report-reader in" in said.stderr
+    stack.up()
+    assert ask(stack, "select 1", "--role=shop") == [(1,)]
+    with pytest.raises(psycopg.OperationalError, match=r"pg_hba\.conf rejects"):
+        ask(stack, "select 1", "--role=report-reader", "--database=shop")
+    file = str(stack.file)
+    found = stack.json("access", file, "--as", "shop", "--from", "127.0.0.1")
+    assert (found["allowed"], found["method"]) == (True, "scram-sha-256")
+    told = stack.run("access", file, "--as", "report-reader", "--from", "127.0.0.1").stdout
+    assert "refuses role report-reader" in told
+    closed = {"allow_from": ["127.9.9.9/32"]}
+    stack.write({**SMALL, "postgres": postgres, "load_balancer": closed})
+    stack.run("up", file, "--yes")
+    with pytest.raises(psycopg.OperationalError, match=r"closed the connection|reset by peer"):
+        ask(stack, "select 1", "--role=shop")

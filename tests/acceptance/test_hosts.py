@@ -1,0 +1,166 @@
+"""A cluster on three hosts that exist already, from the first `up` to `destroy`.
+
+The tests go on from each other: packages are installed once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from pgstead.waiting import wait
+from support.hosts.fixtures import hosts
+from support.hosts.lab import PROXY, Lab
+from support.ledger import writing
+from support.stack import Stack, stack_in
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.long,
+    pytest.mark.xdist_group("hosts_platform"),
+    pytest.mark.timeout(1200),  # the system may have to be made first
+]
+
+SPARE = "db4"
+ARCHIVE = {"locale": "sv_SE.UTF-8", "extensions": ["hypopg"]}
+"""A database that takes a package, and a locale that Debian does not have at first."""
+
+CLUSTER: dict[str, Any] = {
+    "postgres": {"allowed_networks": ["10.99.0.0/24"], "databases": {"archive": ARCHIVE}},
+    "load_balancer": {"pooler": {}},
+}
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with hosts(dict.fromkeys(("db1", "db2", "db3", SPARE), "bookworm")) as made, made.inside():
+        yield made
+
+
+@pytest.fixture(scope="module")
+def before(lab: Lab) -> dict[str, dict[str, str]]:
+    """What was on the hosts before pgstead came."""
+    return {name: host.snapshot() for name, host in lab.hosts.items()}
+
+
+@pytest.fixture(scope="module")
+def stack(lab: Lab, before: dict[str, dict[str, str]], folder: Path) -> Iterator[Stack]:
+    assert before
+    with stack_in(
+        folder, "t-hosts", environment={"XDG_RUNTIME_DIR": str(lab.folder)}, deadline=900
+    ) as made:
+        made.write(CLUSTER, platform=platform(lab, "db1", "db2", "db3"))
+        yield made
+
+
+def platform(lab: Lab, *names: str) -> dict[str, Any]:
+    addresses = {name: lab.hosts[name].address for name in names}
+    return {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY}
+
+
+def logins(lab: Lab, host: str) -> int:
+    """How many connections its sshd has accepted."""
+    said = lab.hosts[host].run(
+        "journalctl", "--unit=ssh", "--no-pager", "--grep=Accepted publickey"
+    )
+    return said.stdout.count("Accepted publickey")
+
+
+def test_a_port_that_is_in_use_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+    host = lab.hosts["db2"]
+    host.run("systemd-run", "--unit=other", "python3", "-m", "http.server", "5432")
+    look = ("ss", "--listening", "--tcp", "--no-header", "sport = 5432")
+    wait(lambda: bool(host.run(*look).stdout), deadline=30, what="its port")
+    said = stack.run("up", str(stack.file), "--yes", code=1).stderr
+    assert "port 5432 of host db2 is used by python3" in said
+    assert not host.run("sh", "-c", "ls /var/lib/pgstead 2>/dev/null || true").stdout
+    host.run("systemctl", "stop", "other")
+
+
+def test_a_closed_firewall_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+    host = lab.hosts["db3"]
+    ways = host.run("ip", "route", "add", "blackhole", lab.hosts["db1"].address)
+    assert ways.returncode == 0
+    said = stack.run("up", str(stack.file), "--yes", code=1).stderr
+    assert "host db3 cannot reach port 2379" in said
+    host.run("ip", "route", "delete", "blackhole", lab.hosts["db1"].address)
+
+
+def test_three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
+    known = {name: logins(lab, name) for name in ("db1", "db2", "db3")}
+    stack.up()
+    assert min(known.values()) > 0
+    assert max(logins(lab, name) - known[name] for name in known) <= 1
+    stack.becomes_whole()
+    assert stack.plan() == {}
+    places = {m["machine"]: m["address"].partition(":")[0] for m in stack.status()["members"]}
+    for number, name in enumerate(("db1", "db2", "db3"), 1):
+        here = {machine for machine, one in places.items() if one == lab.hosts[name].address}
+        assert here == {f"{kind}-{number}" for kind in ("etcd", "postgres", "load-balancer")}
+    assert all(host in stack.dsn() for host in ("10.99.0.11:5000", "10.99.0.12:5000"))
+    with psycopg.connect(stack.dsn("--pooled", "--with-password")) as client:
+        assert client.execute("select 1").fetchone() == (1,)
+    with psycopg.connect(stack.dsn("--admin", "--database", "archive")) as client:
+        ordered = client.execute("select * from (values ('ö'), ('z')) as v(word) order by 1")
+        assert ordered.fetchall() == [("z",), ("ö",)]
+        assert client.execute("select count(*) from hypopg()").fetchone() == (0,)
+
+
+def test_what_somebody_changed_is_put_back(lab: Lab, stack: Stack) -> None:
+    stack_folder = f"/var/lib/pgstead/{stack.name}"
+    host = lab.hosts["db2"]
+    host.run("sh", "-c", f"echo '# mine' >> {stack_folder}/load-balancer-2/etc/haproxy/haproxy.cfg")
+    host.run("systemctl", "stop", f"pgstead_{stack.name}_load-balancer-2_haproxy")
+    changes = stack.plan()
+    assert set(changes) == {"machine.load-balancer-2"}
+    stack.up()
+    assert stack.plan() == {}
+    stack.becomes_whole()
+
+
+def test_a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> None:
+    host = lab.hosts["db1"]
+    with writing(stack.dsn("--with-password")) as ledger:
+        host.power_off()
+        seen = len(ledger.acknowledged)
+        assert {one["action"] for one in stack.plan().values()} <= {"leave", "unknown"}
+        stack.run("status", str(stack.file), code=None)
+        host.power_on()
+        host.wait_until_up()
+        stack.becomes_whole(180)
+        assert len(ledger.acknowledged) > seen
+
+
+def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:
+    with writing(stack.dsn("--with-password")):
+        lab.hosts["db2"].reinstall()
+        missing = {f"machine.{kind}-2" for kind in ("etcd", "postgres", "load-balancer")}
+        assert missing <= set(stack.plan())
+        stack.up()
+        stack.becomes_whole(180)
+    assert stack.plan() == {}
+
+
+def test_a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
+    lab.hosts["db3"].power_off()
+    stack.write(CLUSTER, platform=platform(lab, "db1", "db2", SPARE))
+    with writing(stack.dsn("--with-password")):
+        stack.up()
+        stack.becomes_whole(180)
+    assert stack.plan() == {}
+    there = {m["machine"]: m["address"].partition(":")[0] for m in stack.status()["members"]}
+    assert there["postgres-3"] == lab.hosts[SPARE].address
+
+
+def test_nothing_is_left_but_packages(
+    lab: Lab, stack: Stack, before: dict[str, dict[str, str]]
+) -> None:
+    stack.destroy()
+    stack.file.unlink()
+    for name in ("db1", "db2", SPARE):
+        after = lab.hosts[name].snapshot()
+        assert {key: one for key, one in after.items() if before[name].get(key) != one} == {}

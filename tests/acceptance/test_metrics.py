@@ -1,0 +1,223 @@
+"""A real Prometheus collects a cluster's metrics, and every query of rules and dashboard works."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import ssl
+import subprocess
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from pgstead import monitoring
+from pgstead.alerts import limits
+from pgstead.clusters.condition import about
+from pgstead.monitoring.pages import samples
+from pgstead.operations.session import open_session
+from pgstead.waiting import wait
+from support import prometheus
+from support.s3 import free_ports
+from support.stack import SMALL, Stack, stack_in
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.long,
+    pytest.mark.xdist_group("metrics"),
+    pytest.mark.timeout(600),
+]
+
+ADDRESS = f"127.0.0.1:{free_ports(1)[0]}"
+OF_THE_TESTS_MACHINE = ("DiskAlmostFull", "DiskFullSoon", "EtcdDiskSlow")
+"""Alerts that other work on the same computer may cause."""
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-metrics") as made:
+        balancer = {**SMALL["load_balancer"], "metrics": {}}
+        made.write({**SMALL, "load_balancer": balancer}, backup={})
+        made.up()
+        yield made
+
+
+@dataclass
+class Prometheus:
+    """A server that collects every 5 s what the stack's own configuration says."""
+
+    stack: Stack
+
+    def ask(self, query: str) -> list[dict[str, Any]]:
+        """The result of a query; a wrong one is an error."""
+        words = urllib.parse.urlencode({"query": query})
+        with urllib.request.urlopen(f"http://{ADDRESS}/api/v1/query?{words}") as answer:
+            found: list[dict[str, Any]] = json.load(answer)["data"]["result"]
+        return found
+
+    def has_all(self) -> bool:
+        """Whether it has collected every page."""
+        try:
+            found = self.ask("up")
+        except OSError:  # it does not listen yet
+            return False
+        return len(found) == 6 and all(one["value"][1] == "1" for one in found)
+
+
+@pytest.fixture(scope="module")
+def server(stack: Stack, folder: Path) -> Iterator[Prometheus]:
+    program = prometheus.program("prometheus")
+    place = folder / "prometheus"
+    place.mkdir()
+    made = yaml.safe_load(stack.run("metrics", str(stack.file), "--scrape").stdout)
+    made["scrape_configs"][0] |= {"scrape_interval": "5s", "scrape_timeout": "5s"}
+    made |= {"global": {"evaluation_interval": "5s"}, "rule_files": ["rules.yml"]}
+    (place / "prometheus.yml").write_text(yaml.safe_dump(made))
+    (place / "rules.yml").write_text(stack.run("metrics", "--rules").stdout)
+    words = [str(program), "--config.file=prometheus.yml", f"--web.listen-address={ADDRESS}"]
+    with (place / "log").open("w") as log:
+        process = subprocess.Popen([*words, "--storage.tsdb.path=data"], cwd=place, stderr=log)
+    try:
+        found = Prometheus(stack)
+        said = lambda: (place / "log").read_text()[-1000:]  # noqa: E731 - read when it is needed
+        wait(found.has_all, deadline=60, what="all pages to be collected", error=said)
+        yield found
+    finally:
+        process.terminate()
+        process.wait(30)
+
+
+def status_of(stack: Stack, path: str, login: str = "", method: str = "GET") -> int:
+    """What the load balancer answers."""
+    made = yaml.safe_load(stack.run("metrics", str(stack.file), "--scrape").stdout)
+    job = made["scrape_configs"][0]
+    password = Path(job["basic_auth"]["password_file"]).read_text()
+    assert password not in str(made)
+    encoded = base64.b64encode(login.replace("PASSWORD", password).encode()).decode()
+    request = urllib.request.Request(
+        f"https://{job['static_configs'][0]['targets'][0]}{path}",
+        headers={"Authorization": f"Basic {encoded}"} if login else {},
+        method=method,
+    )
+    context = ssl.create_default_context(cafile=job["tls_config"]["ca_file"])
+    try:
+        with urllib.request.urlopen(request, context=context) as answer:
+            return int(answer.status)
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+def test_the_password_is_good_for_metrics_and_nothing_else(stack: Stack) -> None:
+    known = "prometheus:PASSWORD"
+    assert status_of(stack, "/patroni/postgres-1", known) == 200
+    assert status_of(stack, "/patroni/postgres-1") == 401
+    assert status_of(stack, "/patroni/postgres-1", "prometheus:wrong") == 401
+    assert status_of(stack, "/patroni/postgres-1", "postgres:PASSWORD") == 401
+    assert status_of(stack, "/patroni/postgres-1", known, method="POST") == 403
+    assert status_of(stack, "/config", known) == 404
+    assert status_of(stack, "/patroni/postgres-1/../../config", known) == 404
+
+
+def test_each_panel_shows_something(server: Prometheus) -> None:
+    """Also those that are about a time: there are two looks at least."""
+    panels = json.loads(monitoring.dashboard())["panels"]
+    empty = [
+        f"{panel['title']}: {target['expr']}"
+        for panel in panels
+        for target in panel.get("targets", ())
+        if not wait_for_result(server, target["expr"])
+    ]
+    assert len(panels) > 20
+    assert not empty
+
+
+def wait_for_result(server: Prometheus, query: str) -> list[dict[str, Any]]:
+    known = query.replace("$stack", server.stack.name).replace("$__rate_interval", "30s")
+    return wait(lambda: server.ask(known) or None, deadline=90, what=f"a result of {known}")
+
+
+COMPARED = re.compile(r" (==|<|>) (?:\d[\de.]*(?: \* \d+)*)")
+EXCEPT = re.compile(r"\bunless\b.*", re.DOTALL)
+
+
+def test_each_rule_finds_its_metrics(server: Prometheus) -> None:
+    """Without its limits, each has a result: names and labels fit together."""
+    rules = yaml.safe_load(monitoring.rules())["groups"][0]["rules"]
+    for rule in rules:
+        assert COMPARED.search(rule["expr"]), rule["alert"]
+        wait_for_result(server, EXCEPT.sub("", COMPARED.sub("", rule["expr"])))
+    assert len(rules) > 20
+
+
+def test_a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> None:
+    stack = server.stack
+    before = stack.leader()
+    stack.run("switchover", str(stack.file), "--yes")
+    stack.becomes_whole()
+    assert stack.leader() != before
+    document = yaml.safe_load(stack.file.read_text())
+    document["cluster"]["postgres"]["parameters"] = {"max_connections": 150}
+    stack.file.write_text(yaml.safe_dump(document))
+    stack.up()
+    stack.becomes_whole()
+    wait(
+        lambda: len(server.ask("pg_settings_max_connections == 150")) == 2,
+        deadline=60,
+        what="the new setting to be collected",
+        error=lambda: stack.run("metrics", str(stack.file), code=None).stderr,
+    )
+    assert server.ask('max_over_time(ALERTS{alertstate="pending"}[10m])'), "it was noticed"
+    fired = server.ask('max_over_time(ALERTS{alertstate="firing"}[10m])')
+    names = {one["metric"]["alertname"] for one in fired}
+    assert names <= set(OF_THE_TESTS_MACHINE)
+
+
+def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
+    found = list(samples(stack.run("metrics", str(stack.file)).stdout))
+    up = {
+        (one.labels["job"], one.labels["instance"]): one.value for one in found if one.name == "up"
+    }
+    members = [
+        (job, name) for job in ("patroni", "postgres") for name in ("postgres-1", "postgres-2")
+    ]
+    assert up == dict.fromkeys([("haproxy", "load-balancer-1"), ("etcd", "etcd-1"), *members], 1)
+    assert len({one.labels["datname"] for one in found if one.name == "pg_database_size_bytes"}) > 1
+
+
+def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
+    lines = stack.run("logs", str(stack.file), "-n", "20000").stdout.splitlines()
+    assert lines == sorted(lines, key=lambda line: line[:23])
+    sources = {line[24:].split()[0] for line in lines}
+    assert {"etcd-1", "load-balancer-1", "postgres-1/patroni", "postgres-2/patroni"} <= sources
+    found = stack.run("logs", str(stack.file), "--since", "1h", "--grep", "leader with the lock")
+    assert "postgres-" in found.stdout
+    assert "is no time" in stack.run("logs", str(stack.file), "--since", "x", code=2).stderr
+
+
+def test_what_runs_out_is_seen_without_a_login(
+    stack: Stack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With limits that everything exceeds."""
+    monkeypatch.setenv("HOME", str(stack.folder / "home"))
+    monkeypatch.setattr(limits, "CERTIFICATE", 400 * limits.DAY)
+    monkeypatch.setattr(limits, "ETCD_SHARE", 0.0)
+    monkeypatch.setattr(limits, "UNREAD", 0)
+    create = "SELECT pg_create_physical_replication_slot('forgotten', true)"
+    stack.run("psql", str(stack.file), "--admin", "--", "-c", create)
+    leader = stack.leader()
+    with open_session(stack.file) as session:
+        found = limits.running_out(session.platform, session.machines, leader, stack.file)
+    members = ("etcd-1", "postgres-1", "postgres-2", "load-balancer-1")
+    certificates = {f"{one} certificate" for one in members}
+    assert {about(one) for one in found} == {
+        *certificates,
+        "etcd-1 space",
+        f"{leader} slot forgotten",
+    }

@@ -1,0 +1,53 @@
+"""Subscribers of logical replication go on when the primary changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.members import eventually, members
+from support.stack import SMALL, Stack, stack_in
+
+pytestmark = [pytest.mark.real, pytest.mark.xdist_group("slots"), pytest.mark.timeout(300)]
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-slots") as made:
+        slots = {"cdc": {"database": "app", "plugin": "test_decoding"}}
+        made.write({**SMALL, "postgres": {"members": 2, "slots": slots}})
+        made.up()
+        yield made
+
+
+def ask(stack: Stack, statement: str) -> list[tuple[Any, ...]]:
+    uri = stack.dsn("--admin", "--database", "app")
+    with psycopg.connect(uri, autocommit=True) as connection:
+        cursor = connection.execute(statement.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
+    assert stack.plan() == {}
+    ask(stack, "create table orders (n int primary key)")
+    ask(stack, "insert into orders values (1)")
+    before = stack.leader()
+    (standby,) = {"postgres-1", "postgres-2"} - {before}
+    there = "select count(*) from pg_replication_slots where slot_name = 'cdc'"
+    eventually(lambda: members(stack).one(standby, there) == 1)
+    stack.run("switchover", str(stack.file), "--yes")
+    ask(stack, "insert into orders values (2)")
+    read = "select data from pg_logical_slot_get_changes('cdc', null, null)"
+    changes = " ".join(row[0] for row in ask(stack, read))
+    assert "n[integer]:1" in changes
+    assert "n[integer]:2" in changes
+
+
+def test_a_slot_that_is_not_declared_is_named(stack: Stack) -> None:
+    ask(stack, "select pg_create_logical_replication_slot('own', 'test_decoding')")
+    said = stack.run("plan", str(stack.file)).stdout
+    assert "replication slot own of database app is lost when the primary changes" in said

@@ -1,0 +1,87 @@
+"""Clients, pgbench and a subscriber in another cluster go on when the leader changes or dies."""
+
+import subprocess
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import psycopg
+import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from support.ledger import writing
+from support.members import eventually, kill, members
+from support.stack import SMALL, stack_in
+
+pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]
+
+SERVER = {
+    "source": "postgres-server",
+    "name": "db",
+    "ca": "own",
+    "key_length": None,
+    "certificate_validity_period": 8760,
+    "certificate_early_renewal": 720,
+}
+COUNT = "SELECT count(*), coalesce(sum(id), 0) FROM orders"
+
+
+def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
+    slots = {"archive": {"database": "app", "plugin": "pgoutput"}}
+    with (
+        TemporaryDirectory(prefix="pgstead-") as other,
+        stack_in(folder, "t-publisher") as shop,
+        stack_in(Path(other), "t-subscriber") as archive,
+    ):
+        shop.write({**SMALL, "postgres": {"members": 2, "slots": slots}})
+        shop.up()
+        archive.write(certificate_authorities={"own": {}}, modules={"db": SERVER})
+        archive.up()
+        admin = shop.dsn("--admin", "--database", "app", "--with-password")
+        way = make_conninfo(
+            "", **{**conninfo_to_dict(admin), "sslmode": "require", "sslrootcert": ""}
+        )
+        table = "CREATE TABLE orders (id int PRIMARY KEY)"
+        with psycopg.connect(admin, autocommit=True) as session:
+            session.execute(table)
+            session.execute("GRANT ALL ON orders TO app")
+            session.execute("CREATE PUBLICATION archive FOR TABLE orders")
+        with psycopg.connect(archive.dsn("--admin"), autocommit=True) as session:
+            session.execute(table)
+            session.execute(
+                psycopg.sql.SQL(
+                    "CREATE SUBSCRIPTION archive CONNECTION {} PUBLICATION archive"
+                    " WITH (create_slot = false, slot_name = 'archive', copy_data = false)"
+                ).format(way)
+            )
+            number = 0
+
+            def order() -> None:
+                nonlocal number
+                number += 1
+                with psycopg.connect(admin) as client:
+                    client.execute("INSERT INTO orders VALUES (%s)", [number])
+
+            def arrived() -> bool:
+                return session.execute(COUNT).fetchone() == (number, number * (number + 1) // 2)
+
+            with writing(shop.dsn()):
+                order()
+                eventually(arrived)
+                before = shop.leader()
+                (standby,) = {"postgres-1", "postgres-2"} - {before}
+                there = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'"
+                eventually(lambda: members(shop).one(standby, there) == 1)
+                shop.run("switchover", str(shop.file), "--yes")
+                order()
+                eventually(arrived)
+                bench = ["pgbench", "-i", "-q", shop.dsn()]
+                subprocess.run(bench, check=True, capture_output=True)
+                eventually(lambda: members(shop).one(before, there) == 1)
+                kill(shop, standby)
+                eventually(lambda: shop.roles()[before] == "leader")
+                order()
+                eventually(arrived)
+                bench = ["pgbench", "-c", "4", "-T", "5", shop.dsn()]
+                subprocess.run(bench, check=True, capture_output=True)
+            shop.run("start", str(shop.file), standby)
+            session.execute("DROP SUBSCRIPTION archive")

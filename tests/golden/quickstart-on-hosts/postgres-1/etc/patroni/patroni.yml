@@ -1,0 +1,89 @@
+# Managed by pgstead: what is changed here is put back.
+log:
+  level: INFO
+
+restapi:
+  listen: "10.0.0.4:4443"
+  connect_address: "10.0.0.4:4443"
+  certfile: "@{path:/etc/patroni/tls/server.crt}"
+  keyfile: "@{path:/etc/patroni/tls/server.key}"
+  cafile: "@{path:/etc/patroni/tls/api-7dd3b3b0-ca.crt}"
+  verify_client: required
+
+# How members, and patronictl, call each other's API.
+ctl:
+  cacert: "@{path:/etc/patroni/tls/ca.crt}"
+  certfile: "@{path:/etc/patroni/tls/etcd-client.crt}"
+  keyfile: "@{path:/etc/patroni/tls/etcd-client.key}"
+
+# Hosts to begin with: once connected, Patroni asks etcd for its members.
+etcd3:
+  protocol: https
+  hosts:
+    - "10.0.0.1:2379"
+    - "10.0.0.2:2379"
+    - "10.0.0.3:2379"
+  cacert: "@{path:/etc/patroni/tls/ca.crt}"
+  cert: "@{path:/etc/patroni/tls/etcd-client.crt}"
+  key: "@{path:/etc/patroni/tls/etcd-client.key}"
+  username: "patroni"
+  password: "<password etcd-patroni>"
+
+postgresql:
+  listen: "10.0.0.4:5432"
+  connect_address: "10.0.0.4:5432"
+  bin_dir: "@{dir:postgresql}"
+  data_dir: "@{path:/var/lib/postgresql/data}"
+  pgpass: "@{path:/var/lib/patroni/pgpass}"
+  use_unix_socket: true
+  create_replica_methods:
+    - pgbackrest
+    - basebackup
+  pgbackrest:
+    command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' copy"
+  basebackup:
+    - checkpoint: "fast"
+    - "no-sync"
+  # What a member that cannot rewind would lose was never confirmed to a client, as long as
+  # replication is synchronous; otherwise that is for a person to decide.
+  remove_data_directory_on_rewind_failure: true
+  remove_data_directory_on_diverged_timelines: true
+  # What belongs to this machine; all other parameters are the cluster's.
+  parameters:
+    unix_socket_directories: "@{path:/run/postgresql}"
+    ssl: "on"
+    ssl_ca_file: "@{path:/etc/patroni/tls/ca.crt}"
+    ssl_cert_file: "@{path:/etc/patroni/tls/server.crt}"
+    ssl_key_file: "@{path:/etc/patroni/tls/server.key}"
+    archive_command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' push %p"
+  recovery_conf:
+    restore_command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' get %f %p"
+  pg_hba:
+    - "local all postgres peer"
+    - "local all all scram-sha-256"
+    - "hostssl replication replicator 10.0.0.0/24 scram-sha-256"
+    - "hostssl all all 10.0.0.0/24 scram-sha-256"
+    - "host replication all all reject"
+    - "host all all all reject"
+  authentication:
+    superuser:
+      username: "postgres"
+      password: "<password superuser>"
+      sslmode: verify-full
+      sslrootcert: "@{path:/etc/patroni/tls/ca.crt}"
+    replication:
+      username: "replicator"
+      password: "<password replication>"
+      sslmode: verify-full
+      sslrootcert: "@{path:/etc/patroni/tls/ca.crt}"
+    rewind:
+      username: "rewind"
+      password: "<password rewind>"
+      sslmode: verify-full
+      sslrootcert: "@{path:/etc/patroni/tls/ca.crt}"
+
+watchdog:
+  # A leader that hangs is reset before another takes its place.
+  mode: required
+  device: /dev/watchdog
+  safety_margin: -1

@@ -1,0 +1,405 @@
+"""PostgreSQL's numbers, and those of its disks and backups, as text for Prometheus.
+
+This file is laid on a machine as it is: it needs Python 3.9 and psql, and nothing else of pgstead.
+
+    exporter.py SETTINGS            print them
+    exporter.py SETTINGS --serve    serve them over TLS to clients with a certificate
+
+Names are those of postgres_exporter where the meaning is the same. What pgstead alone knows begins
+with `pgstead_`.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import signal
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, NamedTuple
+
+SECONDS = 8
+"""How long PostgreSQL may take for all numbers, and a client for its request."""
+
+
+class Family(NamedTuple):
+    """Numbers of one query: `prefix_column` for each column that is no label.
+
+    `since` is the first version of PostgreSQL that has them, as `server_version_num`.
+    """
+
+    prefix: str
+    labels: tuple[str, ...]
+    query: str
+    since: int = 0
+
+
+VARIABLES = {
+    "states": "'active', 'idle', 'idle in transaction', 'idle in transaction (aborted)'",
+    "chosen": (
+        "'max_connections', 'superuser_reserved_connections', 'shared_buffers', 'work_mem',"
+        " 'effective_cache_size', 'maintenance_work_mem', 'max_wal_size', 'max_worker_processes',"
+        " 'max_parallel_workers', 'max_wal_senders', 'max_replication_slots', 'random_page_cost',"
+        " 'autovacuum_freeze_max_age'"
+    ),
+    "written": (
+        "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_lsn() END"
+    ),
+}
+"""Parts of queries, as variables of psql: `:states`."""
+
+FAMILIES = (
+    Family(
+        "pg",
+        ("version", "short_version"),
+        "SELECT version(), current_setting('server_version') AS short_version, 1 AS static",
+    ),
+    Family(
+        "pg_postmaster",
+        (),
+        "SELECT extract(epoch FROM pg_postmaster_start_time()) AS start_time_seconds",
+    ),
+    Family(
+        "pg_replication",
+        (),
+        "SELECT pg_is_in_recovery()::int AS is_replica, CASE WHEN NOT pg_is_in_recovery()"
+        " OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 ELSE"
+        " greatest(0, extract(epoch FROM now() - pg_last_xact_replay_timestamp()))"
+        " END AS lag_seconds",
+    ),
+    Family(
+        "pg_stat_database",
+        ("datid", "datname"),
+        "SELECT datid, datname, numbackends, xact_commit, xact_rollback, blks_read, blks_hit,"
+        " tup_returned, tup_fetched, tup_inserted, tup_updated, tup_deleted, conflicts, temp_files,"
+        " temp_bytes, deadlocks, blk_read_time, blk_write_time"
+        " FROM pg_stat_database WHERE datname IS NOT NULL",
+    ),
+    Family(
+        "pg_database",
+        ("datname",),
+        "SELECT datname, pg_database_size(oid) AS size_bytes FROM pg_database WHERE datallowconn",
+    ),
+    Family(
+        "pg_database_wraparound",
+        ("datname",),
+        "SELECT datname, age(datfrozenxid) AS age_datfrozenxid_seconds,"
+        " mxid_age(datminmxid) AS age_datminmxid_seconds FROM pg_database WHERE datallowconn",
+    ),
+    Family(
+        "pg_stat_activity",
+        ("datname", "state"),
+        "SELECT d.datname, s.state, count(a.pid) AS count,"
+        " coalesce(max(extract(epoch FROM now() - a.xact_start)), 0) AS max_tx_duration"
+        " FROM pg_database d CROSS JOIN unnest(ARRAY[:states]) AS s(state)"
+        " LEFT JOIN pg_stat_activity a ON a.datname = d.datname AND a.state = s.state"
+        " WHERE d.datallowconn GROUP BY 1, 2",
+    ),
+    Family(
+        "pg_locks",
+        ("datname", "mode"),
+        "SELECT d.datname, lower(l.mode) AS mode, count(*) AS count"
+        " FROM pg_locks l JOIN pg_database d ON d.oid = l.database GROUP BY 1, 2",
+    ),
+    Family("pg_stat_bgwriter", (), "SELECT * FROM pg_stat_bgwriter"),
+    Family("pg_stat_checkpointer", (), "SELECT * FROM pg_stat_checkpointer", since=170000),
+    Family(
+        "pg_stat_archiver",
+        (),
+        "SELECT archived_count, failed_count,"
+        " extract(epoch FROM now() - last_archived_time) AS last_archive_age FROM pg_stat_archiver",
+    ),
+    Family(
+        "pg_stat_replication",
+        ("application_name", "client_addr", "state", "sync_state"),
+        "SELECT application_name, client_addr, state, sync_state,"
+        " pg_wal_lsn_diff(:written, replay_lsn) AS pg_wal_lsn_diff FROM pg_stat_replication",
+    ),
+    Family(
+        "pgstead_synchronous",
+        (),
+        "SELECT (current_setting('synchronous_standby_names') <> '')::int AS wanted, count(*)"
+        " AS standbys FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')",
+    ),
+    Family(
+        "pg_replication_slots",
+        ("slot_name", "slot_type", "database"),
+        "SELECT slot_name, slot_type, database, active::int,"
+        " pg_wal_lsn_diff(:written, restart_lsn) AS pg_wal_lsn_diff FROM pg_replication_slots",
+    ),
+    Family(
+        "pg_wal", (), "SELECT count(*) AS segments, sum(size) AS size_bytes FROM pg_ls_waldir()"
+    ),
+    Family(
+        "pg_settings",
+        ("name",),
+        "SELECT name || CASE WHEN unit IN ('kB', '8kB', 'MB') THEN '_bytes' ELSE '' END AS name,"
+        " setting::float8 * CASE unit WHEN 'kB' THEN 1024 WHEN '8kB' THEN 8192"
+        " WHEN 'MB' THEN 1048576 ELSE 1 END AS value"
+        " FROM pg_settings WHERE name IN (:chosen)",
+    ),
+)
+
+TOTALS = ("pg_stat_bgwriter", "pg_stat_checkpointer")
+"""Their columns are counters whose names end in `_total`, as those of postgres_exporter do."""
+
+HELP = {
+    "pg_up": "Whether PostgreSQL answers.",
+    "pgstead_synchronous_wanted": "Whether commits wait for a standby.",
+    "pgstead_synchronous_standbys": "How many standbys there are that can confirm a commit.",
+    "pgstead_disk_size_bytes": "Size of a file system with PostgreSQL's data.",
+    "pgstead_disk_free_bytes": "What PostgreSQL may still write there.",
+    "pgstead_certificate_expiry_timestamp_seconds": "When a certificate of the machine ends.",
+    "pgstead_backup_check_success": "Whether the last backup that was restored here was good.",
+    "pgstead_backup_check_timestamp_seconds": "When that backup was restored and checked.",
+    "pgstead_backup_failed": "Whether the last backup failed.",
+    "pgstead_backup_wal_dropped": "Whether WAL was dropped that no backup covers yet.",
+    "pgstead_backup_wal_waiting_files": "Files of WAL that wait for the repository.",
+    "pgstead_backup_wal_waiting_seconds": "How long the oldest of them has waited.",
+}
+
+GAUGES = ("pg_stat_database_numbackends",)
+
+
+class Sample(NamedTuple):
+    """A number with its name and labels."""
+
+    name: str
+    value: float
+    labels: Mapping[str, str] = {}
+
+
+def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
+    """All numbers of the machine."""
+    rows = list(asked(settings))
+    yield Sample("pg_up", 1 if rows else 0)
+    for family, row in rows:
+        yield from of_row(family, row)
+    yield from of_disks(settings["data"])
+    if settings["notes"]:
+        yield from of_backups(Path(settings["notes"]), Path(settings["data"]))
+    for one in sorted(Path(settings["tls"]).glob("*.crt")):
+        yield from of_certificate(one)
+
+
+def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, Any]]]:
+    """Rows of all queries; none if PostgreSQL does not answer. A query that fails has none."""
+    script = [f"\\set {name} {quoted(value)}" for name, value in VARIABLES.items()]
+    script += ["SET ROLE pg_monitor;"]
+    for number, family in enumerate(FAMILIES):
+        script += [
+            f"\\set family {number}",
+            f"SELECT current_setting('server_version_num')::int >= {family.since} AS has \\gset",
+            "\\if :has",
+            "SELECT :family, to_json(found) FROM (",
+            family.query,
+            ") AS found;",
+            "\\endif",
+        ]
+    environment = {
+        "PATH": "/usr/bin:/bin",
+        "LC_ALL": "C.UTF-8",
+        "PGPASSFILE": settings["passwords"],
+        "PGHOST": settings["sockets"],
+        "PGUSER": settings["role"],
+        "PGDATABASE": "postgres",
+        "PGAPPNAME": "pgstead metrics",
+        "PGCONNECT_TIMEOUT": "3",
+        "PGCLIENTENCODING": "UTF8",
+        "PGOPTIONS": f"-c statement_timeout={SECONDS // 2}s -c default_transaction_read_only=on",
+    }
+    try:
+        done = subprocess.run(
+            [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"],
+            input="\n".join(script),
+            env=environment,
+            capture_output=True,
+            encoding="utf-8",
+            timeout=SECONDS,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        say(f"PostgreSQL cannot be asked: {error}")
+        return
+    if done.stderr:
+        say(done.stderr.strip().splitlines()[0])
+    for line in done.stdout.splitlines():
+        position, _, row = line.partition("\t")
+        if row:
+            yield FAMILIES[int(position)], json.loads(row)
+
+
+def quoted(value: str) -> str:
+    """A word of psql's own commands."""
+    return "'" + value.replace("'", "''") + "'"
+
+
+def of_row(family: Family, row: Mapping[str, Any]) -> Iterator[Sample]:
+    """The numbers of a row. Settings have their names in a column."""
+    if family.prefix == "pg_settings":
+        yield Sample(f"{family.prefix}_{row['name']}", row["value"])
+        return
+    labels = {name: "" if row[name] is None else str(row[name]) for name in family.labels}
+    end = "_total" if family.prefix in TOTALS else ""
+    for name, value in row.items():
+        if name not in family.labels and isinstance(value, (int, float)):
+            yield Sample(f"{family.prefix}_{name}{end}", value, labels)
+
+
+def of_disks(data: str) -> Iterator[Sample]:
+    """Size and free space of the file systems of the data, the WAL and the tablespaces."""
+    seen = set()
+    for folder in (data, f"{data}/pg_wal", *map(str, Path(data).glob("pg_tblspc/*"))):
+        with suppress(OSError):
+            place = Path(folder).resolve()
+            mount = next(one for one in (place, *place.parents) if one.is_mount())
+            if mount in seen:
+                continue
+            seen.add(mount)
+            found = os.statvfs(folder)
+            labels = {"mountpoint": str(mount)}
+            yield Sample("pgstead_disk_size_bytes", found.f_blocks * found.f_frsize, labels)
+            yield Sample("pgstead_disk_free_bytes", found.f_bavail * found.f_frsize, labels)
+
+
+def of_backups(notes: Path, data: Path) -> Iterator[Sample]:
+    """How the backups are, by what those who take them have noted on this machine."""
+    with suppress(OSError, ValueError):
+        status, moment = (notes / "verified").read_text(encoding="utf-8").split(maxsplit=2)[:2]
+        yield Sample("pgstead_backup_check_success", int(status) == 0)
+        yield Sample("pgstead_backup_check_timestamp_seconds", int(moment))
+    failed = notes / "failed"
+    yield Sample("pgstead_backup_failed", failed.exists() and failed.stat().st_size > 0)
+    yield Sample("pgstead_backup_wal_dropped", (notes / "hole").exists())
+    waiting = []
+    for one in (data / "pg_wal/archive_status").glob("*.ready"):
+        with suppress(OSError):  # it was archived meanwhile
+            waiting.append(one.stat().st_mtime)
+    yield Sample("pgstead_backup_wal_waiting_files", len(waiting))
+    age = time.time() - min(waiting) if waiting else 0
+    yield Sample("pgstead_backup_wal_waiting_seconds", max(age, 0))
+
+
+VALIDITY = re.compile(rb"(?:\x17\x0d\d{12}|\x18\x0f\d{14})Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z")
+"""When a certificate begins and ends (RFC 5280, 4.1.2.5): years have four digits from 2050 on."""
+
+
+def of_certificate(file: Path) -> Iterator[Sample]:
+    """When the first certificate of that file ends."""
+    with suppress(OSError, ValueError):
+        encoded = file.read_text(encoding="ascii").partition("-----BEGIN CERTIFICATE-----")[2]
+        found = VALIDITY.search(base64.b64decode(encoded.partition("-----END")[0]))
+        if found:
+            moment = found[2] or b"20" + found[1]
+            parsed = datetime.strptime(moment.decode() + "+0000", "%Y%m%d%H%M%S%z")
+            labels = {"file": file.name}
+            end = "pgstead_certificate_expiry_timestamp_seconds"
+            yield Sample(end, parsed.timestamp(), labels)
+
+
+def text(found: Iterable[Sample]) -> str:
+    """Samples in Prometheus's format, those of one name together."""
+    names: dict[str, list[str]] = {}
+    for one in found:
+        labels = ",".join(f'{key}="{escaped(value)}"' for key, value in one.labels.items())
+        line = f"{one.name}{{{labels}}}" if labels else one.name
+        names.setdefault(one.name, []).append(f"{line} {float(one.value):.16g}")
+    lines: list[str] = []
+    for name, values in names.items():
+        about = [f"# HELP {name} {HELP[name]}"] if name in HELP else []
+        lines += [*about, f"# TYPE {name} {kind(name)}", *values]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def escaped(value: str) -> str:
+    """The value of a label (Prometheus, exposition formats)."""
+    return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+
+
+def kind(name: str) -> str:
+    """Whether a number only grows."""
+    grows = name.startswith("pg_stat_database_") or name.endswith(("_total", "ed_count"))
+    return "counter" if grows and name not in GAUGES else "gauge"
+
+
+class Server(ThreadingHTTPServer):
+    """Answers clients with a certificate. One that is slow holds up no other."""
+
+    daemon_threads = True
+    settings: Mapping[str, Any]
+    asking = threading.Lock()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Speak TLS, in the request's own thread. A renewed certificate is used at once."""
+        request.settimeout(SECONDS)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.verify_mode = ssl.CERT_REQUIRED
+        folder = self.settings["tls"]
+        context.load_verify_locations(f"{folder}/ca.crt")
+        context.load_cert_chain(f"{folder}/server.crt", f"{folder}/server.key")
+        with context.wrap_socket(request, server_side=True) as encrypted:
+            super().finish_request(encrypted, client_address)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Say in a line what went wrong with a client."""
+        del request
+        say(f"{client_address[0]}: {sys.exc_info()[1]}")
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Has one page."""
+
+    server: Server
+
+    def do_GET(self) -> None:
+        """Answer with all numbers."""
+        if self.path != "/metrics":
+            self.send_error(404)
+            return
+        with self.server.asking:
+            page = text(samples(self.server.settings)).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+        self.send_header("Content-Length", str(len(page)))
+        self.end_headers()
+        self.wfile.write(page)
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the library's name
+        """Do not log each request."""
+
+
+def say(words: str) -> None:
+    """A line of the service's log."""
+    stamp = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime())
+    sys.stderr.write(f"{stamp} {words}\n")
+    sys.stderr.flush()
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run as the command line says."""
+    settings = json.loads(Path(arguments[0]).read_text(encoding="utf-8"))
+    if "--serve" not in arguments[1:]:
+        sys.stdout.write(text(samples(settings)))
+        return 0
+    command = settings["command"]
+    # Whatever has changed is read by beginning anew.
+    signal.signal(signal.SIGHUP, lambda *_: os.execv(command[0], command))  # noqa: S606 - ours
+    with Server((settings["address"], settings["port"]), Handler) as server:
+        server.settings = settings
+        server.serve_forever()
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,33 @@
+"""Hosts for tests, which are skipped with the reason where there can be none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+import pytest
+
+from pgstead.errors import PgsteadError
+from support.hosts.lab import NO_OPTIONS, THREE, Lab, running, why_not
+from support.hosts.systems import Options, fresh_system
+
+
+@pytest.fixture(scope="module")
+def three_hosts() -> Iterator[Lab]:
+    """New Debian servers db1, db2 and db3, shared by the tests of one file."""
+    with hosts() as lab:
+        yield lab
+
+
+@contextmanager
+def hosts(systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS) -> Iterator[Lab]:
+    """Other ones: each name with the release of Debian that it has."""
+    if reason := why_not():
+        pytest.skip(reason)
+    try:
+        for suite in set(systems.values()):
+            fresh_system(suite)
+    except PgsteadError as error:
+        pytest.skip(f"Debian cannot be installed: {error.message}")
+    with running(systems, options) as lab:
+        yield lab

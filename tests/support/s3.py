@@ -1,0 +1,104 @@
+"""A real S3 server, over TLS, on loopback."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from pgstead.certificates import CertificateRequest, issue, make_authority
+from pgstead.waiting import wait
+
+WEED = shutil.which("weed", path=f"{sys.prefix}/bin:{os.environ['PATH']}")
+ADDRESS = "127.99.0.7"
+
+
+@dataclass(frozen=True)
+class Bucket:
+    """What a stack file says of it, and the server's process."""
+
+    settings: dict[str, Any]
+    process: subprocess.Popen[bytes]
+
+
+def free_ports(count: int) -> list[int]:
+    """Ports below 20000: this server adds 10000 for others."""
+    found: list[int] = []
+    while len(found) < count:
+        port = 10_000 + secrets.randbelow(9_000)
+        with closing(socket.socket()) as one:
+            if one.connect_ex((ADDRESS, port)) and port not in found:
+                found.append(port)
+    return found
+
+
+def made_bucket(filer: int) -> bool:
+    """By the server's own file system, in which a bucket is a folder."""
+    with closing(HTTPConnection(ADDRESS, filer, timeout=5)) as session, suppress(OSError):
+        session.request("POST", "/buckets/backups/")
+        return session.getresponse().status < 300
+    return False
+
+
+@contextmanager
+def s3(folder: Path) -> Iterator[Bucket]:
+    """A server with an empty bucket `backups`."""
+    folder.mkdir()
+    key, secret = "tests", secrets.token_hex(16)
+    now = datetime.now(UTC)
+    authority = make_authority("s3", "tests", now=now)
+    # pgBackRest before 2.53 looks for an address among the DNS names only.
+    wanted = CertificateRequest("s3", "", "s3", "tests", addresses=(ADDRESS,))
+    pair = issue(wanted, authority, now=now)
+    (folder / "server.crt").write_text(pair.certificate)
+    (folder / "server.key").write_text(pair.key)
+    identity = {"accessKey": key, "secretKey": secret}
+    actions = ["Admin", "Read", "Write", "List", "Tagging"]
+    identities = [{"name": "tests", "credentials": [identity], "actions": actions}]
+    (folder / "identities.json").write_text(json.dumps({"identities": identities}))
+    master, volume, filer, port = free_ports(4)
+    options = {
+        "dir": folder,
+        "ip": ADDRESS,
+        "ip.bind": ADDRESS,
+        "master.port": master,
+        "volume.port": volume,
+        "filer.port": filer,
+        "s3.port": port,
+        "master.telemetry": "false",
+        "master.volumeSizeLimitMB": 64,
+        "volume.max": 50,
+        "filer": "true",
+        "s3": "true",
+        "s3.cert.file": folder / "server.crt",
+        "s3.key.file": folder / "server.key",
+        "s3.config": folder / "identities.json",
+    }
+    command = [str(WEED), f"-logdir={folder}", "server", *(f"-{k}={v}" for k, v in options.items())]
+    server = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        wait(lambda: made_bucket(filer) or None, deadline=60, what="the S3 server")
+        settings = {
+            "bucket": "backups",
+            "endpoint": f"https://{ADDRESS}:{port}",
+            "key": key,
+            "secret": secret,
+            "ca_certificate": authority.certificate,
+        }
+        yield Bucket(settings, server)
+    finally:
+        server.send_signal(signal.SIGCONT)
+        server.terminate()
+        server.wait(30)

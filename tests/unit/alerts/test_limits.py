@@ -1,0 +1,126 @@
+"""What runs out: disks, certificates, etcd's space, and WAL that is kept for slots."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from pgstead.alerts import limits
+from pgstead.alerts.limits import DAY, HOUR, Filling, running_out, unread
+from pgstead.clients.http import Answer, Https
+from pgstead.clusters.condition import Disk, about
+from pgstead.errors import PlatformError
+from pgstead.machine import Machine, Software
+from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
+
+GB = 2**30
+TLS = TlsClient("ca", "certificate", "key")
+
+
+def told(filling: Filling, free: Sequence[float], every: float = 600.0) -> list[str]:
+    """What is said at the last of these looks."""
+    found: list[str] = []
+    for at, size in enumerate(free):
+        disk = Disk("/srv", 100 * GB, int(size * GB))
+        found = [str(one) for one in filling.warnings("a", disk, at * every)]
+    return found
+
+
+def test_a_disk_that_fills_is_told_of_with_the_time_left() -> None:
+    assert told(Filling(), [20, 19, 18]) == [
+        "the disk at /srv is full in about 3 hours: 18 GB of 100 GB are free"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("free", "every", "why"),
+    [
+        ([80, 79, 78], 600.0, "there is much room"),
+        ([20, 20, 20], 600.0, "nothing grows"),
+        ([20, 19, 25], 600.0, "room was made"),
+        ([20, 19.99, 19.98], 600.0, "it takes more than a day"),
+        ([20, 10], 60.0, "one minute says little"),
+        ([20], 600.0, "it is the first look"),
+    ],
+)
+def test_other_disks_are_not(free: Sequence[float], every: float, why: str) -> None:
+    assert told(Filling(), free, every) == [], why
+
+
+def test_what_was_free_long_ago_does_not_count() -> None:
+    assert told(Filling(), [39, 20, *[20.0] * 6]) == []
+
+
+def test_it_is_told_until_it_takes_much_longer() -> None:
+    slowly = [19 - 0.1 * at for at in range(8)]  # full in more than a day
+    assert told(Filling(), slowly) == []
+    assert told(Filling(), [20, *slowly]) != []
+
+
+def test_a_disk_that_is_nearly_full_is_told_of_at_once() -> None:
+    (words,) = told(Filling(), [9])
+    assert words == "the disk at /srv is filling up: 9 GB of 100 GB are free"
+
+
+PAGE = """
+pg_replication_slots_active{slot_name="gone",slot_type="logical",database="x"} 0
+pg_replication_slots_active{slot_name="small",slot_type="logical",database="x"} 0
+pg_replication_slots_active{slot_name="read",slot_type="logical",database="x"} 1
+pg_replication_slots_pg_wal_lsn_diff{slot_name="gone",slot_type="logical",database="x"} 3221225472
+pg_replication_slots_pg_wal_lsn_diff{slot_name="small",slot_type="logical",database="x"} 16777216
+pg_replication_slots_pg_wal_lsn_diff{slot_name="read",slot_type="logical",database="x"} 3221225472
+"""
+
+
+def test_slots_that_nobody_reads_are_told_of() -> None:
+    (found,) = unread(PAGE, "db")
+    assert found.startswith("db: nobody reads replication slot gone, and 3 GB of WAL are kept")
+    assert about(found) == "db slot gone"
+
+
+class Platform:
+    """Its machines print `page`; None if they cannot be reached."""
+
+    def __init__(self, page: str | None) -> None:
+        self.page = page
+
+    def reach(self, machine: str) -> Any:
+        if self.page is None:
+            raise PlatformError(f"{machine} cannot be reached")
+        return SimpleNamespace(run=lambda *_, **__: SimpleNamespace(stdout=self.page))
+
+
+def machines() -> tuple[Machine, ...]:
+    etcd = EtcdMember("shop", "etcd-1", "127.9.0.1", TLS)
+    member = PatroniMember("shop", "/", "db", "127.9.0.2", TLS, {}, PostgresAccess(()))
+    return (
+        Machine("etcd-1", "etcd-1", etcd.address, Software(), etcd),
+        Machine("db", "db", member.address, Software(), member),
+    )
+
+
+def test_all_that_runs_out_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    ends = {"127.9.0.1": time.time() + 9.1 * DAY, "127.9.0.2": time.time() + 300 * DAY}
+    page = "etcd_mvcc_db_total_size_in_bytes 9e8\netcd_server_quota_backend_bytes 1e9\n"
+    monkeypatch.setattr(limits, "certificate_end", lambda host, *_: ends[host])
+    monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 200, page))
+    found = running_out(cast("Any", Platform(PAGE)), machines(), "db", "shop.yaml")
+    assert [about(one) for one in found] == ["etcd-1 certificate", "etcd-1 space", "db slot gone"]
+    assert found[0] == "etcd-1: its certificate ends in 9 days; `pgstead up shop.yaml` renews it"
+    assert found[1].startswith("etcd-1: etcd uses 858 MB of 954 MB")
+
+
+def test_machines_that_are_away_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That they are away is told elsewhere."""
+
+    def refused(*_: object) -> float:
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(limits, "certificate_end", refused)
+    monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 503, "no"))
+    assert running_out(cast("Any", Platform(None)), machines(), "db", "shop.yaml") == ()
+    assert limits._span(90 * HOUR) == "4 days"

@@ -1,0 +1,93 @@
+"""What the watcher is told of a stack: enough to look at it, and no more."""
+
+from pathlib import Path
+
+import pytest
+
+from pgstead.alerts import service
+from pgstead.errors import SpecError, StateError
+from pgstead.machine import Machine
+from pgstead.membership import AlertSender, EtcdMember, PatroniMember
+from pgstead.modules.base import Context, Facts
+from pgstead.modules.build import build
+from pgstead.modules.fake import FakeMaterials
+from pgstead.sentinel.service import StackLocation
+from pgstead.spec import Stack, loads
+
+LOCATION = StackLocation("/var/lib/pgstead", "shop", "1234")
+FILE = Path("/stacks/pgstead.yaml")
+CLUSTER = "cluster: {postgres: {members: 2, synchronous: {strict: true}, parameters: {%s}}}"
+
+
+def shop(content: str = CLUSTER % "", alerts: str = "{command: cat}") -> Stack:
+    text = f"name: shop\nalerts: {alerts}\nbackup: {{keep: 30d}}\n{content}\n"
+    return loads(text, folder=FILE.parent, environ={})
+
+
+def machine(stack: Stack) -> Machine:
+    facts = Facts("local", {"postgresql": "15.18", "patroni": "4.1.5", "etcd": "3.4.23"})
+    machines = build(stack, Context(facts, FakeMaterials())).machines
+    return service.machine(stack, service.watched(stack, FILE, machines), LOCATION, "python3")
+
+
+def test_its_file_says_everything_to_look_at_the_stack(tmp_path: Path) -> None:
+    made = machine(shop())
+    assert made.membership == AlertSender()
+    (file,) = made.software.files
+    assert (file.mode, file.secret) == (0o600, True)
+    config = tmp_path / "alerts.json"
+    config.write_text(file.content)
+    found = service.read(config)
+    assert (found.recipient.command, found.location) == ("cat", LOCATION)
+    about = found.watched
+    assert (about.name, about.file) == ("shop", FILE)
+    assert about.backup
+    assert about.backup.keep == "30d"
+    members = {one.name: one.membership for one in about.machines}
+    assert isinstance(members["etcd-1"], EtcdMember)
+    leader = members["postgres-1"]
+    assert isinstance(leader, PatroniMember)
+    assert leader.operator.key.startswith("<key ")
+    assert leader.settings["synchronous_mode"]
+    (data,) = about.machines[-2].software.directories
+    assert data.data
+
+
+def test_it_knows_no_password_of_a_cluster_and_ignores_changed_settings() -> None:
+    (file,) = machine(shop()).software.files
+    assert "<password " not in file.content
+    assert machine(shop(CLUSTER % "work_mem: 8MB")).software.files == (file,)
+
+
+def test_a_file_that_cannot_be_read_says_what_to_do(tmp_path: Path) -> None:
+    config = tmp_path / "alerts.json"
+    config.write_text("{}")
+    with pytest.raises(StateError) as caught:
+        service.read(config)
+    assert caught.value.hint == "run `pgstead up`"
+
+
+def test_its_name_is_taken() -> None:
+    stack = shop()
+    other = Machine("alerts", "alerts", "10.0.0.9", machine(stack).software, AlertSender())
+    about = service.Watched("shop", FILE, None, (other,))
+    with pytest.raises(SpecError, match="cannot be called alerts"):
+        service.machine(stack, about, LOCATION, "python3")
+
+
+@pytest.mark.parametrize(
+    ("alerts", "words"),
+    [
+        ("{}", "alerts: must have one of command and webhook"),
+        ("{command: a, webhook: 'https://b'}", "alerts: must have one of command and webhook"),
+        ("{command: ' '}", "alerts.command: must not be empty"),
+        ("{webhook: hooks.example.org/secret}", "alerts.webhook: must be an address such as"),
+        ("{webhook: 'ftp://hooks/secret'}", "alerts.webhook: must be an address such as"),
+        ("{webhook: 'https://hooks:port/secret'}", "alerts.webhook: must be an address such as"),
+    ],
+)
+def test_what_is_refused_and_never_shown(alerts: str, words: str) -> None:
+    with pytest.raises(SpecError) as caught:
+        shop(alerts=alerts)
+    assert words in caught.value.message
+    assert "secret" not in caught.value.message

@@ -1,0 +1,100 @@
+"""How long writes stood still, from looks and from writes."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
+from pgstead.console.record import Outage, Point, Record
+from pgstead.engine.lock import Holder
+from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.watching import Look
+
+BEGIN = datetime(2026, 12, 24, 12, tzinfo=UTC)
+
+
+def at(seconds: float) -> datetime:
+    return BEGIN + timedelta(seconds=seconds)
+
+
+def look(seconds: float, leader: str, *, command: str = "", lag: int = 0) -> Look:
+    """A look at two servers, of which one leads, or none."""
+    members = tuple(
+        MemberStatus(name, "leader", "running", "")
+        if name == leader
+        else MemberStatus(name, "replica", "streaming", "", lag=lag)
+        for name in ("a", "b")
+    )
+    holder = Holder(command, 1, "ann", "desk", BEGIN) if command else None
+    return Look(1, at(seconds), Status("shop", "local", members), changing=holder)
+
+
+def seen(*looks: Look) -> Record:
+    record = Record()
+    for one in looks:
+        record.notice(one)
+    return record
+
+
+def test_an_outage_lasts_from_the_middle_of_two_looks_to_that_of_two_others() -> None:
+    record = seen(look(0, "a"), look(1, "", command="switchover"), look(2, ""), look(3, "b"))
+    assert record.outages == (Outage(at(0.5), 2.0, during="switchover", leaders=("a", "b")),)
+    assert record.succeeded == at(3)
+
+
+def test_an_outage_is_shown_while_it_lasts() -> None:
+    (outage,) = seen(look(0, "a"), look(1, "")).outages
+    assert outage.seconds is None
+
+
+def test_a_cluster_that_is_being_made_has_no_outage() -> None:
+    record = seen(look(0, "", command="up"), look(1, "", command="up"))
+    record.cannot_write(at(1), "connection refused")
+    record.notice(look(2, "a"))
+    assert not record.outages
+
+
+def test_nothing_is_concluded_from_looks_far_apart() -> None:
+    assert not seen(look(0, "a"), look(1, ""), look(60, "b")).outages
+    assert not seen(look(0, "")).outages
+
+
+def test_writes_tell_it_exactly() -> None:
+    record = seen(look(0, "a"))
+    record.wrote(at(0), at(0.01))
+    record.cannot_write(at(1), "connection refused")
+    record.notice(look(1.5, ""))
+    record.cannot_write(at(1), "the server is starting up")
+    assert record.outages[0].why == "the server is starting up"
+    record.wrote(at(2), at(2.7))
+    record.notice(look(3, "b"))
+    (outage,) = record.outages
+    assert outage.measured
+    assert outage.seconds == pytest.approx(1.7), "since the first attempt that failed"
+    assert outage.leaders == ("a", "b")
+
+
+def test_a_write_that_takes_long_is_an_outage_too() -> None:
+    record = seen(look(0, "a"))
+    record.wrote(at(0), at(0.4))
+    assert not record.outages
+    record.wrote(at(1), at(2.5))
+    assert record.outages[0].seconds == pytest.approx(1.5)
+
+
+def test_a_second_keeps_its_highest_figures() -> None:
+    record = seen(look(0, "a", lag=5), look(0.4, "a", lag=9), look(0.8, "a", lag=2))
+    record.wrote(at(0.1), at(0.15))
+    record.wrote(at(0.4), at(0.42))
+    (point,) = record.points
+    assert point.lags == {"b": 9}
+    assert point.latency == pytest.approx(0.05)
+
+
+def test_a_curve_rises_with_its_figures_and_breaks_where_nobody_looked() -> None:
+    points = [Point(0, {"b": 0}), Point(1, {"b": 2**20}), Point(100, {"b": 0})]
+    drawn = lag(points)
+    (line,) = drawn.lines
+    assert (drawn.top, drawn.seconds) == ("1 MB", 100)
+    assert line.path == f"M0 {HEIGHT} L6 0.0 M{WIDTH:.0f} {HEIGHT}"
+    assert not latency(points).lines

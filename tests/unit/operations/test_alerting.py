@@ -1,0 +1,112 @@
+"""The process that sends alerts: whose turn it is, and what it looks at."""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from pgstead.alerts.limits import Filling
+from pgstead.alerts.service import Watched
+from pgstead.alerts.telling import Teller
+from pgstead.clusters.condition import Condition, Disk, about
+from pgstead.errors import ClientError
+from pgstead.machine import Machine, Software
+from pgstead.membership import PatroniMember, PostgresAccess, TlsClient
+from pgstead.operations import alerting, status
+from pgstead.operations.alerting import ALONE, ActiveSentinel, Conditions, View
+from pgstead.operations.results import MemberStatus
+from pgstead.sentinel.observation import Dcs
+from pgstead.sentinel.store import Store
+
+GB = 2**30
+
+
+class Etcd:
+    """Knows the active sentinel; None while there is no etcd."""
+
+    me = "here-1"
+    active: str | None = ""
+
+    def read(self) -> Dcs:
+        if self.active is None:
+            raise ClientError("no member answers")
+        return Dcs(active_sentinel=self.active)
+
+
+def test_the_active_sentinel_sends_and_goes_on_without_etcd(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now = [1000.0]
+    monkeypatch.setattr("time.monotonic", lambda: now[0])
+    etcd = Etcd()
+    turn = ActiveSentinel(cast("Store", etcd))
+    assert turn() is None
+    etcd.active = "there-2"
+    assert turn() is False
+    etcd.active = None
+    assert turn() is None
+    now[0] += ALONE + 1
+    assert turn() is True, "nobody knows whether the other one still runs"
+    etcd.active = "here-1"
+    assert turn() is True
+    etcd.active = None
+    assert turn() is True
+
+
+@pytest.fixture
+def view() -> View:
+    tls = TlsClient("ca", "certificate", "key")
+    member = PatroniMember("shop", "/", "db", "127.9.0.1", tls, {}, PostgresAccess(()))
+    machine = Machine("db", "db", "127.9.0.1", Software(), member)
+    platform = SimpleNamespace(kind="hosts")
+    return View(Watched("shop", Path("shop.yaml"), None, (machine,)), cast("Any", platform))
+
+
+def test_a_cluster_that_is_silent_has_no_leader(
+    view: View, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = status.Seen((), None, ("db: does not answer",))
+    monkeypatch.setattr(alerting, "look", lambda *_, **__: seen)
+    assert [about(one) for one in alerting.of_members(view)] == ["db: does not answer", "leader"]
+
+
+def test_a_disk_is_told_of_before_it_is_full(view: View, monkeypatch: pytest.MonkeyPatch) -> None:
+    filling, full = Disk("/srv", 100 * GB, 9 * GB), Disk("/srv", 100 * GB, GB // 2)
+    member = MemberStatus("db", "leader", "running", "127.9.0.1:5432")
+    found: list[list[str]] = []
+    for disk in (filling, full):
+        seen = status.Seen((replace(member, condition=Condition((disk,))),), None, ())
+        monkeypatch.setattr(alerting, "look", lambda *_, seen=seen: seen)
+        found.append([about(one) for one in alerting.of_conditions(view, Filling())])
+    assert found == [["db disk /srv filling"], ["db disk /srv", "db disk /srv filling"]]
+
+
+def test_problems_last_until_a_look_has_ended(view: View, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a restart nobody has looked yet, so nothing is over; nor is it after a failure."""
+    monkeypatch.setattr(alerting, "of_conditions", lambda *_: 1 // 0)
+    conditions = Conditions(lambda: view, ("the disk is full",))
+    assert conditions.latest() == ("the disk is full",)
+    assert conditions._thread
+    conditions._thread.join()
+    assert conditions.latest() == ("the disk is full",)
+
+
+def test_nothing_ends_the_loop(
+    view: View, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    looks = iter([ValueError("a defect"), ClientError("no answer"), KeyboardInterrupt()])
+
+    def failing(_: object) -> None:
+        raise next(looks)
+
+    monkeypatch.setattr(alerting, "of_members", failing)
+    monkeypatch.setattr(alerting, "pause", lambda _: None)
+    monkeypatch.setattr(Conditions, "latest", lambda _: ())
+    teller = cast("Teller", SimpleNamespace(stack="shop", lasting=(), tell=None))
+    with pytest.raises(KeyboardInterrupt):
+        alerting.watch(lambda: view, teller)
+    said = capsys.readouterr().err
+    assert "ValueError: a defect" in said
+    assert "could not look at the stack: no answer" in said

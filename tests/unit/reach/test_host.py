@@ -1,0 +1,104 @@
+"""Commands for a host, as its shell runs them."""
+
+from __future__ import annotations
+
+import json
+import os
+import pwd
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from pgstead.errors import PlatformError
+from pgstead.reach.guest import WRITE_ALL
+from pgstead.reach.host import PASSWORD, HostConnection, HostLogin, remote_command
+
+SUDO = """#!/bin/sh
+# Asks for a password as sudo does, unless it was given a moment ago.
+[ "$1" != -n ] || { shift 2; exec "$@"; }
+shift 4
+if [ ! -e "$ASKED" ]; then IFS= read -r given; [ "$given" = "pass word" ] || exit 1; fi
+exec "$@"
+"""
+
+
+@pytest.fixture
+def shell(tmp_path: Path) -> dict[str, str]:
+    """An environment in which we are no root, and sudo is a stand-in."""
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "sudo").write_text(SUDO)
+    (programs / "id").write_text("#!/bin/sh\necho 1000\n")
+    for one in programs.iterdir():
+        one.chmod(0o755)
+    return {"PATH": f"{programs}:{os.environ['PATH']}", "ASKED": str(tmp_path / "asked")}
+
+
+def run(command: str, given: str, shell: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ["sh", "-c", command], input=given, env=shell, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.parametrize("password", [None, "pass word"])
+@pytest.mark.parametrize("asked_before", [False, True])
+def test_a_command_reads_its_own_input_alone(
+    shell: dict[str, str], password: str | None, *, asked_before: bool
+) -> None:
+    if asked_before:
+        Path(shell["ASKED"]).touch()
+    command, before = remote_command(["cat"], 10, password)
+    assert "pass word" not in command
+    done = run(command, f"{before}first\nsecond", shell)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "first\nsecond", "")
+
+
+@pytest.mark.parametrize(("code", "told"), [(0, 0), (3, 3), (255, 254)])
+def test_the_code_is_never_that_of_ssh_itself(shell: dict[str, str], code: int, told: int) -> None:
+    command, before = remote_command(["sh", "-c", f"exit {code}"], 10, None)
+    assert run(command, before, shell).returncode == told
+
+
+@pytest.fixture
+def connection(
+    shell: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> HostConnection:
+    """A connection to this machine, by a stand-in for ssh."""
+    ssh = tmp_path / "bin/ssh"
+    ssh.write_text('#!/bin/sh\nfor command; do :; done\nexec sh -c "$command"\n')
+    ssh.chmod(0o755)
+    for name, value in {**shell, PASSWORD: "pass word"}.items():
+        monkeypatch.setenv(name, value)
+    return HostConnection(HostLogin("db1", "192.0.2.1", "db1"), tmp_path / "sockets", "1")
+
+
+def test_a_file_of_any_content_is_copied(connection: HostConnection, tmp_path: Path) -> None:
+    source, target = tmp_path / "source", tmp_path / "new folder/target"
+    source.write_bytes(bytes(range(256)) * 10000)
+    connection.send(source, str(target), timeout=10)
+    assert target.read_bytes() == source.read_bytes()
+    assert [one.name for one in target.parent.iterdir()] == ["target"]
+
+
+def test_a_file_that_arrives_incomplete_is_refused(
+    connection: HostConnection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, target = tmp_path / "source", tmp_path / "target"
+    source.write_bytes(b"whole")
+    target.write_bytes(b"former")
+    monkeypatch.setattr("pgstead.reach.host._WITH_FILE", 'shift; { cat -; echo half; } | "$@"')
+    with pytest.raises(PlatformError, match="source could not be copied to host db1: it arrived"):
+        connection.send(source, str(target), timeout=10)
+    assert target.read_bytes() == b"former"
+
+
+def test_many_files_are_written_at_once(tmp_path: Path) -> None:
+    me = pwd.getpwuid(os.geteuid()).pw_name
+    texts = [(f"{tmp_path}/new/{name}", f"{name}: ü\n", me, 0o640) for name in ("a", "b")]
+    given = json.dumps(texts)
+    subprocess.run(["python3", "-c", WRITE_ALL], input=given, text=True, check=True)
+    for path, text, _, mode in texts:
+        assert Path(path).read_text(encoding="utf-8") == text
+        assert Path(path).stat().st_mode & 0o7777 == mode
+    assert len(list((tmp_path / "new").iterdir())) == len(texts)

@@ -1,0 +1,44 @@
+"""What the stack file may say of backups."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pgstead.errors import SpecError
+from pgstead.spec import from_tree
+
+
+def repository(bucket: str, **others: Any) -> dict[str, Any]:
+    s3 = {"bucket": bucket, "endpoint": "s3.example.org", "key": "a", "secret": "b", **others}
+    return {
+        "name": "shop",
+        "platform": {"kind": "memory"},
+        "cluster": {"postgres": {"members": 1}},
+        "backup": {"repository": {"s3": s3}},
+    }
+
+
+@pytest.mark.parametrize(
+    ("bucket", "others", "words"),
+    [
+        ("my bucket", {}, "must have 3 to 63 lower-case letters, digits, dots and hyphens"),
+        ("ab", {}, "must have 3 to 63"),
+        ("s3://shop", {}, "must be the bucket's name alone"),
+        ("shop/backups", {}, "`prefix` is for a path in it"),
+        ("Old_Bucket", {"path_style": False}, "to be part of a host's name"),
+    ],
+)
+def test_a_bucket_that_cannot_exist_is_refused(
+    bucket: str, others: dict[str, Any], words: str
+) -> None:
+    with pytest.raises(SpecError, match=r"backup\.repository\.s3\.bucket: ") as caught:
+        from_tree(repository(bucket, **others), folder=Path("/nowhere"), environ={})
+    assert words in caught.value.message
+
+
+@pytest.mark.parametrize("bucket", ["shop", "shop.example.org", "Old_Bucket"])
+def test_buckets_of_all_servers_are_taken(bucket: str) -> None:
+    from_tree(repository(bucket), folder=Path("/nowhere"), environ={})
