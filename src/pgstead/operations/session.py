@@ -203,9 +203,7 @@ class Session:
             raise self.stack.source.error(("backup", "repository"), words)
         if repository is None:
             return Backups(settings, str(self.local_platform.backups))
-        if repository.s3 is not None:
-            return Backups(settings, f"{repository.s3.prefix.rstrip('/')}/{own}")
-        return Backups(settings, f"{repository.folder}/{own}")
+        return Backups(settings, f"{repository.path}/{own}")
 
     def _look(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""

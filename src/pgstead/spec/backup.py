@@ -110,6 +110,11 @@ class Repository(Model):
             raise Problems([((), "must have one of folder and s3")])
         return self
 
+    @property
+    def path(self) -> str:
+        """The path in the repository below which each stack has its own."""
+        return self.s3.prefix.rstrip("/") if self.s3 else str(self.folder)
+
 
 class Backup(Model):
     """Backups of every PostgreSQL server of the stack, and of all that happens in between."""
