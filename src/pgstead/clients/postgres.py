@@ -317,7 +317,7 @@ class PostgresClient:
         rows = self.rows(
             "select extname, extversion, coalesce(default_version, extversion)"
             " from pg_catalog.pg_extension"
-            " left join pg_catalog.pg_available_extensions on name = extname"
+            " left join pg_catalog.pg_available_extensions on name operator(pg_catalog.=) extname"
         )
         return {name: (version, newest) for name, version, newest in rows}
 
@@ -375,6 +375,13 @@ class PostgresClient:
     def commit_locally(self) -> None:
         """Do not wait for standbys from now on: commits may be lost with this server."""
         self.rows("set synchronous_commit to local")
+
+    def distrust_owner(self) -> None:
+        """Ignore the role and the search path that the database's owner may have set for it.
+
+        With the owner's search path, a superuser would run the owner's functions (CVE-2018-1058).
+        """
+        self.rows("set role none; set search_path to pg_catalog, pg_temp")
 
     def unhurried(self) -> None:
         """Let statements take as long as they need from now on."""

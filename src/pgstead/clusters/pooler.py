@@ -2,11 +2,11 @@
 
 It stands in every database, and in the template of new ones: PgBouncer before 1.19 asks in the
 database that the client wants. It tells nothing about superusers, replication and ended passwords.
+Whoever can change it decides who logs in, so it and its schema belong to a superuser alone, also
+where a database's owner made something of that name first.
 """
 
 from __future__ import annotations
-
-from collections.abc import Iterable
 
 from pgstead.clients.postgres import PostgresClient
 
@@ -19,36 +19,65 @@ _BODY = """
 """
 
 _ENSURE = f"""
-begin;
 create schema if not exists pgbouncer;
+alter schema pgbouncer owner to current_user;
+do $$
+declare
+  one text;
+begin
+  for one in select oid::regprocedure from pg_proc
+    where pronamespace = 'pgbouncer'::regnamespace and proname = 'secret_of'
+  loop
+    execute 'drop routine ' || one;
+  end loop;
+  create function pgbouncer.secret_of(wanted text)
+    returns table (usename name, passwd text)
+    language sql stable security definer set search_path = pg_catalog, pg_temp
+    as $body${_BODY}$body$;
+  for one in select 'public' union select quote_ident(rolname) from pg_roles
+    where rolname <> current_user and oid in (
+      select grantee from pg_proc join pg_namespace on pg_namespace.oid = pronamespace,
+        aclexplode(proacl || nspacl) where nspname = 'pgbouncer')
+  loop
+    execute 'revoke create on schema pgbouncer from ' || one || ' cascade';
+    execute 'revoke all on function pgbouncer.secret_of from ' || one;
+  end loop;
+end $$;
 grant usage on schema pgbouncer to pgbouncer;
-create or replace function pgbouncer.secret_of(wanted text)
-  returns table (usename name, passwd text)
-  language sql stable security definer set search_path = pg_catalog, pg_temp as $${_BODY}$$;
-revoke all on function pgbouncer.secret_of from public;
 grant execute on function pgbouncer.secret_of to pgbouncer;
-commit;
+"""  # noqa: S608 - constants only
+
+_READY = """
+select bool_and(
+  prosrc = %s and prosecdef and proconfig is not distinct from '{"search_path=pg_catalog, pg_temp"}'
+  and pg_get_function_arguments(pg_proc.oid) = 'wanted text'
+  and (select bool_and(rolsuper) from pg_roles where oid in (proowner, nspowner))
+  and has_schema_privilege(pooler.oid, pronamespace, 'usage')
+  and array(select grantee from aclexplode(proacl) where grantee <> proowner) = array[pooler.oid]
+  and not exists (
+    select from aclexplode(nspacl) where privilege_type = 'CREATE' and grantee <> nspowner))
+from pg_proc join pg_namespace on pg_namespace.oid = pronamespace, pg_roles as pooler
+where nspname = 'pgbouncer' and proname = 'secret_of' and pooler.rolname = 'pgbouncer'
 """
 
 
 def is_ready(server: PostgresClient) -> bool:
     """Whether the database that it is connected to has the function, as it should be."""
-    rows = server.rows(
-        "select prosrc = %s and prosecdef and coalesce("
-        " pg_catalog.has_function_privilege('pgbouncer', oid, 'execute'), false)"
-        " from pg_catalog.pg_proc where oid = pg_catalog.to_regprocedure(%s)",
-        _BODY,
-        "pgbouncer.secret_of(text)",
-    )
-    return bool(rows and rows[0][0])
+    server.distrust_owner()
+    return bool(server.rows(_READY, _BODY)[0][0])
 
 
 def make_ready(server: PostgresClient) -> None:
     """Make the function in the database that it is connected to."""
     if not is_ready(server):
-        server.rows(_ENSURE)
+        with server.transaction():
+            server.rows(_ENSURE)
 
 
-def databases(there: Iterable[str]) -> tuple[str, ...]:
-    """Where the function belongs, given the databases that are no templates."""
-    return (TEMPLATE, *there)
+def databases(server: PostgresClient) -> list[str]:
+    """The databases that clients can connect to; -2 marks one that is half dropped."""
+    rows = server.rows(
+        "select datname from pg_catalog.pg_database"
+        " where datallowconn and not datistemplate and datconnlimit <> -2 order by 1"
+    )
+    return [row[0] for row in rows]

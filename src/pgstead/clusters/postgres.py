@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
@@ -263,25 +263,20 @@ class PostgresProvider(ClusterProvider):
                     notes = tuple(_undeclared(target, server))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)
-            held.update(self._inside(target, machine, held))
+                if machine == primary and target.access.pooled:
+                    held[content.POOLED] = self._pooled(target, machine, pooler.databases(server))
         except ClientError as error:
             return error
         return Looked(held, configuration, notes)
 
-    def _inside(
-        self, target: Target, machine: str, held: Mapping[str, Value | Unknown]
-    ) -> Iterator[tuple[str, Value]]:
+    def _pooled(self, target: Target, machine: str, databases: Iterable[str]) -> str:
         """What a connection pooler needs; only a database itself can tell."""
-        access = target.access
         lacking: list[str] = []
-        there = [one for one in access.databases if f"database:{one.name}" in held]
-        for one in there if access.pooled else ():
-            if not one.drop:
-                with connected(target, machine, self.previous, database=one.name) as server:
-                    if not pooler.is_ready(server):
-                        lacking.append(one.name)
-        if access.pooled and there:
-            yield content.POOLED, f"lacks in {', '.join(lacking)}" if lacking else content.READY
+        for name in databases:
+            with connected(target, machine, self.previous, database=name) as server:
+                if not pooler.is_ready(server):
+                    lacking.append(name)
+        return f"missing or changed in {', '.join(lacking)}" if lacking else content.READY
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Wait for the primary, then create roles and databases."""
@@ -348,7 +343,7 @@ class PostgresProvider(ClusterProvider):
             if alone:
                 server.commit_locally()
             content.converge(server, target.access)
-            pooled = pooler.databases(server.databases()) if target.access.pooled else ()
+            pooled = (pooler.TEMPLATE, *pooler.databases(server)) if target.access.pooled else ()
         for name in pooled:
             here = connected(target, primary, self.previous, CHANGE_SECONDS, database=name)
             with here as server:
