@@ -302,14 +302,15 @@ def converge(server: PostgresClient, access: PostgresAccess) -> None:
             server.create_database(database.name, database.owner, _options(server, database))
         elif databases[database.name].owner != database.owner:
             server.alter_database_owner(database.name, database.owner)
+    for role in access.roles:
+        if role.drop and role.name in roles:  # its databases have their new owners by now
+            server.drop_role(role.name)
 
 
 def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, RoleSeen]) -> None:
     for role in reversed(wanted):
         if not role.drop:
             _role(server, role, there.get(role.name))
-        elif role.name in there:
-            server.drop_role(role.name)
     for role in wanted:  # once all of them are there
         _join(server, role, there[role.name].member_of if role.name in there else ())
 
