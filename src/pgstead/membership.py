@@ -30,6 +30,8 @@ POOLER_PORT = 6432
 """Of a load balancer's connection pooler."""
 POOLER = "pgbouncer"
 """The role by which a connection pooler looks up how clients' passwords are checked."""
+PAUSE_SECONDS = 20
+"""After so long a connection pooler ends a pause by itself."""
 
 ROOT = "root"
 """etcd's administrator; the name is fixed by etcd."""

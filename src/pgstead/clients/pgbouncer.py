@@ -1,12 +1,19 @@
-"""PgBouncer's console: how many clients it has, and how long they wait."""
+"""PgBouncer's console: how many clients it has, how long they wait, and pausing them."""
 
 from __future__ import annotations
 
+import selectors
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
 
 from pgstead.clients.postgres import Login, verified
 from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError
+
+if TYPE_CHECKING:
+    import psycopg
 
 CONSOLE = "pgbouncer"
 SECONDS = 3
@@ -27,24 +34,77 @@ class Pools:
         return f"{found}, the longest waits for {self.waits:.0f} s" if self.waits >= 1 else found
 
 
-def pools(login: Login) -> Pools:
-    """What the pooler says of its pools. Raises `ClientError` if it does not answer."""
+class Console:
+    """A connection to the console. No command waits for its answer without a limit."""
+
+    def __init__(self, connection: psycopg.Connection[Any], login: Login) -> None:
+        self._connection, self._login = connection.pgconn, login
+
+    def pause(self, seconds: float) -> None:
+        """Start no more transactions, and wait for those that run.
+
+        Raises `ClientError` if they take longer than `seconds`; the pooler is paused all the same.
+        Clients in session mode keep their server until they leave, so they are not waited for.
+        """
+        settings = {row["key"]: row["value"] for row in self.ask("SHOW CONFIG")}
+        self.ask("PAUSE", 0.1 if settings["pool_mode"] == "session" else seconds)
+
+    def resume(self) -> None:
+        """Let clients go on. Raises `ClientError` if it was not paused."""
+        self.ask("RESUME")
+
+    def ask(self, command: str, seconds: float = SECONDS) -> list[dict[str, str]]:
+        """The rows of a command. Raises `ClientError`."""
+        import psycopg  # noqa: PLC0415 - heavy, and loaded by now
+
+        connection = self._connection
+        try:
+            connection.send_query(command.encode())  # the console knows the simple protocol only
+            result, *_ = iter(lambda: self._result(seconds), None)
+        except psycopg.Error as error:
+            raise ClientError(f"{self._login}: {str(error).splitlines()[0]}") from None
+        if result.error_message:
+            raise ClientError(f"{self._login}: {_text(result.error_message).strip()}")
+        columns = range(result.nfields)
+        return [
+            {_text(result.fname(at)): _text(result.get_value(row, at)) for at in columns}
+            for row in range(result.ntuples)
+        ]
+
+    def _result(self, seconds: float) -> psycopg.pq.abc.PGresult | None:
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._connection.socket, selectors.EVENT_READ)
+            while self._connection.is_busy():
+                if not selector.select(seconds):
+                    raise ClientError(f"{self._login}: no answer within {seconds:g} s")
+                self._connection.consume_input()
+        return self._connection.get_result()
+
+
+def _text(value: bytes | None) -> str:
+    return (value or b"").decode(errors="replace")
+
+
+@contextmanager
+def console(login: Login) -> Iterator[Console]:
+    """The console, for the length of a `with`. Raises `ClientError` if it does not answer."""
     import psycopg  # noqa: PLC0415 - heavy: a tenth of a second
 
     try:
-        with (
-            pem_file(login.ca) as ca,
-            psycopg.connect(
-                **verified(replace(login, database=CONSOLE), ca, SECONDS),
-                autocommit=True,
-                cursor_factory=psycopg.ClientCursor,  # the console knows the simple protocol only
-            ) as connection,
-        ):
-            cursor = connection.execute("SHOW POOLS")
-            names = [column.name for column in cursor.description or ()]
-            rows = [dict(zip(names, row, strict=True)) for row in cursor]
+        with pem_file(login.ca) as ca:
+            connection = psycopg.connect(**verified(replace(login, database=CONSOLE), ca, SECONDS))
     except psycopg.Error as error:
         raise ClientError(f"{login}: {str(error).splitlines()[0]}") from None
+    try:
+        yield Console(connection, login)
+    finally:
+        connection.close()
+
+
+def pools(login: Login) -> Pools:
+    """What the pooler says of its pools. Raises `ClientError` if it does not answer."""
+    with console(login) as opened:
+        rows = opened.ask("SHOW POOLS")
     found = [row for row in rows if row["database"] != CONSOLE]
 
     def total(prefix: str) -> int:

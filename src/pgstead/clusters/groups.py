@@ -12,6 +12,7 @@ from pgstead.engine.resource import Recorded
 from pgstead.errors import ClientError
 from pgstead.machine import Machine
 from pgstead.membership import (
+    POOLER,
     AlertSender,
     EtcdAccess,
     EtcdMember,
@@ -94,10 +95,16 @@ def user_key(user: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class PatroniScope:
-    """A Patroni cluster; `members` by machine name. All have the same settings."""
+    """A Patroni cluster; `members` by machine name. All have the same settings.
+
+    `poolers` are the load balancers with a connection pooler for it, by machine name. `previous`
+    knows passwords that its roles may still have.
+    """
 
     name: str
     members: Mapping[str, PatroniMember]
+    poolers: Mapping[str, LoadBalancer] = field(default_factory=dict)
+    previous: Previous = field(default=never, repr=False, compare=False)
 
     @property
     def address(self) -> str:
@@ -126,7 +133,7 @@ class PatroniScope:
 
     def without(self, machine: str) -> PatroniScope:
         """The scope without one of its members."""
-        return PatroniScope(self.name, {k: m for k, m in self.members.items() if k != machine})
+        return replace(self, members={k: m for k, m in self.members.items() if k != machine})
 
     def machine_of(self, member: str) -> str | None:
         """The machine whose Patroni has that name."""
@@ -185,10 +192,25 @@ def group(machines: Iterable[Machine], previous: Previous = never) -> Groups:
             standalone[name] = member
     return Groups(
         {name: EtcdCluster(name, m, previous=previous) for name, m in etcd.items()},
-        {name: PatroniScope(name, members) for name, members in patroni.items()},
+        {
+            name: PatroniScope(name, m, _poolers(m, by_name), previous)
+            for name, m in patroni.items()
+        },
         standalone,
         by_name,
     )
+
+
+def _poolers(
+    members: Mapping[str, PatroniMember], machines: Mapping[str, Machine]
+) -> dict[str, LoadBalancer]:
+    """Those that can log in to the members; a load balancer may know its servers by DNS only."""
+    passwords = {r.password for m in members.values() for r in m.access.roles if r.name == POOLER}
+    return {
+        name: one
+        for name, machine in machines.items()
+        if isinstance(one := machine.membership, LoadBalancer) and one.pooler_password in passwords
+    }
 
 
 def layers(machines: Iterable[Machine]) -> list[list[str]]:

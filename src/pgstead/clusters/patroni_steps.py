@@ -14,6 +14,7 @@ from pgstead.clusters.asking import together
 from pgstead.clusters.bootstrapping import Attempts
 from pgstead.clusters.deciding import decided, wait_until_decided
 from pgstead.clusters.groups import PatroniScope, api, status_of
+from pgstead.clusters.pausing import paused
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path
@@ -150,13 +151,14 @@ def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
     over: what counts is who leads.
     """
     machine = scope.machine_of(leader) or next(iter(scope.members))
-    try:
-        api(scope.members[machine]).switchover(leader, candidate or None)
-    except ClientError as error:
-        view = patroni_view.look(scope)
-        node = view.node(leader) if view else None
-        if view is None or view.leader is None or (node and node.leader):
-            raise error from None
+    with paused(scope):
+        try:
+            api(scope.members[machine]).switchover(leader, candidate or None)
+        except ClientError as error:
+            view = patroni_view.look(scope)
+            node = view.node(leader) if view else None
+            if view is None or view.leader is None or (node and node.leader):
+                raise error from None
     _wait_back(scope, leader)
 
 
@@ -329,7 +331,7 @@ def make_rest(scope: PatroniScope, name: str) -> Steps:
 def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
     """Steps until a member that has left the scope may be stopped for good."""
     expected = frozenset(member.name for member in scope.members.values())
-    everyone = PatroniScope(scope.name, {**scope.members, leaving.name: leaving})
+    everyone = replace(scope, members={**scope.members, leaving.name: leaving})
     yield from _until_go(
         everyone,
         f"removing {leaving.name}",

@@ -15,7 +15,8 @@ from pathlib import Path
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
 from pgstead.clusters.asking import first_answer
-from pgstead.clusters.groups import api
+from pgstead.clusters.groups import PatroniScope, api, group
+from pgstead.clusters.pausing import paused
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.membership import PatroniMember
 from pgstead.operations.results import SwitchedOver
@@ -53,8 +54,10 @@ def switchover(
         if not accept(leader.name, words):
             return None
         named = None if to is None and _may_choose(view) else candidates[0]
+        scopes = group(session.machines, session.materials.server_passwords).patroni
+        scope = scopes.get(view.scope) or scopes[members[0].scope]
         return stoppable(
-            lambda: _switch(members, leader.name, named),
+            lambda: _switch(scope, leader.name, named),
             message=f"interrupted: Patroni may still switch over from {leader.name} to {words}",
             hint=f"`pgstead status {file}` shows who leads",
             tell=tell,
@@ -123,11 +126,9 @@ def _check(view: ClusterView, candidate: str) -> None:
         raise SpecError(f"{candidate} is {member.state} and cannot take over", hint=hint)
 
 
-def _switch(members: Sequence[PatroniMember], leader: str, named: str | None) -> SwitchedOver:
+def _switch(scope: PatroniScope, leader: str, named: str | None) -> SwitchedOver:
+    members = tuple(scope.members.values())
     by_name = {member.name: member for member in members}
-    began = time.monotonic()
-    with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
-        api(by_name[leader]).switchover(leader, named)
 
     def successor() -> str | None:
         """The new leader, once it says itself that it leads."""
@@ -137,5 +138,10 @@ def _switch(members: Sequence[PatroniMember], leader: str, named: str | None) ->
             return known.name if known and api(known).leads() else None
         return None
 
-    after = wait(successor, deadline=DEADLINE, what=f"{named or 'another member'} to lead")
-    return SwitchedOver(leader, after, time.monotonic() - began)
+    with paused(scope):
+        began = time.monotonic()
+        with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
+            api(by_name[leader]).switchover(leader, named)
+        after = wait(successor, deadline=DEADLINE, what=f"{named or 'another member'} to lead")
+        seconds = time.monotonic() - began
+    return SwitchedOver(leader, after, seconds)

@@ -38,6 +38,8 @@ def test_a_version_does_what_it_can(
         program=str(program),
         mode="auto",
         version_file=tmp_path / "version.ini",
+        log_pipe=tmp_path / "log",
+        pause_seconds=1,
         files=1000,
         configuration="pgstead.ini",
     )

@@ -20,7 +20,7 @@ from pgstead.machine import (
     binary,
     path,
 )
-from pgstead.membership import POOLER
+from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.modules.base import Context
 from pgstead.modules.parts.certificates import issue, tls_files
 from pgstead.modules.parts.hba import ANYWHERE
@@ -69,6 +69,8 @@ def pooler_software(variables: PostgresLoadBalancer, context: Context, address: 
         program=binary("pgbouncer"),
         mode=pooler.mode,
         version_file=path(VERSION),
+        log_pipe=path(f"{RUN}/log"),
+        pause_seconds=PAUSE_SECONDS,
         files=pooler.max_clients + SPARE_FILES,
         configuration=path(CONFIGURATION),
     )

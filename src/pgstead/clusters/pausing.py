@@ -1,0 +1,89 @@
+"""Pause the connection poolers during a switchover, so that their clients wait instead of failing.
+
+A pooler ends a pause by itself after `membership.PAUSE_SECONDS`, in case pgstead is killed. One
+that cannot be paused does not hold up the switchover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+
+from pgstead.clients import pgbouncer
+from pgstead.clients.haproxy import HaproxyClient
+from pgstead.clients.postgres import Login
+from pgstead.clusters.asking import together
+from pgstead.clusters.groups import PatroniScope
+from pgstead.errors import ClientError, NotReady
+from pgstead.membership import POOLER, LoadBalancer
+from pgstead.waiting import wait
+
+DRAIN_SECONDS = 2.0
+"""For running transactions to end; all other clients wait meanwhile."""
+
+ROUTE_SECONDS = 10.0
+"""For HAProxy to find the new leader."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Pooler:
+    balancer: LoadBalancer
+    login: Login
+    console: pgbouncer.Console
+    before: frozenset[str]
+    """The servers to which its HAProxy sent writes."""
+
+
+@contextmanager
+def paused(scope: PatroniScope) -> Iterator[None]:
+    """Hold the poolers' clients until the `with` has ended and HAProxy knows the new leader."""
+    with ExitStack() as consoles:
+
+        def reach(balancer: LoadBalancer) -> _Pooler | None:
+            place = (balancer.address, balancer.pooler_port or 0)
+            login = Login(*place, POOLER, balancer.pooler_password, balancer.operator.ca)
+            with suppress(ClientError):
+                console = consoles.enter_context(pgbouncer.console(login))
+                return _Pooler(balancer, login, console, _primaries(balancer))
+            return None
+
+        # All are reached before one is paused: no client waits for a pooler that is down.
+        poolers = {name: one for name, one in together(reach, scope.poolers).items() if one}
+        try:
+            together(_pause, poolers)
+            yield
+            together(_wait_routed, poolers)
+        finally:
+            together(_resume, poolers)
+
+
+def _pause(pooler: _Pooler) -> None:
+    with suppress(ClientError):
+        pooler.console.pause(DRAIN_SECONDS)
+
+
+def _wait_routed(pooler: _Pooler) -> None:
+    def routed() -> bool:
+        now = _primaries(pooler.balancer)
+        return len(now) == 1 and now != pooler.before
+
+    if pooler.before:
+        with suppress(NotReady):
+            what = f"{pooler.balancer.name} to find the new leader"
+            wait(routed, deadline=ROUTE_SECONDS, what=what, interval=(0.05, 0.1))
+
+
+def _resume(pooler: _Pooler) -> None:
+    """By a new connection: the first one may still wait for its answer to PAUSE."""
+    with suppress(ClientError), pgbouncer.console(pooler.login) as console:
+        console.resume()
+
+
+def _primaries(balancer: LoadBalancer) -> frozenset[str]:
+    """Empty if HAProxy does not tell. A trial write might be refused by `allow_from`."""
+    if balancer.statistics_port is not None:
+        with suppress(ClientError):
+            proxy = HaproxyClient(balancer.address, balancer.statistics_port, balancer.operator)
+            return frozenset(s.name for s in proxy.servers() if s.proxy == "primary" and s.up)
+    return frozenset()
