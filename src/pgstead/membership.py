@@ -33,6 +33,9 @@ POOLER = "pgbouncer"
 PAUSE_SECONDS = 20
 """After so long a connection pooler ends a pause by itself."""
 
+OWN_SLOTS = "pgstead_"
+"""How the names of pgstead's own replication slots begin."""
+
 ROOT = "root"
 """etcd's administrator; the name is fixed by etcd."""
 
@@ -137,6 +140,16 @@ class Database:
 
 
 @dataclass(frozen=True, slots=True)
+class Slot:
+    """A subscriber's logical replication slot. One to `drop` must not be there."""
+
+    name: str
+    database: str
+    plugin: str
+    drop: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class PostgresAccess:
     """Roles and databases of a PostgreSQL server or cluster; the first role is its superuser.
 
@@ -146,6 +159,7 @@ class PostgresAccess:
     roles: tuple[Role, ...]
     databases: tuple[Database, ...] = ()
     pooled: bool = False
+    slots: tuple[Slot, ...] = ()
 
     @property
     def superuser(self) -> Role:
@@ -183,7 +197,8 @@ class PatroniMember:
 class StandaloneServer:
     """A PostgreSQL server of its own: its data exists nowhere else.
 
-    `parameters` are those that its configuration files give it.
+    `parameters` are those that its configuration files give it. `logical` is whether its
+    `wal_level` allows logical slots.
     """
 
     name: str
@@ -192,6 +207,9 @@ class StandaloneServer:
     access: PostgresAccess
     port: int = POSTGRES_PORT
     parameters: Mapping[str, str] = field(default_factory=dict)
+    logical: bool = False
+    pooler_port: int | None = None
+    pooler_password: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, LiteralString
 from urllib.parse import quote
@@ -176,12 +176,20 @@ class AccessLine:
 
 @dataclass(frozen=True, slots=True)
 class LogicalSlot:
-    """A subscriber's slot; the server keeps `retained` bytes of WAL for it."""
+    """A subscriber's slot; the server keeps `retained` bytes of WAL for it.
+
+    A `lost` one lacks WAL that it needs. Since PostgreSQL 17, standbys can copy a `failover` slot;
+    such a copy is `synced`.
+    """
 
     name: str
     database: str
     active: bool
     retained: int
+    plugin: str = "pgoutput"
+    lost: bool = False
+    failover: bool = False
+    synced: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -355,14 +363,35 @@ class PostgresClient:
         return tuple(Slot(*row) for row in rows)
 
     def logical_slots(self) -> tuple[LogicalSlot, ...]:
-        """The slots of subscribers, on a primary."""
+        """The slots of subscribers."""
         rows = self.rows(
             "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("
-            " pg_catalog.pg_current_wal_lsn(), restart_lsn), 0)::pg_catalog.int8"
-            " from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary"
-            " order by 1"
+            " case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()"
+            " else pg_catalog.pg_current_wal_lsn() end, restart_lsn), 0)::pg_catalog.int8, plugin,"
+            " pg_catalog.to_jsonb(slot) from pg_catalog.pg_replication_slots as slot"
+            " where slot_type = 'logical' and not temporary order by 1"
         )
-        return tuple(LogicalSlot(*row) for row in rows)
+        return tuple(
+            replace(
+                LogicalSlot(*row),
+                lost=columns.get("wal_status") == "lost",
+                failover=bool(columns.get("failover")),
+                synced=bool(columns.get("synced")),
+            )
+            for *row, columns in rows
+        )
+
+    def create_slot(self, name: str, plugin: str) -> None:
+        """Create a logical slot for this database; that waits for running transactions."""
+        self.rows("select pg_catalog.pg_create_logical_replication_slot(%s, %s)", name, plugin)
+
+    def drop_slot(self, name: str) -> None:
+        """Remove a logical slot if it is there, unless somebody reads it."""
+        self.rows(
+            "select pg_catalog.pg_drop_replication_slot(slot_name)"
+            " from pg_catalog.pg_replication_slots where slot_name = %s and slot_type = 'logical'",
+            name,
+        )
 
     def streaming(self) -> tuple[str, ...]:
         """The application names of the standbys that stream from here."""
@@ -593,6 +622,20 @@ def connect(login: Login, *, seconds: int = CONNECT_SECONDS) -> Iterator[Postgre
     """
     with pem_file(login.ca) as ca, _opened(login, ca, seconds) as connection:
         yield PostgresClient(connection, login)
+
+
+def connect_with_any(
+    login: Login, earlier: Collection[str], *, seconds: int = CONNECT_SECONDS
+) -> AbstractContextManager[PostgresClient]:
+    """As `connect`, for a server that may still have one of the `earlier` passwords."""
+
+    def accepted(password: str) -> bool:
+        with suppress(WrongPassword), connect(replace(login, password=password), seconds=seconds):
+            return True
+        return False
+
+    *others, last = dict.fromkeys((login.password, *earlier))
+    return connect(replace(login, password=next(filter(accepted, others), last)), seconds=seconds)
 
 
 def answers(login: Login) -> bool:

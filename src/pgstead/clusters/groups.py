@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from pgstead.clients.etcd import EtcdClient, Token
 from pgstead.clients.patroni import NodeStatus, PatroniClient
@@ -163,6 +164,22 @@ def was_made(known: Recorded | None) -> bool:
 def api(member: PatroniMember) -> PatroniClient:
     """A client of a member's REST API."""
     return PatroniClient(member.address, member.api_port, member.operator)
+
+
+def patch_config(scope: PatroniScope, change: Mapping[str, Any]) -> None:
+    """Patch the dynamic configuration; raises `ClientError` if no member accepts it.
+
+    A member applies a patch in its next round. Sending the same patch to each of them changes
+    nothing more, but starts that round at once.
+    """
+    errors: list[ClientError] = []
+    for member in scope.members.values():
+        try:
+            api(member).patch_config(change)
+        except ClientError as error:
+            errors.append(error)
+    if len(errors) == len(scope.members):
+        raise errors[0]
 
 
 def status_of(member: PatroniMember) -> NodeStatus | None:

@@ -19,6 +19,7 @@ from pgstead.clusters import (
     postgres,
     rebuilding_steps,
     settings,
+    slots,
 )
 from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_view import Previous
@@ -44,6 +45,7 @@ KIND = "patroni"
 RESTARTS = "waiting_for_restart"
 DAMAGED = "damaged"
 FULL = "full"
+UNKEPT = "unkept_slots"
 NONE = "none"
 POSTMASTER = "postmaster"
 UNFINISHED = "unknown, since a change was interrupted"
@@ -56,6 +58,10 @@ def resource_of(scope: PatroniScope) -> Resource:
         f"{settings.PREFIX}{name}": Attribute(value, settings.on_change(name), f"setting {name}")
         for name, value in settings.flatten(scope.first.settings).items()
     }
+    attributes |= slots.to_drop(scope.access)
+    if slots.possible(scope.first.settings):
+        label = "replication slots that the standbys do not keep yet"
+        attributes[UNKEPT] = Attribute(NONE, OnChange.RESTART, label)
     waiting = Attribute(NONE, OnChange.RESTART, "members that wait for a restart")
     damaged = Attribute(NONE, OnChange.IN_PLACE, "standbys with damaged data")
     full = Attribute(NONE, OnChange.IN_PLACE, "members whose disk is full of WAL")
@@ -109,6 +115,10 @@ class PatroniProvider(ClusterProvider):
         full = full_wal.found(self.platform, self.groups.machines, scope, answers)
         names = ", ".join(scope.members[machine].name for machine in full)
         state = {RESTARTS: waits, DAMAGED: damaged or NONE, FULL: names or NONE}
+        if slots.possible(scope.first.settings):
+            found = slots.look(scope, config)
+            state[UNKEPT] = ", ".join(found.unsafe) or NONE
+            state.update(slots.dropped(scope.access, found.has))
         return Present({**values, **state}, (*notes, *left))
 
     def _recorded(self, address: str) -> frozenset[str]:
@@ -158,6 +168,10 @@ class PatroniProvider(ClusterProvider):
 
         `joining` members are not waited for, though they may serve already.
         """
+        for name in (one.name for one in scope.access.slots if one.drop):
+            if slots.look(scope).has(name):
+                yield Step(f"drop replication slot {name}", partial(slots.drop, scope, name))
+        yield from slots.keep(scope)
         observed = self._respelled(scope, _config(scope))
         change = settings.difference(observed, scope.first.settings, self._recorded(scope.address))
         for part in settings.phases(observed, change):
@@ -193,6 +207,7 @@ class PatroniProvider(ClusterProvider):
 
         A server knows each parameter's type and unit; it is asked only where texts differ.
         """
+        config = slots.without_syncing(config, scope.first.settings)
         there, wanted = settings.parameters(config), settings.parameters(scope.first.settings)
         others = [name for name in wanted if name in there and there[name] != wanted[name]]
         if not others:

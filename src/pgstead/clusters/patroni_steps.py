@@ -9,11 +9,11 @@ from functools import partial
 from typing import Any
 
 from pgstead.clients.patroni import NodeStatus, PatroniClient
-from pgstead.clusters import patroni_view, rolling, server_log, settings
+from pgstead.clusters import patroni_view, rolling, server_log, settings, slots
 from pgstead.clusters.asking import together
 from pgstead.clusters.bootstrapping import Attempts
 from pgstead.clusters.deciding import decided, wait_until_decided
-from pgstead.clusters.groups import PatroniScope, api, status_of
+from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
 from pgstead.clusters.pausing import paused
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
@@ -151,6 +151,7 @@ def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
     over: what counts is who leads.
     """
     machine = scope.machine_of(leader) or next(iter(scope.members))
+    slots.wait_copied(scope)
     with paused(scope):
         try:
             api(scope.members[machine]).switchover(leader, candidate or None)
@@ -160,6 +161,7 @@ def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
             if view is None or view.leader is None or (node and node.leader):
                 raise error from None
     _wait_back(scope, leader)
+    slots.after_switchover(scope, leader)
 
 
 def restart_member(scope: PatroniScope, name: str) -> None:
@@ -249,6 +251,7 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
     """
     what = f"Patroni cluster {scope.name}"
     done: dict[str, int] = {}
+    yield from slots.keep(scope)
     while True:
         decide = partial(_roll, scope, joining, done)
         following = yield from decided(decide, what=what, hint=HINT)
@@ -340,6 +343,7 @@ def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
 
 
 def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling.Next]) -> Steps:
+    yield from slots.keep(scope)
     while True:
         following = yield from decided(decide, what=what, hint=HINT)
         if following.do is rolling.Do.GO:
@@ -347,20 +351,7 @@ def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling.Next]
         yield _step(scope, following)
 
 
-def patch(scope: PatroniScope, change: Mapping[str, Any]) -> None:
-    """Patch the dynamic configuration; raises `ClientError` if no member accepts it.
-
-    A member applies a patch in its next round. Sending the same patch to each of them changes
-    nothing more, but starts that round at once.
-    """
-    errors: list[ClientError] = []
-    for member in scope.members.values():
-        try:
-            api(member).patch_config(change)
-        except ClientError as error:
-            errors.append(error)
-    if len(errors) == len(scope.members):
-        raise errors[0]
+patch = patch_config
 
 
 def settle(scope: PatroniScope, undoing: Mapping[str, Any]) -> None:

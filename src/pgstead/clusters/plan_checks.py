@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from pgstead.clusters import slots
 from pgstead.clusters.asking import together
 from pgstead.clusters.etcd_membership import growth_refused
 from pgstead.clusters.etcd_view import look
@@ -68,15 +69,21 @@ def _with_silent(scope: PatroniScope, names: Collection[str]) -> Refused:
     )
 
 
-def check_locales(plan: Plan) -> None:
-    """Raise `Refused` if a database that is there should get another locale."""
+def check_content(plan: Plan) -> None:
+    """Raise `Refused` if a database that is there should get another locale, or a slot is at risk."""
     for change in plan.pending:
         for one in change.differences:
+            if one.key == slots.REFUSED:
+                hint = f"list it in `slots` as it is; once nobody reads it, {slots.how_to_drop('NAME')}"
+                raise Refused(str(one.before), hint=hint)
             if one.key.startswith(locale_key("")) and one.before is not None:
                 raise Refused(
                     f"the {one.label} is {one.before}, which cannot become {one.after} afterwards",
                     hint="dump the database (pg_dump) and restore it into a new one",
                 )
+
+
+check_locales = check_content
 
 
 def check_joining(groups: Groups, plan: Plan) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
@@ -13,11 +13,11 @@ from pgstead.clients.postgres import (
     CONNECT_SECONDS,
     Configuration,
     Denied,
+    LogicalSlot,
     Login,
     PostgresClient,
-    WrongPassword,
     answers,
-    connect,
+    connect_with_any,
     prepare,
 )
 from pgstead.clusters import (
@@ -28,6 +28,7 @@ from pgstead.clusters import (
     pooler,
     server_log,
     settings,
+    slots,
 )
 from pgstead.clusters import postgres_content as content
 from pgstead.clusters.asking import together
@@ -47,7 +48,7 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
-from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
+from pgstead.membership import OWN_SLOTS, PatroniMember, PostgresAccess, StandaloneServer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.waiting import latest, wait
 
@@ -69,7 +70,7 @@ CHANGE_SECONDS = 15
 class Target:
     """A PostgreSQL whose roles and databases pgstead manages; its servers by machine name.
 
-    `parameters` are what they should run with.
+    `parameters` are what they should run with; `logical` is whether these allow logical slots.
     """
 
     address: str
@@ -77,6 +78,7 @@ class Target:
     servers: Mapping[str, tuple[str, int, str]]
     parameters: Mapping[str, object]
     scope: PatroniScope | None = None
+    logical: bool = False
 
     @property
     def service(self) -> str:
@@ -104,7 +106,8 @@ def of_scope(scope: PatroniScope) -> Target:
     """The servers of a Patroni cluster."""
     servers = {name: _server(member) for name, member in scope.members.items()}
     parameters = settings.parameters(scope.first.settings)
-    return Target(scope.postgres_address, scope.access, servers, parameters, scope)
+    logical = slots.possible(scope.first.settings)
+    return Target(scope.postgres_address, scope.access, servers, parameters, scope, logical)
 
 
 def _server(member: PatroniMember) -> tuple[str, int, str]:
@@ -113,7 +116,13 @@ def _server(member: PatroniMember) -> tuple[str, int, str]:
 
 def _of_server(machine: str, server: StandaloneServer) -> Target:
     place = (server.address, server.port, server.ca)
-    return Target(f"postgres.{server.name}", server.access, {machine: place}, server.parameters)
+    return Target(
+        f"postgres.{server.name}",
+        server.access,
+        {machine: place},
+        server.parameters,
+        logical=server.logical,
+    )
 
 
 def of_machine(groups: Groups, machine: str) -> Target | None:
@@ -125,10 +134,12 @@ def of_machine(groups: Groups, machine: str) -> Target | None:
 def resource_of(target: Target, digest: Digest) -> Resource:
     """The resource of one target."""
     alone = next(iter(target.servers)) if target.scope is None else None
+    dropped = {} if alone is None else slots.to_drop(target.access)
     return Resource(
         target.address,
         KIND,
-        content.attributes(target.access, digest, parameters=target.parameters, alone=alone),
+        content.attributes(target.access, digest, parameters=target.parameters, alone=alone)
+        | dropped,
         tuple(f"machine.{name}" for name in target.servers),
         body=target,
     )
@@ -260,7 +271,9 @@ class PostgresProvider(ClusterProvider):
         try:
             with self._connect(target, machine) as server:
                 if machine == primary:
-                    notes = tuple(_undeclared(target, server))
+                    there = slots.of_subscribers(server)
+                    notes = tuple(slots.notes(there, target.access))
+                    held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)
                 if machine == primary and target.access.pooled:
@@ -342,6 +355,9 @@ class PostgresProvider(ClusterProvider):
         with self._connect(target, primary, CHANGE_SECONDS) as server:
             if alone:
                 server.commit_locally()
+            for slot in target.access.slots:
+                if slot.drop and target.scope is None:
+                    server.drop_slot(slot.name)
             content.converge(server, target.access)
             pooled = (pooler.TEMPLATE, *pooler.databases(server)) if target.access.pooled else ()
         for name in pooled:
@@ -396,12 +412,10 @@ def connected(
     database: str = content.HOME,
 ) -> AbstractContextManager[PostgresClient]:
     """A connection as superuser, with the wanted password or an earlier one."""
-    login = partial(_login, target, machine)
     role = target.access.superuser
     earlier = previous(f"{target.address}/{content.password_key(role.name)}")
-    *others, last = dict.fromkeys((role.password, *earlier))
-    works = next((each for each in others if _accepted(login(each), seconds)), last)
-    return connect(replace(login(works), database=database), seconds=seconds)
+    login = replace(_login(target, machine, role.password), database=database)
+    return connect_with_any(login, earlier, seconds=seconds)
 
 
 def changing(
@@ -504,17 +518,12 @@ def _refresh_pending_restart(member: PatroniMember, *, waiting: bool) -> None:
         )
 
 
-def _undeclared(target: Target, server: PostgresClient) -> Iterator[str]:
-    """Slots that Patroni does not know: it drops them once their subscriber is away."""
+def _slots(target: Target, there: Sequence[LogicalSlot]) -> Iterator[tuple[str, Value]]:
+    """Slots that are in the way, and those that a standalone server should drop."""
+    if why := "; ".join(slots.refusals(there, target.access, logical=target.logical)):
+        yield slots.REFUSED, why
     if target.scope is None:
-        return
-    declared = target.scope.first.settings.get("slots", {})
-    for slot in server.logical_slots():
-        if slot.name not in declared:
-            yield (
-                f"replication slot {slot.name} of database {slot.database} is lost when the primary"
-                " changes or restarts: list it in `slots`"
-            )
+        yield from slots.dropped(target.access, lambda name: any(s.name == name for s in there))
 
 
 UNREAD = 1 << 30
@@ -522,7 +531,7 @@ UNREAD = 1 << 30
 
 
 def unread(target: Target, previous: Previous) -> Iterator[str]:
-    """Slots that nobody reads and that keep much WAL, in words: in the end the disk is full."""
+    """Slots that fill the disk since nobody reads them, or that a failover would lose, in words."""
     primary = find_primary(target)
     if primary is None:
         return
@@ -533,20 +542,20 @@ def unread(target: Target, previous: Previous) -> Iterator[str]:
                     f"nobody reads replication slot {slot.name}, and {primary} keeps"
                     f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
                     " drop it"
+                    + (
+                        ""
+                        if slot.name.startswith(OWN_SLOTS)
+                        else f" ({slots.how_to_drop(slot.name)})"
+                    )
                 )
+    if target.scope is not None and target.logical:
+        for name in slots.look(replace(target.scope, previous=previous)).unsafe:
+            yield f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
 
 
 def _login(target: Target, machine: str, password: str) -> Login:
     host, port, ca = target.servers[machine]
     return Login(host, port, target.access.superuser.name, password, ca)
-
-
-def _accepted(login: Login, seconds: int) -> bool:
-    try:
-        with connect(login, seconds=seconds):
-            return True
-    except WrongPassword:
-        return False
 
 
 def find_primary(target: Target) -> str | None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from pgstead.engine.resource import Value
 from pgstead.machine import OnChange
+from pgstead.membership import OWN_SLOTS
 from pgstead.spec.parameters.known import RESTART_PARAMETERS
 
 PREFIX = "setting:"
@@ -65,8 +66,10 @@ def of_pgstead(name: str, value: Any, recorded: Collection[str] = ()) -> bool:
 
     `recorded` are the names that the state has. All others, such as slots of subscribers, were
     set by somebody on purpose. PostgreSQL's parameters belong in the stack file, so one that
-    was set elsewhere is drift.
+    was set elsewhere is drift. A slot that leaves the file stays: it is dropped by name only.
     """
+    if name.startswith("slots.") and not name.startswith(f"slots.{OWN_SLOTS}"):
+        return False
     return (
         name in recorded
         or name in OF_SOME_CLUSTERS

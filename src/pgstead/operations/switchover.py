@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
+from pgstead.clusters import slots
 from pgstead.clusters.asking import first_answer
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.pausing import paused
@@ -138,10 +139,14 @@ def _switch(scope: PatroniScope, leader: str, named: str | None) -> SwitchedOver
             return known.name if known and api(known).leads() else None
         return None
 
+    for step in slots.keep(scope):
+        step.run()
+    slots.wait_copied(scope)
     with paused(scope):
         began = time.monotonic()
         with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
             api(by_name[leader]).switchover(leader, named)
         after = wait(successor, deadline=DEADLINE, what=f"{named or 'another member'} to lead")
         seconds = time.monotonic() - began
+    slots.after_switchover(scope, leader)
     return SwitchedOver(leader, after, seconds)

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
+from pgstead.membership import OWN_SLOTS
 from pgstead.spec.models import Locale, Model, PostgresName, PostgresNames, Secret
 from pgstead.spec.source import TreePath
 
@@ -70,10 +71,21 @@ class DeclaredDatabase(Model):
 class DeclaredSlot(Model):
     """A replication slot of a subscriber, e.g. Debezium, which stays when the primary changes."""
 
-    database: PostgresName = Field(description="The database whose changes it gives.")
+    database: PostgresName | None = Field(
+        None, description="The database whose changes it gives. Required, except with `drop`."
+    )
     plugin: Annotated[str, Field(pattern=r"^[A-Za-z0-9_]+$")] = Field(
         "pgoutput", description="The plugin that writes them: pgoutput for subscriptions."
     )
+    drop: bool = Field(
+        False, description="Whether the slot is removed. That is refused while somebody reads it."
+    )
+
+    @model_validator(mode="after")
+    def _has_a_database(self) -> Self:
+        if self.database is None and not self.drop:
+            raise ValueError("needs `database`, or `drop: true`")
+        return self
 
 
 def _by_name(value: Any) -> Any:
@@ -90,6 +102,8 @@ Databases = Annotated[dict[PostgresName, DeclaredDatabase], BeforeValidator(_by_
 def _slot_name(value: str) -> str:
     if not re.fullmatch(r"[a-z0-9_]{1,63}", value):
         raise ValueError("must have 1 to 63 lower-case letters, digits and _")
+    if value.startswith(OWN_SLOTS):
+        raise ValueError(f"must not begin with {OWN_SLOTS}, as pgstead's own slots do")
     return value
 
 

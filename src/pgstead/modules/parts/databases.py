@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from pgstead.membership import Database, PostgresAccess, Role
+from pgstead.membership import Database, PostgresAccess, Role, Slot
 from pgstead.modules.base import Context
 from pgstead.modules.parts.model import reveal
-from pgstead.spec.databases import DeclaredDatabase, DeclaredRole
+from pgstead.spec.databases import DeclaredDatabase, DeclaredRole, DeclaredSlot
 
-__all__ = ["with_declared"]
+__all__ = ["declared_slots", "with_declared"]
 
 
 def with_declared(
@@ -39,6 +39,11 @@ def with_declared(
             drop=database.drop,
         )
     return replace(access, roles=tuple(there.values()), databases=tuple(held.values()))
+
+
+def declared_slots(slots: Mapping[str, DeclaredSlot]) -> tuple[Slot, ...]:
+    """The slots of the stack file."""
+    return tuple(Slot(name, s.database or "", s.plugin, s.drop) for name, s in slots.items())
 
 
 def _owner(name: str, roles: Mapping[str, Role], before: Database | None) -> str | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from pgstead.membership import POOLER, Database, PostgresAccess, Role
 from pgstead.modules.base import Context
-from pgstead.modules.parts.databases import with_declared
+from pgstead.modules.parts.databases import declared_slots, with_declared
 from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.pgbackrest import ARCHIVING
@@ -51,11 +51,12 @@ def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, An
 
 def _slots(postgres: Postgres) -> dict[str, Any]:
     """Patroni's permanent slots, which it copies to the standbys."""
-    if not postgres.slots:
-        return {}
-    return {
-        "slots": {name: {"type": "logical", **s.model_dump()} for name, s in postgres.slots.items()}
+    kept = {
+        name: {"type": "logical", "database": slot.database, "plugin": slot.plugin}
+        for name, slot in postgres.slots.items()
+        if not slot.drop
     }
+    return {"slots": kept} if kept else {}
 
 
 def own_roles(postgres: Postgres) -> tuple[Role, ...]:
@@ -80,6 +81,7 @@ def access(variables: PatroniServer, context: Context) -> PostgresAccess:
     if postgres.pooler_password is not None:
         role = Role(POOLER, reveal(postgres.pooler_password))
         made = replace(made, roles=(*made.roles, role), pooled=True)
+    made = replace(made, slots=declared_slots(postgres.slots))
     owner = f"postgres.{variables.patroni.scope}"
     return with_declared(made, postgres.roles, postgres.databases, context, owner)
 

@@ -1,0 +1,303 @@
+"""Subscribers' replication slots: find them, keep them when the primary changes, drop them by name.
+
+Patroni drops a slot that is not in its `slots`, copies those that are to the standbys, and makes
+them again if they are dropped. It leaves PostgreSQL 17's failover slots alone, which the standbys
+copy by themselves (patroni/postgresql/slots.py of Patroni 4.1).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
+from pgstead.clusters import patroni_view, settings
+from pgstead.clusters.asking import together
+from pgstead.clusters.groups import PatroniScope, patch_config
+from pgstead.clusters.postgres_content import DROPPED, password_key
+from pgstead.engine.resource import Attribute, Step, Steps
+from pgstead.errors import ClientError, NotReady
+from pgstead.machine import OnChange
+from pgstead.membership import OWN_SLOTS, PatroniMember, PostgresAccess
+from pgstead.waiting import wait
+
+REFUSED = "slots_in_the_way"
+"""Observed only where the stack file cannot be applied to the slots that exist; it says why."""
+
+SYNCING = {"sync_replication_slots": "on", "hot_standby_feedback": "on"}
+"""What standbys need to copy failover slots."""
+
+COPY_SECONDS = 150.0
+"""PostgreSQL starts its worker for failover slots once a minute, which may then sleep for 30 s."""
+
+_TABLE_COPY = re.compile(r"pg_\d+_sync_\d+_\d+")
+"""A subscription has such a slot only while it copies a table."""
+
+
+def key(name: str) -> str:
+    """The attribute of a slot."""
+    return f"slot:{name}"
+
+
+def to_drop(access: PostgresAccess) -> dict[str, Attribute]:
+    """The attributes of the slots that must not be there."""
+    return {
+        key(slot.name): Attribute(DROPPED, OnChange.RELOAD, f"replication slot {slot.name}")
+        for slot in access.slots
+        if slot.drop
+    }
+
+
+def dropped(access: PostgresAccess, exists: Callable[[str], bool]) -> Iterator[tuple[str, str]]:
+    """The values of `to_drop`."""
+    for slot in access.slots:
+        if slot.drop:
+            yield key(slot.name), "there" if exists(slot.name) else DROPPED
+
+
+def of_subscribers(server: PostgresClient) -> tuple[LogicalSlot, ...]:
+    """A server's logical slots, without pgstead's own and those of a first copy."""
+    return tuple(
+        slot
+        for slot in server.logical_slots()
+        if not slot.name.startswith(OWN_SLOTS) and not _TABLE_COPY.fullmatch(slot.name)
+    )
+
+
+def how_to_drop(name: str) -> str:
+    """Words for a message."""
+    return f"`{name}: {{drop: true}}` in `slots` removes it"
+
+
+def refusals(
+    there: Sequence[LogicalSlot], access: PostgresAccess, *, logical: bool
+) -> Iterator[str]:
+    """Why the stack file cannot be applied to these slots; `logical` is its `wal_level`."""
+    declared = {one.name: one for one in access.slots}
+    for slot in there:
+        wanted = declared.get(slot.name)
+        what = f"replication slot {slot.name}"
+        if wanted and wanted.drop:
+            if slot.active:
+                yield f"{what} cannot be dropped while its subscriber is connected"
+        elif not logical:
+            yield f"{what} needs wal_level logical, or PostgreSQL does not start again"
+        elif wanted and (wanted.database, wanted.plugin) != (slot.database, slot.plugin):
+            yield f"{what} has database {slot.database} and plugin {slot.plugin}, which cannot change"
+
+
+def notes(there: Sequence[LogicalSlot], access: PostgresAccess) -> Iterator[str]:
+    """Slots that may have been forgotten: neither in the stack file nor in use."""
+    declared = {one.name for one in access.slots}
+    for slot in there:
+        if slot.name not in declared and not slot.active:
+            yield (
+                f"keeps WAL for replication slot {slot.name} of database {slot.database}, which"
+                f" nobody reads now; if its subscriber is gone, {how_to_drop(slot.name)}"
+            )
+
+
+def possible(config: Mapping[str, Any]) -> bool:
+    """Whether a cluster with these settings of Patroni can have logical slots."""
+    return str(settings.parameters(config).get("wal_level")).lower() == "logical"
+
+
+def _syncs(config: Mapping[str, Any]) -> bool:
+    return all(settings.text_of(settings.parameters(config).get(name)) == "on" for name in SYNCING)
+
+
+def without_syncing(config: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
+    """Patroni's settings without what `keep` set for failover slots, which is no drift."""
+    if not (_syncs(config) and possible(wanted)):
+        return config
+    hidden = SYNCING.keys() - settings.parameters(wanted).keys()
+    rest = {name: one for name, one in settings.parameters(config).items() if name not in hidden}
+    return settings.with_parameters(config, rest)
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """The slots of a cluster's primary and, by machine, of the standbys that answer."""
+
+    scope: PatroniScope
+    config: Mapping[str, Any]
+    primary: Sequence[LogicalSlot]
+    standbys: Mapping[str, Sequence[LogicalSlot]]
+
+    @property
+    def wanted(self) -> list[LogicalSlot]:
+        """Those that the standbys should have. A stack file may turn off what failover slots need."""
+        going = {one.name for one in self.scope.access.slots if one.drop}
+        given = settings.parameters(self.scope.first.settings)
+        may_sync = _syncs(settings.with_parameters({}, SYNCING | given))
+        return [
+            slot
+            for slot in self.primary
+            if slot.name not in going and not slot.lost and (may_sync or not slot.failover)
+        ]
+
+    @property
+    def unkept(self) -> list[LogicalSlot]:
+        """Those that nothing copies to the standbys."""
+        listed = self.config.get("slots") or {}
+        return [
+            slot
+            for slot in self.wanted
+            if not (_syncs(self.config) if slot.failover else slot.name in listed)
+        ]
+
+    @property
+    def stale(self) -> list[tuple[str, str]]:
+        """Failover slots that a former primary still has, as machine and name.
+
+        It keeps WAL for them, and copies no slot of the same name from the new primary.
+        """
+        return [
+            (machine, slot.name)
+            for machine, slots in self.standbys.items()
+            for slot in slots
+            if slot.failover and not slot.synced
+        ]
+
+    @property
+    def unsafe(self) -> list[str]:
+        """The names of all that `keep` has to put right."""
+        return sorted({one.name for one in self.unkept} | {name for _, name in self.stale})
+
+    def lacking(self, machines: Collection[str]) -> list[str]:
+        """The copies that these standbys do not have yet, in words."""
+        return [
+            f"{machine} has no copy of {slot.name}"
+            for machine in machines
+            for slot in self.wanted
+            if not any(one.name == slot.name for one in self.standbys.get(machine, ()))
+        ]
+
+    def has(self, name: str) -> bool:
+        """Whether a server has that slot, or Patroni would make it."""
+        servers = (self.primary, *self.standbys.values())
+        listed = name in (self.config.get("slots") or {})
+        return listed or any(slot.name == name for slots in servers for slot in slots)
+
+
+def look(scope: PatroniScope, config: Mapping[str, Any] | None = None) -> Found:
+    """The slots now; none while there is no primary that answers."""
+    config = config or patroni_view.config(scope) or {}
+
+    def ask(member: PatroniMember) -> tuple[bool, Sequence[LogicalSlot]] | None:
+        with suppress(ClientError), _connected(scope, member) as server:
+            return server.in_recovery(), of_subscribers(server)
+        return None
+
+    answers = together(ask, scope.members) if possible(config) else {}
+    primary = next((one[1] for one in answers.values() if one and not one[0]), None)
+    standbys = {machine: one[1] for machine, one in answers.items() if one and one[0]}
+    return Found(scope, config, primary or (), {} if primary is None else standbys)
+
+
+def keep(scope: PatroniScope) -> Steps:
+    """Steps after which the slots that were found survive a restart and a change of the primary."""
+    if possible(scope.first.settings) and (found := look(scope)).unsafe:
+        title = f"keep replication slot {', '.join(found.unsafe)} on all members"
+        yield Step(title, partial(_keep, found))
+
+
+def _keep(found: Found) -> None:
+    scope = found.scope
+    before = patroni_view.look(scope)
+    nodes = before.nodes if before else ()
+    listed = {
+        slot.name: {"type": "logical", "database": slot.database, "plugin": slot.plugin}
+        for slot in found.unkept
+        if not slot.failover
+    }
+    patch: dict[str, Any] = {"slots": listed} if listed else {}
+    if any(slot.failover for slot in found.unkept):
+        patch = settings.with_parameters(patch, SYNCING)
+    for machine, name in found.stale:
+        with _connected(scope, scope.members[machine]) as server:
+            server.drop_slot(name)
+    if patch:
+        patch_config(scope, patch)
+    wait(lambda: not look(scope).unsafe, deadline=COPY_SECONDS, what="Patroni to keep the slots")
+    if not listed:
+        return
+    _wait_copies(
+        scope, [node.name for node in nodes if node.serving and node.eligible and not node.leader]
+    )
+
+    def back() -> bool:
+        """Patroni restarts a standby to give it a slot."""
+        view = patroni_view.look(scope)
+        serving = [node for node in view.nodes if node.serving] if view else []
+        counted = sum(n.synchronous for n in serving) >= sum(
+            n.synchronous and n.serving for n in nodes
+        )
+        return counted and len(serving) >= sum(node.serving for node in nodes)
+
+    what = "the standbys to stream again"
+    wait(back, deadline=COPY_SECONDS, what=what, successes=3, interval=(0.5, 1.0))
+
+
+def wait_copied(scope: PatroniScope) -> None:
+    """Return once every standby that may take over has the slots. Raises `NotReady`."""
+    if possible(scope.first.settings) and (view := patroni_view.look(scope)):
+        _wait_copies(scope, [node.name for node in view.candidates(view.expected)])
+
+
+def _wait_copies(scope: PatroniScope, members: Collection[str]) -> None:
+    machines = [machine for machine, one in scope.members.items() if one.name in members]
+    try:
+        wait(
+            lambda: not look(scope).lacking(machines),
+            deadline=COPY_SECONDS,
+            what="the standbys to copy the replication slots",
+            error=lambda: "; ".join(look(scope).lacking(machines)),
+            interval=(0.5, 2.0),
+        )
+    except NotReady as error:
+        hint = f"let the slot's subscriber catch up and try again; or {how_to_drop('NAME')}"
+        raise NotReady(error.message, hint=hint) from None
+
+
+def after_switchover(scope: PatroniScope, former: str) -> None:
+    """Let the former primary copy failover slots. If that fails, `status` and `plan` say so."""
+    if possible(scope.first.settings) and any(one.failover for one in look(scope).primary):
+        with suppress(NotReady, ClientError):
+            wait(
+                lambda: scope.machine_of(former) in look(scope).standbys,
+                deadline=COPY_SECONDS,
+                what=f"{former} to become a standby",
+                interval=(0.5, 1.0),
+            )
+            for step in keep(scope):
+                step.run()
+
+
+def drop(scope: PatroniScope, name: str) -> None:
+    """Remove a slot from Patroni's list, and then from all servers."""
+    patch_config(scope, {"slots": {name: None}})
+
+    def gone() -> bool:
+        for member in scope.members.values():
+            # A standby's copy of a failover slot cannot be dropped; it follows the primary's.
+            with suppress(ClientError), _connected(scope, member) as server:
+                server.drop_slot(name)
+        return not look(scope).has(name)
+
+    what = f"replication slot {name} to be dropped"
+    wait(gone, deadline=COPY_SECONDS, what=what, successes=3, interval=(0.5, 1.0))
+
+
+def _connected(
+    scope: PatroniScope, member: PatroniMember
+) -> AbstractContextManager[PostgresClient]:
+    role = scope.access.superuser
+    login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
+    return connect_with_any(
+        login, scope.previous(f"{scope.postgres_address}/{password_key(role.name)}")
+    )
