@@ -63,6 +63,7 @@ def outdated(target: Target, previous: Previous) -> Iterator[Outdated]:
         names = [row[0] for row in server.rows(_DATABASES)] if server.version >= FIRST else []
     for name in names:
         with connected(target, primary, previous, database=name) as server:
+            server.distrust_owner()
             yield Outdated(name, tuple(map(tuple, server.rows(_INDEXES))))
 
 

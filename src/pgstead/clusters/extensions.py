@@ -1,6 +1,7 @@
 """The resource `extensions.<name>`: the extensions that a PostgreSQL's databases should have.
 
 It comes after everything else: their packages must be installed, and some are loaded at the start.
+So it also makes the slots of a standalone server, which need a plugin and a restart as well.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
 from pgstead.clients.postgres import PostgresClient
+from pgstead.clusters import slots
 from pgstead.clusters.etcd_view import Previous
 from pgstead.clusters.groups import Groups
 from pgstead.clusters.postgres import Target, changing, connected, find_primary, targets
@@ -27,19 +29,23 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError
 from pgstead.machine import OnChange
+from pgstead.membership import Slot
 
 KIND = "extensions"
 
 
 def resource_of(target: Target) -> Resource | None:
-    """The resource of one target; None where no database should have an extension."""
+    """The resource of one target; None where there is nothing to make."""
     wanted = _wanted(target)
-    if not wanted:
+    if not wanted and not _slots(target):
         return None
     attributes = {
         name: Attribute(listed(found), OnChange.RELOAD, f"extensions of database {name}")
         for name, found in wanted.items()
     }
+    for slot in _slots(target):
+        label = f"database of replication slot {slot.name}"
+        attributes[slots.key(slot.name)] = Attribute(slot.database, OnChange.RELOAD, label)
     cluster = () if target.scope is None else (target.scope.address,)
     machines = (f"machine.{name}" for name in target.servers)
     after = (target.address, *cluster, *machines)
@@ -56,6 +62,11 @@ def _wanted(target: Target) -> dict[str, tuple[str, ...]]:
     return {one.name: one.extensions for one in found if one.extensions and not one.drop}
 
 
+def _slots(target: Target) -> list[Slot]:
+    """The slots to make; in a cluster Patroni makes them."""
+    return [] if target.scope else [one for one in target.access.slots if not one.drop]
+
+
 class ExtensionsProvider(ClusterProvider):
     """Implements `engine.resource.Provider` for `extensions` resources."""
 
@@ -68,7 +79,7 @@ class ExtensionsProvider(ClusterProvider):
 
     def _observe(self, address: str) -> Observed:
         target = self.targets.get(address)
-        if target is None or not _wanted(target):
+        if target is None or resource_of(target) is None:
             return None  # those that left the stack file stay in their databases
         made = self._was_made(target.address)
         primary = find_primary(target)
@@ -76,13 +87,19 @@ class ExtensionsProvider(ClusterProvider):
             return Unknown(f"{target.address} has no primary that answers") if made else None
         try:
             return Present(dict(self._seen(target, primary)))
-        except ClientError as error:  # its database may still be missing
+        except ClientError as error:
             return Unknown(error.message) if self._was_made(address) else None
 
     def _seen(self, target: Target, primary: str) -> Iterable[tuple[str, Value]]:
+        with connected(target, primary, self.previous) as server:
+            databases = server.databases()
+            there = {one.name: one.database for one in server.logical_slots()}
+        for slot in _slots(target):
+            yield slots.key(slot.name), there.get(slot.name)
         for name, wanted in _wanted(target).items():
-            with connected(target, primary, self.previous, database=name) as server:
-                yield name, described(server, wanted)
+            if name in databases:
+                with connected(target, primary, self.previous, database=name) as server:
+                    yield name, described(server, wanted)
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Create what is missing, and update what is old."""
@@ -97,6 +114,15 @@ class ExtensionsProvider(ClusterProvider):
                 yield Step(
                     f"extensions of database {name}", partial(self._in, target, name, wanted)
                 )
+        for slot in _slots(target):
+            if slots.key(slot.name) in changed:
+                yield Step(f"replication slot {slot.name}", partial(self._slot, target, slot))
+
+    def _slot(self, target: Target, slot: Slot) -> None:
+        with changing(target, self.previous, slot.database) as server:
+            server.distrust_owner()
+            if not any(one.name == slot.name for one in server.logical_slots()):
+                server.create_slot(slot.name, slot.plugin)
 
     def _in(self, target: Target, database: str, wanted: Collection[str]) -> None:
         with changing(target, self.previous, database) as server:

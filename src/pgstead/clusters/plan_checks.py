@@ -69,13 +69,10 @@ def _with_silent(scope: PatroniScope, names: Collection[str]) -> Refused:
     )
 
 
-def check_content(plan: Plan) -> None:
-    """Raise `Refused` if a database that is there should get another locale, or a slot is at risk."""
+def check_locales(plan: Plan) -> None:
+    """Raise `Refused` if a database that is there should get another locale."""
     for change in plan.pending:
         for one in change.differences:
-            if one.key == slots.REFUSED:
-                hint = f"list it in `slots` as it is; once nobody reads it, {slots.how_to_drop('NAME')}"
-                raise Refused(str(one.before), hint=hint)
             if one.key.startswith(locale_key("")) and one.before is not None:
                 raise Refused(
                     f"the {one.label} is {one.before}, which cannot become {one.after} afterwards",
@@ -83,7 +80,16 @@ def check_content(plan: Plan) -> None:
                 )
 
 
-check_locales = check_content
+def check_slots(plan: Plan) -> None:
+    """Raise `Refused` if a subscriber would lose its slot, or a slot would stop PostgreSQL."""
+    for change in plan.pending:
+        for one in change.differences:
+            if one.key == slots.REFUSED:
+                raise Refused(
+                    str(one.before),
+                    hint="list the slot in `slots` as it is; once nobody reads it,"
+                    f" {slots.how_to_drop('NAME')}",
+                )
 
 
 def check_joining(groups: Groups, plan: Plan) -> None:

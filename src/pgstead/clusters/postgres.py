@@ -272,7 +272,7 @@ class PostgresProvider(ClusterProvider):
             with self._connect(target, machine) as server:
                 if machine == primary:
                     there = slots.of_subscribers(server)
-                    notes = tuple(slots.notes(there, target.access))
+                    notes = tuple(slots.notes(there, target.access, server.databases()))
                     held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)

@@ -10,7 +10,7 @@ from pgstead.clusters import etcd, extensions, patroni, postgres, postgres_conte
 from pgstead.clusters.groups import Groups, group
 from pgstead.engine.resource import Recorded, Resource
 from pgstead.machine import Machine
-from pgstead.membership import AlertSender, EtcdMember, Watcher
+from pgstead.membership import POOLER, AlertSender, EtcdMember, Watcher
 from pgstead.platforms.base import Digest
 from pgstead.spec.cluster import OWN_ROLES
 
@@ -115,7 +115,11 @@ def left_behind(machines: Iterable[Machine], recorded: Mapping[str, Recorded]) -
         }
         for key, value in known.values.items() if known else ():
             kind, _, name = key.partition(":")
-            if kind not in names or name in OWN_ROLES or value == postgres_content.DROPPED:
+            if (
+                kind not in names
+                or name in (*OWN_ROLES, POOLER)
+                or value == postgres_content.DROPPED
+            ):
                 continue
             if name not in names[kind]:
                 what, where = _DECLARED[kind]

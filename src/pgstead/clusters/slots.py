@@ -87,11 +87,20 @@ def refusals(
         elif not logical:
             yield f"{what} needs wal_level logical, or PostgreSQL does not start again"
         elif wanted and (wanted.database, wanted.plugin) != (slot.database, slot.plugin):
-            yield f"{what} has database {slot.database} and plugin {slot.plugin}, which cannot change"
+            yield f"{what} cannot change its database ({slot.database}) or plugin ({slot.plugin})"
 
 
-def notes(there: Sequence[LogicalSlot], access: PostgresAccess) -> Iterator[str]:
-    """Slots that may have been forgotten: neither in the stack file nor in use."""
+def notes(
+    there: Sequence[LogicalSlot], access: PostgresAccess, databases: Collection[str]
+) -> Iterator[str]:
+    """Slots that may have been forgotten: neither in the stack file nor in use.
+
+    Also those of the stack file whose database is neither among `databases` nor to be made.
+    """
+    known = {*databases, *(one.name for one in access.databases)}
+    for one in access.slots:
+        if not one.drop and one.database not in known:
+            yield f"cannot make replication slot {one.name}: there is no database {one.database}"
     declared = {one.name for one in access.slots}
     for slot in there:
         if slot.name not in declared and not slot.active:
@@ -130,7 +139,7 @@ class Found:
 
     @property
     def wanted(self) -> list[LogicalSlot]:
-        """Those that the standbys should have. A stack file may turn off what failover slots need."""
+        """Those that the standbys should have. A stack file may turn `SYNCING` off."""
         going = {one.name for one in self.scope.access.slots if one.drop}
         given = settings.parameters(self.scope.first.settings)
         may_sync = _syncs(settings.with_parameters({}, SYNCING | given))

@@ -83,8 +83,9 @@ def _postgres(
     address = f"{POSTGRES}.{found[0]}"
     if single:
         server = single[0]
-        here = Endpoint([(server.address, server.port)])
-        return address, server.access, server.ca, {Target.PRIMARY: here}
+        ports = {Target.PRIMARY: server.port, Target.POOLED: server.pooler_port}
+        here = {one: Endpoint([(server.address, port)]) for one, port in ports.items() if port}
+        return address, server.access, server.ca, here
     balancers = [m for m in members if isinstance(m, LoadBalancer)]
     first = patroni[0]
     return address, first.access, first.operator.ca, _endpoints(patroni, balancers)
@@ -192,7 +193,9 @@ def _chosen(
     if target not in found:
         what, key = _MISSING[target]
         words = f"{session.stack.name} has no {what}"
-        raise SpecError(words, hint=f"add `{key}` to its load balancer")
+        alone = any(isinstance(m.membership, StandaloneServer) for m in session.machines)
+        where = "server" if alone and target is Target.POOLED else "load balancer"
+        raise SpecError(words, hint=f"add `{key}` to its {where}")
     return found[target]
 
 

@@ -33,7 +33,7 @@ def test_a_version_does_what_it_can(
     for one in (program, asked):
         one.chmod(0o755)
     file = script(
-        "pgstead.modules.postgres_load_balancer",
+        "pgstead.modules.parts",
         "pgbouncer.j2",
         program=str(program),
         mode="auto",

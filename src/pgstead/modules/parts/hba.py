@@ -9,7 +9,7 @@ from pgstead.membership import POOLER
 from pgstead.modules.base import Facts
 from pgstead.spec.access import Rule
 
-__all__ = ["ANYWHERE", "hba_lines"]
+__all__ = ["ANYWHERE", "hba_lines", "lacking_networks"]
 
 ANYWHERE = ("0.0.0.0/0", "::/0")
 LOOPBACK = ("127.0.0.0/8",)
@@ -39,7 +39,7 @@ def hba_lines(
     """
     if networks is None:
         networks = LOOPBACK if facts.shares_kernel else ANYWHERE
-    lacking = list(_lacking(facts, networks, members))
+    lacking = list(lacking_networks(facts, networks, members))
     chosen = bool(own or rules)
     vital = [*networks, *lacking] if chosen else lacking
     needed = [superuser, *filter(None, [rewind]), *([POOLER] if pooled else [])]
@@ -77,7 +77,9 @@ def _vital(network: str, replication: str | None, roles: Sequence[str]) -> Itera
         yield f"hostssl all {_word(role)} {network} scram-sha-256"
 
 
-def _lacking(facts: Facts, networks: Sequence[str], members: Collection[str]) -> Iterator[str]:
+def lacking_networks(
+    facts: Facts, networks: Sequence[str], members: Collection[str]
+) -> Iterator[str]:
     """The members' addresses that `networks` do not include.
 
     Where machines share a kernel, all connections come from 127.0.0.1, pgstead's own too.

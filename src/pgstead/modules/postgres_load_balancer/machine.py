@@ -54,8 +54,8 @@ from pgstead.modules.parts.containers import (
 from pgstead.modules.parts.fluentd import fluentd_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.pooler import pooler_software
 from pgstead.modules.parts.software import combine
-from pgstead.modules.postgres_load_balancer.pooler import pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
     MetricsWithPassword,
@@ -96,7 +96,7 @@ def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
     software = combine(
         _program(variables, context),
         _haproxy(variables, context, address, certificates),
-        pooler_software(_with_authority(variables), context, address),
+        _pooler(_with_authority(variables), context, address),
         virtual_ip_software(variables, context, address),
         common_software(variables, context, address),
         fluentd_software(
@@ -329,6 +329,24 @@ def _membership(variables: PostgresLoadBalancer, address: str, tls: TlsClient) -
         virtual_ip=variables.virtual_address,
         pooler_port=None if variables.pooler is None else variables.pooler.port,
         pooler_password=reveal(variables.pooler.password) if variables.pooler else "",
+    )
+
+
+def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> Software:
+    """PgBouncer, if there is one; its certificate has every name by which clients reach it."""
+    pooler, virtual = variables.pooler, variables.virtual_address
+    if pooler is None:
+        return Software()
+    hosts = filter(None, (address, virtual, variables.name, *pooler.certificate_names))
+    return pooler_software(
+        pooler,
+        (address, variables.haproxy.port),
+        issue(context, variables, "pooler", common_name=variables.name, hosts=hosts, server=True),
+        listen=address if virtual is None else "*",  # which another machine may have at the moment
+        password=reveal(pooler.password),
+        allow_from=variables.haproxy.allow_from,
+        user="haproxy",
+        install=variables.install_dependencies,
     )
 
 

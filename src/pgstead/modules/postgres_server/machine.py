@@ -8,15 +8,15 @@ from pydantic import SecretStr
 
 from pgstead.certificates import KeyPair
 from pgstead.machine import Directory, Disk, File, Machine, OnChange, Software, User
-from pgstead.membership import Database, PostgresAccess, Role, StandaloneServer
+from pgstead.membership import POOLER, Database, PostgresAccess, Role, StandaloneServer
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
 from pgstead.modules.parts.certificates import issue, lifetime_cautions, tls_files
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import registry_cautions
-from pgstead.modules.parts.databases import with_declared
+from pgstead.modules.parts.databases import declared_slots, with_declared
 from pgstead.modules.parts.guest import guest, without_effect
-from pgstead.modules.parts.hba import hba_lines
+from pgstead.modules.parts.hba import hba_lines, lacking_networks
 from pgstead.modules.parts.locales import (
     Locale,
     chosen_locale,
@@ -24,6 +24,7 @@ from pgstead.modules.parts.locales import (
     locales_of_databases,
 )
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.pooler import pooler_software
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, kept_major
 from pgstead.modules.parts.software import combine
 from pgstead.modules.postgres_server.installation import (
@@ -40,6 +41,7 @@ from pgstead.modules.postgres_server.installation import (
     in_container,
 )
 from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.spec.access import shut_out
 
 __all__ = ["OUTPUTS", "cautions", "machine"]
 
@@ -63,7 +65,8 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
         in_container(variables, address, password, locale)
         if contained
         else from_packages(variables, context, major, address, password, locale=locale),
-        Software(files=_shared_files(variables, context, pair)),
+        Software(files=_shared_files(variables, context, address, pair)),
+        _pooler(variables, context, address),
         common_software(variables, context, address),
     )
     return Machine(
@@ -130,14 +133,47 @@ def _directories() -> tuple[Directory, ...]:
     )
 
 
-def _shared_files(variables: PostgresServer, context: Context, pair: KeyPair) -> tuple[File, ...]:
+def _shared_files(
+    variables: PostgresServer, context: Context, address: str, pair: KeyPair
+) -> tuple[File, ...]:
     texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     networks, superuser = variables.allowed_networks, variables.postgres_user
-    lines = hba_lines(context.facts, networks, superuser=superuser, rules=variables.access)
+    pooled = variables.pooler is not None
+    if pooled and networks is not None:  # the pooler's clients come from this machine
+        networks = (*networks, *lacking_networks(context.facts, networks, [address]))
+    lines = hba_lines(
+        context.facts,
+        networks,
+        superuser=superuser,
+        own=variables.pg_hba,
+        rules=variables.access,
+        balancers=[address] if pooled else [],
+        pooled=pooled,
+    )
     return (
         file(HBA, OnChange.RELOAD, lines=lines),
         *tls_files(TLS, texts, owner="postgres", service="postgres"),
     )
+
+
+def _pooler(variables: PostgresServer, context: Context, address: str) -> Software:
+    if variables.pooler is None:
+        return Software()
+    hosts = (address, *variables.domains)
+    return pooler_software(
+        variables.pooler,
+        (address, PORT),
+        issue(context, variables, "pooler", common_name=variables.name, hosts=hosts, server=True),
+        listen=address,
+        password=_pooler_password(variables, context),
+        allow_from=variables.pooler.allow_from or variables.allowed_networks or (),
+        user=POOLER,  # the system user postgres could log in as superuser
+        install=variables.install_dependencies,
+    )
+
+
+def _pooler_password(variables: PostgresServer, context: Context) -> str:
+    return context.materials.password(f"{context.module}/pooler") if variables.pooler else ""
 
 
 def _membership(
@@ -146,12 +182,14 @@ def _membership(
     user, database = variables.postgres_user, variables.postgres_database
     databases = () if database == "postgres" else (Database(database, user),)
     superuser = Role(user, _password(variables, context), superuser=True)
+    pooler, word = variables.pooler, _pooler_password(variables, context)
+    roles = (superuser, Role(POOLER, word)) if pooler else (superuser,)
     return StandaloneServer(
         name=variables.name,
         address=address,
         ca=pair.ca,
         access=with_declared(
-            PostgresAccess((superuser,), databases),
+            PostgresAccess(roles, databases, pooler is not None, declared_slots(variables.slots)),
             variables.roles,
             variables.databases,
             context,
@@ -160,6 +198,9 @@ def _membership(
         port=PORT,
         # An image's server has them on its command line, and does not start with a wrong one.
         parameters={} if contained else variables.parameters,
+        logical=variables.logical,
+        pooler_port=pooler.port if pooler else None,
+        pooler_password=word,
     )
 
 
@@ -193,6 +234,16 @@ def _image(variables: PostgresServer, context: Context) -> Iterator[str]:
 
 
 def _networks(variables: PostgresServer, context: Context) -> Iterator[str]:
+    by_address = variables.pg_hba or any(rule.networks for rule in variables.access)
+    if by_address and variables.pooler and not variables.pooler.allow_from:
+        yield (
+            "addresses in access and pg_hba hold for direct connections only: say in"
+            " pooler.allow_from whose clients the connection pooler accepts."
+        )
+    if not variables.pg_hba:
+        logins = [name for name, role in variables.roles.items() if role.login and not role.drop]
+        for role in shut_out(variables.access, logins):
+            yield f"access: no rule lets the role {role} in."
     if variables.allowed_networks is None and not context.facts.shares_kernel:
         yield (
             "allowed_networks is not given: any address may try to log in, with TLS and a password."

@@ -9,6 +9,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
+from pgstead.membership import POOLER, POSTGRES_PORT
 from pgstead.modules.parts.certificates import YEAR
 from pgstead.modules.parts.containers import (
     ContainerRegistry,
@@ -34,10 +35,19 @@ from pgstead.modules.parts.model import (
 )
 from pgstead.modules.parts.postgresql import PackageSource
 from pgstead.spec.access import AccessRule
-from pgstead.spec.databases import Databases, Roles, refusals
+from pgstead.spec.cluster import Pooler
+from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.parameters.known import refusal
 
 __all__ = ["PostgresServer", "parse_parameters"]
+
+
+class ServerPooler(Pooler):
+    """A connection pooler, PgBouncer, on the server's machine."""
+
+    allow_from: Many[Network] = Field(
+        default=(), description="Networks whose clients it accepts. By default allowed_networks."
+    )
 
 
 class PostgresServer(DataMachineVariables):
@@ -118,6 +128,13 @@ class PostgresServer(DataMachineVariables):
             " stays on the server."
         ),
     )
+    slots: Slots = Field(
+        default={},
+        description="Logical replication slots, by name. One that leaves the file stays.",
+    )
+    pooler: ServerPooler | None = Field(
+        default=None, description="A connection pooler, PgBouncer: `{}` for the defaults."
+    )
     domains: Many[Line] = Field(
         default=(), description="Domain names for the server's certificate, besides its address."
     )
@@ -141,6 +158,13 @@ class PostgresServer(DataMachineVariables):
             "Who may connect, in place of allowed_networks; nobody else may, but postgres_user."
         ),
     )
+    pg_hba: Many[Line] = Field(
+        default=(),
+        description=(
+            "Lines of pg_hba.conf that replace the default ones, e.g. for LDAP. They follow the"
+            " lines for postgres_user and those of `access`; the first match counts."
+        ),
+    )
     allowed_networks: Many[Network] | None = Field(
         default=None,
         description=(
@@ -156,8 +180,17 @@ class PostgresServer(DataMachineVariables):
 
     @model_validator(mode="after")
     def _names_are_free(self) -> Self:
-        if found := tuple(refusals(self.roles, self.databases, [self.postgres_user])):
+        own = [self.postgres_user, *([POOLER] if self.pooler else [])]
+        if found := tuple(refusals(self.roles, self.databases, own)):
             raise Problems(found)
+        if self.pooler and self.postgres_user == POOLER:
+            raise problem(f"{POOLER} is the connection pooler's own role", "postgres_user")
+        return self
+
+    @model_validator(mode="after")
+    def _pooler_has_a_port_of_its_own(self) -> Self:
+        if self.pooler and self.pooler.port == POSTGRES_PORT:
+            raise problem(f"{POSTGRES_PORT} is PostgreSQL's already", "pooler", "port")
         return self
 
     @model_validator(mode="after")
@@ -166,6 +199,8 @@ class PostgresServer(DataMachineVariables):
             parse_parameters(self.postgres_params)
         except ValueError as error:
             raise problem(str(error), "postgres_params") from None
+        if self.slots and not self.logical:
+            raise problem("wal_level must be logical: slots need it", "postgres_params")
         return self
 
     @model_validator(mode="after")
@@ -185,10 +220,17 @@ class PostgresServer(DataMachineVariables):
 
     @property
     def parameters(self) -> dict[str, str]:
-        """PostgreSQL's parameters by name, with what its extensions need."""
+        """PostgreSQL's parameters by name, with what its extensions and slots need."""
         wanted = wanted_extensions(self.extensions, self.databases)
         found = with_libraries(parse_parameters(self.postgres_params), wanted, self.databases)
+        if self.slots:
+            found.setdefault("wal_level", "logical")
         return {name: str(value) for name, value in found.items()}
+
+    @property
+    def logical(self) -> bool:
+        """Whether its parameters allow logical slots."""
+        return self.parameters.get("wal_level", "").lower() == "logical"
 
     @property
     def early_renewal(self) -> int:
