@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -11,8 +13,11 @@ from typing import Any
 import psycopg
 import pytest
 
+from pgstead.clients import pgbouncer
+from pgstead.clients.postgres import Login
+from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.waiting import wait
-from support.members import kill
+from support.members import eventually, kill, members
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
@@ -37,7 +42,8 @@ def stack(folder: Path) -> Iterator[Stack]:
 @pytest.fixture
 def idle(stack: Stack) -> Iterator[Clients]:
     """Ten clients that have worked, and wait."""
-    clients = [psycopg.connect(stack.dsn("--pooled"), autocommit=True) for _ in range(10)]
+    uri = stack.dsn("--pooled")
+    clients = [psycopg.connect(uri, autocommit=True) for _ in range(10)]
     for one in clients:
         one.execute("select 1")
     yield clients
@@ -102,3 +108,70 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     assert "password of role pgbouncer" in str(stack.plan())
     stack.up()
     assert stack.plan() == {}
+
+
+@pytest.mark.long
+def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) -> None:
+    stack.becomes_whole(90)
+    script = tmp_path / "write.sql"
+    script.write_text("insert into written values (1);")
+    uri = stack.dsn("--pooled")
+    with psycopg.connect(uri, autocommit=True, prepare_threshold=None) as client:
+        client.execute("create table written (n int)")
+
+        def goes_on() -> None:
+            count = "select count(*) from written"
+            before = client.execute(count).fetchone()
+            eventually(lambda: client.execute(count).fetchone() != before, 60)
+
+        # Its only client, and so pgbench itself, ends at the first error.
+        with subprocess.Popen(["pgbench", "-n", "-R30", "-T280", "-f", script, uri]) as bench:
+            try:
+                goes_on()
+                switch(stack)
+                goes_on()
+                stack.becomes_whole(90)
+                leader = stack.leader()
+                postgres = {"members": 2, "parameters": {"max_connections": 120}}
+                balancer = {"pooler": {"mode": "transaction"}}
+                stack.write({**SMALL, "postgres": postgres, "load_balancer": balancer})
+                stack.up()
+                assert stack.leader() != leader
+                goes_on()
+                assert bench.poll() is None
+            finally:
+                bench.kill()
+
+
+@pytest.mark.long
+def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) -> None:
+    one = members(stack).balancer
+    login = Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.operator.ca)
+    began = time.monotonic()
+    with pgbouncer.console(login) as console:
+        console.pause(10)
+    assert [client.execute("select 1").fetchone() for client in idle] == [(1,)] * 10
+    assert time.monotonic() - began >= PAUSE_SECONDS
+
+
+@pytest.mark.long
+def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) -> None:
+    with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as server:
+        for statement in (
+            "alter function pgbouncer.secret_of owner to app",
+            "alter schema pgbouncer owner to app",
+            "grant execute on function pgbouncer.secret_of to app",
+            "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"
+            " grant create on schema pgbouncer to public;"
+            " create function pgbouncer.secret_of(text) returns int return 1; reset role",
+        ):
+            server.execute(statement.encode())
+            assert "missing or changed in app" in str(stack.plan())
+            stack.up()
+            found = server.execute(
+                "select proowner::regrole::text, has_function_privilege('app', oid, 'execute'),"
+                " has_schema_privilege('app', pronamespace, 'create')"
+                " from pg_proc where proname = 'secret_of'"
+            )
+            assert found.fetchall() == [("postgres", False, False)]
+    psycopg.connect(stack.dsn("--pooled")).close()

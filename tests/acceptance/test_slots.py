@@ -47,7 +47,13 @@ def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
     assert "n[integer]:2" in changes
 
 
-def test_a_slot_that_is_not_declared_is_named(stack: Stack) -> None:
+def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
+    stack.becomes_whole()
     ask(stack, "select pg_create_logical_replication_slot('own', 'test_decoding')")
-    said = stack.run("plan", str(stack.file)).stdout
-    assert "replication slot own of database app is lost when the primary changes" in said
+    (change,) = stack.plan().values()
+    assert [one["before"] for one in change["differences"]] == ["own"]
+    stack.up()
+    there = "select count(*) from pg_replication_slots where slot_name = 'own'"
+    servers = members(stack)
+    assert [servers.one(name, there) for name in servers.postgres] == [1, 1]
+    assert stack.plan() == {}

@@ -1,0 +1,98 @@
+"""A standalone server has slots, lines of pg_hba.conf and a pooler; what is renamed stays."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.stack import Stack, stack_in
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.real,
+    pytest.mark.xdist_group("standalone-content"),
+    pytest.mark.timeout(300),
+]
+
+SERVER = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+SHOP = {"roles": {"shop": {}}, "databases": {"shop": {"extensions": ["pg_trgm"]}}}
+
+
+def write(stack: Stack, **more: Any) -> None:
+    stack.write(certificate_authorities={"own": {}}, modules={"db": {**SERVER, **SHOP, **more}})
+
+
+def up(stack: Stack, **more: Any) -> None:
+    write(stack, **more)
+    stack.up()
+    assert stack.plan() == {}
+
+
+def ask(stack: Stack, statement: str, *options: str) -> list[Any]:
+    with psycopg.connect(stack.dsn(*options or ["--admin"]), autocommit=True) as connection:
+        cursor = connection.execute(statement.encode())
+        return [row[0] for row in cursor] if cursor.description else []
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-content") as made:
+        up(made, databases={"shop": {}})
+        yield made
+
+
+def test_a_slot_is_made_put_back_and_dropped_by_name_only(stack: Stack) -> None:
+    slots, there = {"cdc": {"database": "shop"}}, "select slot_name from pg_replication_slots"
+    up(stack, slots=slots)
+    ask(stack, "select pg_drop_replication_slot('cdc')")
+    up(stack, slots=slots)
+    write(stack)
+    assert "cdc needs wal_level logical" in stack.run("up", str(stack.file), "--yes", code=1).stderr
+    assert ask(stack, there) == ["cdc"]
+    up(stack, slots={"cdc": {"drop": True}})
+    assert ask(stack, there) == []
+
+
+def test_lines_of_ones_own_and_tls_settings(stack: Stack) -> None:
+    write(stack, pg_hba=["hostssl all all all ldpa"])
+    assert "ldpa" in stack.run("plan", str(stack.file), code=2).stderr
+    ldap = 'hostssl all shop all ldap ldapserver=ldap.invalid ldapprefix="uid="'
+    hardened = (
+        "-c ssl_min_protocol_version=TLSv1.3 -c ssl_ciphers=HIGH"
+        " -c password_encryption=scram-sha-256"
+    )
+    up(stack, pg_hba=[ldap, "host all all all reject"], postgres_params=hardened)
+    found = stack.json("access", str(stack.file), "--as", "shop", "--from", "10.1.2.3")
+    assert found["method"] == "ldap"
+    assert ask(stack, "show ssl_min_protocol_version") == ["TLSv1.3"]
+
+
+@pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer")
+def test_a_pooler_is_added(stack: Stack) -> None:
+    rules = [{"roles": ["shop"], "from": "10.0.0.0/8"}]
+    up(stack, pooler={"allow_from": ["127.0.0.0/8"]}, access=rules)
+    assert ask(stack, "select current_user", "--pooled") == ["shop"]
+    assert "pooled client" in str(stack.status(code=0))
+    up(stack, pooler={}, allowed_networks=["10.0.0.0/8"])
+    with pytest.raises(psycopg.OperationalError, match=r"login rejected|no authentication method"):
+        ask(stack, "select 1", "--pooled")
+
+
+def test_what_is_renamed_loses_no_data(stack: Stack) -> None:
+    up(stack, roles={"old": {}}, databases={"old": {"extensions": ["pg_trgm"]}})
+    ask(stack, "create table kept as select 1", "--admin", "--database=old")
+    write(stack, roles={"new": {}}, databases={"new": {"extensions": ["pg_trgm"]}})
+    said = stack.run("up", str(stack.file), "--yes").stderr
+    assert "role old is no longer in the stack file, and stays" in said
+    assert "database old is no longer in the stack file, and stays" in said
+    assert ask(stack, "select similarity('a', 'a')", "--role=new") == [1]
+    ask(stack, "alter database old rename to moved")
+    ask(stack, "alter role new rename to owner")
+    up(stack, roles={"owner": {}, "old": {"drop": True}}, databases={"moved": {"owner": "owner"}})
+    assert ask(stack, "select current_database()", "--role=owner") == ["moved"]
+    assert ask(stack, "table kept", "--admin", "--database=moved") == [1]
