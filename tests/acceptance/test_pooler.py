@@ -161,9 +161,11 @@ def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) ->
             "alter function pgbouncer.secret_of owner to app",
             "alter schema pgbouncer owner to app",
             "grant execute on function pgbouncer.secret_of to app",
-            "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"
-            " grant create on schema pgbouncer to public;"
-            " create function pgbouncer.secret_of(text) returns int return 1; reset role",
+            (
+                "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"
+                " grant create on schema pgbouncer to public;"
+                " create function pgbouncer.secret_of(text) returns int return 1; reset role"
+            ),
         ):
             server.execute(statement.encode())
             assert "missing or changed in app" in str(stack.plan())

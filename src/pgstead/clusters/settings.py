@@ -66,9 +66,10 @@ def of_pgstead(name: str, value: Any, recorded: Collection[str] = ()) -> bool:
 
     `recorded` are the names that the state has. All others, such as slots of subscribers, were
     set by somebody on purpose. PostgreSQL's parameters belong in the stack file, so one that
-    was set elsewhere is drift. A slot that leaves the file stays: it is dropped by name only.
+    was set elsewhere is drift. A subscriber's slot that leaves the file stays.
     """
-    if name.startswith("slots.") and not name.startswith(f"slots.{OWN_SLOTS}"):
+    logical = name.startswith("slots.") and f"{name.rpartition('.')[0]}.database" in recorded
+    if logical and not name.startswith(f"slots.{OWN_SLOTS}"):
         return False
     return (
         name in recorded

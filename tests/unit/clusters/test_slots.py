@@ -29,7 +29,7 @@ def test_own_slots_and_those_of_a_first_copy_are_left_alone() -> None:
     ],
 )
 def test_what_would_harm_a_slot_is_refused(
-    declared: tuple[Slot, ...], logical: bool, words: str
+    declared: tuple[Slot, ...], *, logical: bool, words: str
 ) -> None:
     (said,) = slots.refusals([CDC], PostgresAccess((), slots=declared), logical=logical)
     assert words in said
