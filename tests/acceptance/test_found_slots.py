@@ -61,7 +61,10 @@ def test_they_outlive_every_change_of_the_primary_until_they_are_dropped(own_fol
 def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder: Path) -> None:
     with stack_in(own_folder, "t-failover-slot") as stack:
         platform = {"kind": "local", "binaries": {"postgresql": f"{NEW}/bin"}}
-        stack.write({**SMALL, "postgres": POSTGRES}, platform=platform)
+        # The first `up` must also end where neither the application nor this computer is let in.
+        postgres = {**POSTGRES, "access": [{"roles": ["subscriber"]}]}
+        closed = {"postgres": postgres, "load_balancer": {"allow_from": ["10.0.0.0/8"]}}
+        stack.write({**SMALL, **closed}, platform=platform)
         stack.up()
         servers, first = members(stack), stack.leader()
         (second,) = set(servers.postgres) - {first}

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from pgstead.clusters.postgres import KIND as POSTGRES
@@ -64,6 +65,29 @@ def reachable(session: Session) -> dict[Target, Connection]:
         return connections(session)
     except SpecError:
         return {}
+
+
+def for_first_write(session: Session) -> Connection | None:
+    """How pgstead sees that the stack takes writes: as the application, if that is sure to get in.
+
+    Where the stack file says who may connect, only the superuser's direct way is always open.
+    """
+    usual = reachable(session).get(Target.PRIMARY)
+    if usual is None or not any(_restricts(m.variables) for m in session.stack.modules.values()):
+        return usual
+    servers = (m for m in session.machines if not isinstance(m.membership, LoadBalancer))
+    *_, direct = _postgres(servers)
+    admin = connections(session, admin=True)[Target.PRIMARY]
+    passfile = admin.passfile.with_suffix(".direct")
+    found = replace(admin, endpoint=direct[Target.PRIMARY], passfile=passfile)
+    write_private(passfile, found.passfile_lines())
+    return found
+
+
+def _restricts(variables: Mapping[str, object]) -> bool:
+    parts = (variables, variables.get("postgres"), variables.get("haproxy"))
+    keys = ("access", "pg_hba", "allow_from")
+    return any(part.get(key) for part in parts if isinstance(part, Mapping) for key in keys)
 
 
 def _postgres(
