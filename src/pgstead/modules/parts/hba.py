@@ -27,6 +27,7 @@ def hba_lines(
     rules: Sequence[Rule] = (),
     balancers: Sequence[str] = (),
     pooled: bool = False,
+    logical: bool = False,
 ) -> list[str]:
     """Lines that allow logins from those networks, with TLS and a password, and no others.
 
@@ -35,7 +36,7 @@ def hba_lines(
     `rewind` and where it is `pooled` the connection pooler: Patroni, the standbys and pgstead need
     them, so they come first. `members` are the addresses of the cluster's members, which may always
     log in. Clients of `balancers` have their addresses: the rules hold for them, from wherever they
-    come.
+    come. With `logical` slots, standbys also log in to the database postgres, to copy them.
     """
     if networks is None:
         networks = LOOPBACK if facts.shares_kernel else ANYWHERE
@@ -44,6 +45,8 @@ def hba_lines(
     vital = [*networks, *lacking] if chosen else lacking
     needed = [superuser, *filter(None, [rewind]), *([POOLER] if pooled else [])]
     first = [line for net in vital for line in _vital(net, replication, needed)]
+    if logical and replication is not None:
+        first += [f"hostssl postgres {_word(replication)} {net} scram-sha-256" for net in vital]
     # The system user postgres may log in as the role postgres without a password.
     peer = superuser == "postgres" and not facts.shares_kernel
     local = f"local all {_word(superuser)} {'peer' if peer else 'scram-sha-256'}"

@@ -51,7 +51,7 @@ from pgstead.modules.parts.scripts import DONE, call, folders, script, step
 from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
-from pgstead.modules.patroni_server.settings import access, dynamic, own_roles, shared
+from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.render import render
 from pgstead.timings.rules import findings
@@ -335,6 +335,7 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
         rules=postgres.access,
         balancers=postgres.balancers,
         pooled=postgres.pooler_password is not None,
+        logical=is_logical(postgres),
     )
 
 

@@ -18,7 +18,7 @@ from pgstead.modules.patroni_server.variables import (
     Synchronous,
 )
 
-__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "own_roles", "shared"]
+__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "is_logical", "own_roles", "shared"]
 
 REQUIRED_PARAMETERS = {"password_encryption": "scram-sha-256"}
 """pg_hba.conf requires it."""
@@ -57,6 +57,11 @@ def _slots(postgres: Postgres) -> dict[str, Any]:
         if not slot.drop
     }
     return {"slots": kept} if kept else {}
+
+
+def is_logical(postgres: Postgres) -> bool:
+    """Whether its parameters allow logical slots."""
+    return str(_parameters(postgres).get("wal_level")).lower() == "logical"
 
 
 def own_roles(postgres: Postgres) -> tuple[Role, ...]:
