@@ -368,17 +368,23 @@ class PostgresClient:
             "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("
             " case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()"
             " else pg_catalog.pg_current_wal_lsn() end, restart_lsn), 0)::pg_catalog.int8, plugin,"
+            # wal_status does not know about WAL that a standby never had. A file's name ends with
+            # the upper half of its position, and its number within that half.
+            " restart_lsn - '0/0' < (select min("
+            " ('x' || substr(name, 9, 8))::bit(32)::int8 * 4294967296"
+            " + ('x' || substr(name, 17, 8))::bit(32)::int8 * size)"
+            " from pg_catalog.pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'),"
             " pg_catalog.to_jsonb(slot) from pg_catalog.pg_replication_slots as slot"
             " where slot_type = 'logical' and not temporary order by 1"
         )
         return tuple(
             replace(
                 LogicalSlot(*row),
-                lost=columns.get("wal_status") == "lost",
+                lost=bool(too_old) or columns.get("wal_status") == "lost",
                 failover=bool(columns.get("failover")),
                 synced=bool(columns.get("synced")),
             )
-            for *row, columns in rows
+            for *row, too_old, columns in rows
         )
 
     def create_slot(self, name: str, plugin: str) -> None:

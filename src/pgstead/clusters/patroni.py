@@ -145,6 +145,15 @@ class PatroniProvider(ClusterProvider):
         )
         yield from patroni_steps.flush(self.platform, scope.members, "write all data to disk")
         yield from self.converge(scope)
+        if scope.first.settings.get("slots"):
+            yield Step("wait for the replication slots", partial(self._wait_slots, scope))
+
+    def _wait_slots(self, scope: PatroniScope) -> None:
+        """Patroni restarts the standbys for them, which should be over when `up` ends."""
+        slots.wait_made(scope, 2 * _rounds(scope))
+        patroni_steps.wait_ready(
+            scope, attempts=bootstrapping.Attempts(self.platform, scope.members)
+        )
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Patch what differs, then restart the members that need it.

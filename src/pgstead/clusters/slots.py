@@ -177,13 +177,19 @@ class Found:
         """The names of all that `keep` has to put right."""
         return sorted({one.name for one in self.unkept} | {name for _, name in self.stale})
 
-    def lacking(self, machines: Collection[str]) -> list[str]:
-        """The copies that these standbys do not have yet, in words."""
+    def lacking(self, machines: Collection[str], *, usable: bool) -> list[str]:
+        """The copies that these standbys do not have yet, in words.
+
+        One is `usable` with its WAL, which a standby lacks if it is newer than the slot's position.
+        """
         return [
-            f"{machine} has no copy of {slot.name}"
+            f"{machine} has no usable copy of {slot.name}"
             for machine in machines
             for slot in self.wanted
-            if not any(one.name == slot.name for one in self.standbys.get(machine, ()))
+            if not any(
+                one.name == slot.name and not (usable and one.lost)
+                for one in self.standbys.get(machine, ())
+            )
         ]
 
     def has(self, name: str) -> bool:
@@ -252,20 +258,34 @@ def _keep(found: Found) -> None:
     wait(back, deadline=COPY_SECONDS, what=what, successes=3, interval=(0.5, 1.0))
 
 
+def wait_made(scope: PatroniScope, seconds: float) -> None:
+    """Wait for the declared slots on all members; `notes` tells if one has no database."""
+    names = set(scope.first.settings.get("slots", ()))
+    with suppress(NotReady):
+        wait(
+            lambda: names <= {slot.name for slot in look(scope).primary},
+            deadline=seconds,
+            what="Patroni to make the replication slots",
+            interval=(0.5, 1.0),
+        )
+    if view := patroni_view.look(scope):
+        _wait_copies(scope, [node.name for node in view.nodes if node.eligible and not node.leader])
+
+
 def wait_copied(scope: PatroniScope) -> None:
     """Return once every standby that may take over has the slots. Raises `NotReady`."""
     if possible(scope.first.settings) and (view := patroni_view.look(scope)):
-        _wait_copies(scope, [node.name for node in view.candidates(view.expected)])
+        _wait_copies(scope, [node.name for node in view.candidates(view.expected)], usable=True)
 
 
-def _wait_copies(scope: PatroniScope, members: Collection[str]) -> None:
+def _wait_copies(scope: PatroniScope, members: Collection[str], *, usable: bool = False) -> None:
     machines = [machine for machine, one in scope.members.items() if one.name in members]
     try:
         wait(
-            lambda: not look(scope).lacking(machines),
+            lambda: not look(scope).lacking(machines, usable=usable),
             deadline=COPY_SECONDS,
             what="the standbys to copy the replication slots",
-            error=lambda: "; ".join(look(scope).lacking(machines)),
+            error=lambda: "; ".join(look(scope).lacking(machines, usable=usable)),
             interval=(0.5, 2.0),
         )
     except NotReady as error:

@@ -257,6 +257,8 @@ def _files(
         "namespace": variables.patroni.namespace,
     }
     settings = dynamic(variables, archives=context.backups is not None)
+    # Slots come once the standbys are there: these have no WAL from before their first copy.
+    settings.pop("slots", None)
     bootstrap = {"dcs": settings, "initdb": _initdb(variables, locale)}
     local = _local_values(variables, context, address, tls)
     return (
