@@ -81,6 +81,7 @@ def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder:
         eventually(copied, 120)
         servers.execute(first, "create table orders as select 1 as n")
         stack.run("switchover", str(stack.file), "--yes")
+        stack.becomes_whole(120)
         assert "n[integer]:1" in changes(stack, "own")
         stale = "select count(*) from pg_replication_slots where failover and not synced"
         assert servers.one(first, stale) == 0

@@ -295,7 +295,7 @@ def _wait_copies(scope: PatroniScope, members: Collection[str], *, usable: bool 
 
 def after_switchover(scope: PatroniScope, former: str) -> None:
     """Let the former primary copy failover slots. If that fails, `status` and `plan` say so."""
-    if possible(scope.first.settings) and any(one.failover for one in look(scope).primary):
+    if possible(scope.first.settings) and _syncs(patroni_view.config(scope) or {}):
         with suppress(NotReady, ClientError):
             wait(
                 lambda: scope.machine_of(former) in look(scope).standbys,
