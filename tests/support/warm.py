@@ -70,7 +70,8 @@ def _server() -> ForkServerContext:
     """One for all commands of this process; it ends with it."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["support.warmed"])
-    with patch.dict(os.environ, PYTHONPATH=str(TESTS)):  # Python 3.11 tells it no path
+    path = os.pathsep.join(filter(None, (str(TESTS), os.environ.get("PYTHONPATH"))))
+    with patch.dict(os.environ, PYTHONPATH=path):  # Python 3.11 tells it no path
         forkserver.ensure_running()
     return context
 

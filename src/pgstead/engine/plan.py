@@ -122,10 +122,12 @@ class Change:
         return {difference.key: difference.on_change for difference in self.differences}
 
     @property
-    def phase(self) -> Phase:
+    def phase(self) -> Phase:  # noqa: PLR0911 - one for each case
         """When it takes place."""
         if self.action in (Action.DELETE, Action.FORGET):
             return Phase.DELETE
+        if self.kind == EXTENSIONS:  # once their packages are installed and servers are restarted
+            return Phase.MACHINES
         if self.action is not Action.UPDATE:
             return Phase.CREATE if self.action is Action.CREATE else Phase.MACHINES
         if any(key.startswith(RUNNING) for key in self.changed):
@@ -134,8 +136,7 @@ class Change:
             return self._phase_of_machine()
         if self.kind == ETCD and not self.exclusive:
             return _access(self.differences)
-        # Extensions come once their packages are installed and their libraries are loaded.
-        return Phase.MACHINES if self.kind in (ETCD, EXTENSIONS) else Phase.SETTINGS
+        return Phase.MACHINES if self.kind == ETCD else Phase.SETTINGS
 
     def _phase_of_machine(self) -> Phase:
         """Packages come first: settings may need what is in them."""

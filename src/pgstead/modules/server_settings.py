@@ -106,12 +106,14 @@ def _of_patroni(
 def _alone(one: Built, variables: PostgresServer, major: int | None) -> ServerSettings:
     parameters = variables.parameters
     place = (*one.module.path, "postgres_params")
+    hba = enumerate(variables.pg_hba)
+    lines = [Written((*one.module.path, "pg_hba", at), "", line) for at, line in hba]
     return ServerSettings(
         one.machine.name,
         f"machine.{one.machine.name}",
         major,
         patroni=False,
-        written=tuple(Written(place, name, value) for name, value in parameters.items()),
+        written=(*(Written(place, name, value) for name, value in parameters.items()), *lines),
         parameters=parameters,
         place=place,
         image=variables.postgres_image is not None,

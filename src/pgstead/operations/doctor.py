@@ -82,6 +82,7 @@ def _local(stack: Stack | None = None) -> Sequence[Finding]:
     given = settings.binaries.model_dump(exclude_none=True)
     binaries = {name: str(path) for name, path in given.items()}
     pooler = stack.cluster is not None and stack.cluster.load_balancer.pooler is not None
+    pooler |= any(one.variables.get("pooler") is not None for one in stack.modules.values())
     return look(binaries, settings.user, backups=stack.backup is not None, pooler=pooler)
 
 

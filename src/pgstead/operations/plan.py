@@ -40,6 +40,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     )
     _check_together(made)
     _check_locales(made)
+    _check_slots(made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)
@@ -54,6 +55,14 @@ def _check_locales(plan: Plan) -> None:
         from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
         plan_checks.check_locales(plan)
+
+
+def _check_slots(plan: Plan) -> None:
+    """Raise `Refused` if the plan would harm a replication slot."""
+    if any("slots_in_the_way" in change.changed for change in plan.pending):
+        from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
+
+        plan_checks.check_slots(plan)
 
 
 def _leaders(session: Session) -> frozenset[str]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
-from pgstead.clusters.groups import layers
-from pgstead.errors import NotReady
+from pgstead.clusters import slots
+from pgstead.clusters.groups import group, layers
+from pgstead.errors import ClientError, NotReady
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody, stoppable
@@ -30,6 +32,11 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
+        for scope in group(session.machines, session.materials.server_passwords).patroni.values():
+            if session.platform.kind != "memory" and scope.members.keys() & names:
+                with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
+                    for step in slots.keep(scope):
+                        step.run()
         order = reversed(_layers(session, names))
         _stoppable(lambda: _in_order(session.platform.stop, order), names, tell)
         return names

@@ -425,10 +425,17 @@ def _standalone(
 ) -> MemberStatus:
     role = member.access.superuser
     taken = answers(Login(member.address, member.port, role.name, role.password, member.ca))
+    state = "running" if taken else SILENT
+    if taken and member.pooler_port is not None:
+        login = Login(member.address, member.pooler_port, POOLER, member.pooler_password, member.ca)
+        try:
+            state = f"{state}; {pgbouncer.pools(login)}"
+        except ClientError:
+            state, taken = "its connection pooler does not answer", False
     return MemberStatus(
         machine.name,
         "standalone",
-        "running" if taken else SILENT,
+        state,
         f"{member.address}:{member.port}",
         certificate_expires=expires,
         healthy=taken,

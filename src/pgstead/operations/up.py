@@ -18,7 +18,7 @@ from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.operations import plan as planning
 from pgstead.operations.asking import Asking
-from pgstead.operations.connect import reachable
+from pgstead.operations.connect import for_first_write, reachable
 from pgstead.operations.doctor import require
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.recording import AppliedJournal, run_recorded, unseen
@@ -230,9 +230,8 @@ def _look_again(session: Session) -> Plan:
 
 def _first_write(session: Session, made: Plan, began: float) -> FirstWrite | None:
     """Prepare to measure the first write, if this plan creates a PostgreSQL."""
-    found = list(reachable(session).values())
-    new = any(map(is_awaited, made.pending))
-    return FirstWrite(found[0], began) if found and new else None
+    found = for_first_write(session) if any(map(is_awaited, made.pending)) else None
+    return FirstWrite(found, began) if found else None
 
 
 def _result(

@@ -89,7 +89,7 @@ def _of_membership(machine: Machine) -> Iterator[tuple[int, tuple[str, ...], boo
         if one.numbers_port is not None:
             yield one.numbers_port, (BALANCER,), False
     elif isinstance(one, StandaloneServer):
-        yield one.port, (), True
+        yield from ((port, (), True) for port in (one.port, one.pooler_port) if port is not None)
     elif isinstance(one, LoadBalancer):
         ports = (
             one.port,

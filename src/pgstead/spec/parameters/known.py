@@ -136,12 +136,11 @@ def fixed(name: str) -> Fixed | None:
 def refusal(name: str, value: object, *, patroni: bool) -> str | None:
     """Why a module does not take that parameter; None if it does. `patroni` runs the server or not.
 
-    In a Patroni cluster `password_encryption` may be written out, as long as it says what holds
-    anyway.
+    `password_encryption` may be written out, as long as it says what holds anyway.
     """
     name = name.lower()
     found = FIXED.get(name)
-    if patroni and (name, str(value).lower()) == ("password_encryption", "scram-sha-256"):
+    if (name, str(value).lower()) == ("password_encryption", "scram-sha-256"):
         return None
     if found is None or found.by == "chosen" or (found.by == "patroni" and not patroni):
         return None
