@@ -12,10 +12,23 @@ import pooler
 import quickstart
 import scale
 import servers
+import upgrade
 from measures import keep, show
 
 if __name__ == "__main__":
-    parts = (scale, domains, servers, machine, cluster, quickstart, hosts, backup, pooler, drill)
+    parts = (
+        scale,
+        domains,
+        servers,
+        machine,
+        cluster,
+        quickstart,
+        hosts,
+        backup,
+        pooler,
+        upgrade,
+        drill,
+    )
     measures = [one for part in parts for one in part.measure()]
     show(measures)
     keep(measures)

@@ -338,7 +338,7 @@ class Machine:
     says what it is a part of. `postgresql` is the major version whose programs it runs; None
     for whichever there is, `next_postgresql` the one that its data is to be upgraded to, and
     `locale` is that of its data. `release` is that of its etcd or Patroni, where it is known
-    beforehand.
+    beforehand. After an upgrade, the old version follows for `fallback` seconds.
     `refused` says, in words, why it cannot become what is asked for.
     """
 
@@ -352,6 +352,7 @@ class Machine:
     guest: Guest = field(default_factory=Guest)
     postgresql: str | None = None
     next_postgresql: str | None = None
+    fallback: int = 0
     locale: str | None = None
     release: str | None = None
     refused: tuple[str, ...] = ()

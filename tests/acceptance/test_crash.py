@@ -11,7 +11,10 @@ import psutil
 import psycopg
 import pytest
 
+from pgstead.clusters.etcd_membership import promotion_refused
+from pgstead.modules.parts.etcd_versions import release_of
 from pgstead.platforms.local.supervisor import SCRIPT
+from pgstead.run import run
 from pgstead.waiting import wait
 from support.killed import killed_at_every_step
 from support.ledger import writing
@@ -154,17 +157,26 @@ def assert_kept(stack: Stack, root: Path) -> None:
 
 @pytest.mark.xdist_group("crash-change")
 def test_changes_and_destroy_with_data(own_folder: Path) -> None:
+    # With some releases of etcd, Debian 13's among them, pgstead adds no member to a single one.
+    release = release_of(run(["etcd", "--version"]).stdout) or ""
+    grows = promotion_refused(release) is None
+
+    def of_etcd(*steps: str) -> tuple[str, ...]:
+        return steps if grows else ()
+
     with stack_in(own_folder, "c-change", deadline=DEADLINE) as stack:
         stack.write(SMALL, sentinel=NONE)
         stack.up()
         with writing(stack.dsn()):
-            stack.write(GROWN, sentinel=NONE)
+            stack.write(GROWN if grows else {**GROWN, "etcd": SMALL["etcd"]}, sentinel=NONE)
             killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {
                 f"patroni.{stack.name}: set postgresql.parameters.max_connections",
-                f"machine.etcd-2: announce etcd-2 to etcd cluster {stack.name} as a learner",
-                "machine.etcd-2: promote etcd-2 to a voting member",
+                *of_etcd(
+                    f"machine.etcd-2: announce etcd-2 to etcd cluster {stack.name} as a learner",
+                    "machine.etcd-2: promote etcd-2 to a voting member",
+                ),
                 "machine.postgres-3: write postgres-3's data to disk",
                 "machine.load-balancer-1: reload haproxy",
                 "machine.postgres-1: reload patroni",
@@ -172,13 +184,13 @@ def test_changes_and_destroy_with_data(own_folder: Path) -> None:
         )
         for step in ("restart PostgreSQL of postgres-", "switch over from postgres-"):
             assert any(point.startswith(f"after patroni.{stack.name}: {step}") for point in killed)
-        assert_whole(stack, {*MACHINES, "etcd-2", "postgres-3"})
+        assert_whole(stack, {*MACHINES, *of_etcd("etcd-2"), "postgres-3"})
         with writing(stack.dsn()):
             stack.write(SHRUNK, sentinel=NONE)
             killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {
-                f"machine.etcd-2: remove etcd-2 from etcd cluster {stack.name}",
+                *of_etcd(f"machine.etcd-2: remove etcd-2 from etcd cluster {stack.name}"),
                 "machine.postgres-3: stop postgres-3",
                 "machine.postgres-3: drop the replication slot of postgres-3",
             }

@@ -1,16 +1,22 @@
 """A cluster gets another major version of PostgreSQL, whatever happens meanwhile."""
 
 import os
+import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from pgstead.errors import NotReady
+from pgstead.operations.way_back import back
+from pgstead.waiting import wait
 from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.members import kill, members
@@ -51,10 +57,10 @@ def both(own_folder: Path) -> Path:
 
 
 @pytest.fixture
-def stack(both: Path) -> Iterator[Stack]:
+def stack(both: Path, request: pytest.FixtureRequest) -> Iterator[Stack]:
     """Two members with PostgreSQL 15."""
     with stack_in(both, "t-upgrade", deadline=1200) as made:
-        write(made, 15)
+        write(made, 15, **getattr(request, "param", {}))
         made.up()
         with psycopg.connect(made.dsn("--admin", "--database", "app"), autocommit=True) as session:
             session.execute(TABLES)
@@ -98,10 +104,28 @@ def checked(stack: Stack) -> None:
         subprocess.run(words, check=True, env=environment)
 
 
+SLOTS: dict[str, Any] = {"slots": {"feed": {"database": "app", "plugin": "test_decoding"}}}
+
+
+@contextmanager
+def subscriber(stack: Stack) -> Iterator[Callable[[], set[int]]]:
+    """Reads the slot, and connects again by itself; tells the ids of the rows that it got."""
+    got, dsn = stack.folder / "changes", stack.dsn("--admin", "--database", "app")
+    words = [str(NEW / "bin/pg_recvlogical"), "--start", "-Sfeed", "-F1", "-s1", f"-f{got}"]
+    reads = "SELECT bool_or(state = 'streaming') FROM pg_stat_replication WHERE usename = user"
+    with subprocess.Popen([*words, "-d", dsn]) as process:
+        try:
+            wait(lambda: ask(stack, reads), deadline=60, what="the subscriber")
+            yield lambda: set(map(int, re.findall(r"id\[bigint\]:(\d+)", got.read_text())))
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("stack", [SLOTS], indirect=True, ids=["with-a-subscriber"])
 def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
     before = sums(stack)
     assert {version for version, *_ in before} == {15}
-    write(stack, 17)
+    write(stack, 17, **SLOTS)
     change = stack.plan()["machine.postgres-1"]
     assert change["action"] == "refuse"
     assert "pgstead upgrade" in change["reasons"][1]
@@ -113,11 +137,16 @@ def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
     stack.run("start", str(stack.file), standby)
     stack.becomes_whole()
 
-    (found,) = stack.json("upgrade", str(stack.file), "--check")
-    assert found["problems"] == []
-    assert sums(stack) == before
-    with writing(stack.dsn()):
-        (done,) = stack.json("upgrade", str(stack.file), "--yes")
+    (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+    assert "slot feed would lose the changes" in found["problems"][0]
+    with subscriber(stack) as got:
+        (found,) = stack.json("upgrade", str(stack.file), "--check")
+        assert found["problems"] == []
+        assert sums(stack) == before
+        with writing(stack.dsn()) as ledger, closing(psycopg.connect(stack.dsn())) as long:
+            long.execute("SELECT pg_current_xact_id()")  # a transaction that stays open
+            (done,) = stack.json("upgrade", str(stack.file), "--yes")
+        wait(lambda: got() >= set(ledger.acknowledged), deadline=60, what="every row to be read")
     assert (done["old"], done["new"]) == ("15", "17")
     assert sums(stack) == {(17, *row) for _, *row in before}
     checked(stack)
@@ -136,13 +165,22 @@ def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.parametrize(
+    "stack", [{"parameters": {"max_prepared_transactions": 2}}], indirect=True, ids=["two-phase"]
+)
 def test_what_stands_in_the_way_is_told_before_anything_stops(stack: Stack) -> None:
     write(stack, 17, parameters={"old_snapshot_threshold": 5})
     assert (
         "old_snapshot_threshold" in stack.run("upgrade", str(stack.file), "--check", code=2).stderr
     )
-    write(stack, 17)
+    write(stack, 17, upgrade={"fallback": "1d"})
     with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as session:
+        session.execute("BEGIN; PREPARE TRANSACTION 'open'")
+        (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+        assert "1 prepared transactions are open" in found["problems"][0]
+        assert "upgrade.fallback: needs 3 members" in found["problems"][1]
+        session.execute("COMMIT PREPARED 'open'")
+        write(stack, 17)
         # A function of a library that the new version does not have.
         session.execute("""
             CREATE FUNCTION missing() RETURNS int LANGUAGE c AS '$libdir/adminpack', 'pg_file_sync'
@@ -164,6 +202,114 @@ def test_killed_at_any_step_it_is_finished_or_taken_back(stack: Stack) -> None:
     checked(stack)
     assert stack.plan() == {}
     stack.becomes_whole()
+
+
+FALLBACK: dict[str, Any] = {"members": 3, "upgrade": {"fallback": "1d"}}
+ODD = "Shop's ä=b"
+
+
+@pytest.fixture
+def three(both: Path) -> Iterator[Stack]:
+    """Three members with PostgreSQL 15, whose file asks for 17 and a way back."""
+    with stack_in(both, "t-way-back", deadline=1200) as made:
+        write(made, 15, members=3)
+        made.up()
+        ask(made, TABLES)
+        ask(made, f'CREATE DATABASE "{ODD}"')
+        ask(made, """CREATE TABLE "o'%s" (id serial PRIMARY KEY)""", ODD)
+        write(made, 17, **FALLBACK)
+        yield made
+
+
+def ask(stack: Stack, sql: str, database: str = "app") -> Any:
+    """The first value of the answer, if there is one."""
+    with psycopg.connect(stack.dsn("--admin"), dbname=database, autocommit=True) as session:
+        answer = session.execute(sql.encode())
+        return answer.fetchall()[0][0] if answer.description else None
+
+
+def way_back(stack: Stack) -> str:
+    return "".join(stack.status()["upgrade"])
+
+
+def leaves_nothing(stack: Stack) -> None:
+    assert way_back(stack) == ""
+    assert stack.plan() == {}
+    assert ask(stack, "SELECT relreplident FROM pg_class WHERE relname = 'kept'") == "d"
+    assert ask(stack, "SELECT to_regnamespace('pgstead_way_back')") is None
+    for catalog in ("pg_publication", "pg_subscription", "pg_event_trigger"):
+        assert ask(stack, f"SELECT count(*) FROM {catalog}") == 0
+    assert not list(stack.root.glob("machines/*/var/lib/postgresql/data.way-back*"))
+    stack.becomes_whole()
+
+
+def test_the_way_back_has_every_row_although_it_is_killed_at_every_step(three: Stack) -> None:
+    stack, file = three, str(three.file)
+    another = """INSERT INTO "o'%s" DEFAULT VALUES RETURNING id"""
+    with writing(stack.dsn()):
+        (done,) = stack.json("upgrade", file, "--yes")
+        assert "is open until" in done["way_back"]
+        assert stack.plan() == {}
+        ask(stack, "UPDATE kept SET text = 'new' WHERE id < 4; DELETE FROM kept WHERE id = 7")
+        ask(stack, "CREATE TEMP TABLE mine (id serial PRIMARY KEY); DROP TABLE mine")
+        stack.run("switchover", file, "--yes")
+        stack.becomes_whole()
+        assert ask(stack, another, ODD) == 1
+        wait(lambda: "is open" in way_back(stack), deadline=60, what="the old version to follow")
+        ((version, *rows),) = sums(stack)
+        assert version == 17
+        killed = killed_at_every_step(stack, "upgrade", "--back")
+    assert {"after carry the sequences over", "after start PostgreSQL 15"} <= killed
+    assert sums(stack) == {(15, *rows)}
+    assert ask(stack, another, ODD) > 1
+    assert ask(stack, """SELECT count(*) FROM "o'%s\"""", ODD) == 2
+    assert ask(stack, "SELECT count(*) FROM passing") == 0
+    checked(stack)
+    write(stack, 15, **FALLBACK)
+    leaves_nothing(stack)
+
+
+def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
+    stack, file = three, str(three.file)
+    assert "no old version" in stack.run("upgrade", file, "--back", "--yes", code=1).stderr
+    ask(stack, "CREATE TABLE documents (body json)")
+    (found,) = stack.json("upgrade", file, "--check", code=1)
+    assert "need a primary key (app: public.documents)" in found["problems"][0]
+    assert any("without a key" in one and "public.kept" in one for one in found["notes"])
+    ask(stack, "DROP TABLE documents")
+    stack.run("upgrade", file, "--yes")
+
+    (data,) = stack.root.glob("machines/*/var/lib/postgresql/data.way-back")
+    _, _, _, port, sockets, *_ = (data / "postmaster.pid").read_text().splitlines()
+    with closing(psycopg.connect(host=sockets, port=port, user="postgres", dbname="app")) as old:
+
+        def accept(*_: object) -> bool:
+            """At the last moment, a row is written that the old version cannot take yet."""
+            old.execute("LOCK TABLE kept")
+            ask(stack, "INSERT INTO kept VALUES (0, 'last')")
+            return True
+
+        with (
+            patch.dict(os.environ, HOME=str(stack.folder / "home")),
+            pytest.raises(NotReady, match=r"17 as before.*lacks 1 transactions of database app"),
+        ):
+            back(stack.file, accept=accept, say=print)
+    assert ask(stack, "SELECT text FROM kept WHERE id = 0") == "last"
+    wait(lambda: "is open" in way_back(stack), deadline=60, what="the old version to follow")
+
+    ask(stack, "SELECT lo_put(4711, 0, 'L')")
+    assert "large objects of database app were changed" in way_back(stack)
+    ask(stack, "CREATE TABLE later AS SELECT 1 AS id; UPDATE later SET id = 2")
+    refused = stack.run("upgrade", file, "--back", "--yes", code=1).stderr
+    assert "the schema of database app was changed (CREATE TABLE AS)" in refused
+    slots = "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_type = 'logical'"
+    wait(lambda: ask(stack, slots), deadline=60, what="the slots to go by themselves")
+
+    write(stack, 17, members=3)
+    assert "--finish` first" in stack.run("up", file, "--yes", code=1).stderr
+    write(stack, 17, **FALLBACK)
+    stack.run("upgrade", file, "--finish", "--yes")
+    leaves_nothing(stack)
 
 
 def test_a_server_of_its_own(both: Path) -> None:

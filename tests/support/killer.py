@@ -27,7 +27,7 @@ from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
 from pgstead.engine.state import State
-from pgstead.operations import major_upgrade, recording
+from pgstead.operations import major_upgrade, recording, way_back
 from pgstead.operations.session import Session
 from pgstead.platforms.local import LocalPlatform
 
@@ -106,7 +106,7 @@ def run_once(points: Path) -> int:
     if child == 0:
         killer = Killer(points)
         apply._step = killer.step
-        major_upgrade.run_steps = killer.upgrading  # type: ignore[attr-defined]
+        major_upgrade.run_steps = way_back.run_steps = killer.upgrading  # type: ignore[attr-defined]
         for owner, methods in AROUND.items():
             for method in methods:
                 killer.around(owner, method)

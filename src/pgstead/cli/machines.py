@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
     from rich.console import Console
 
-    from pgstead.operations.major_upgrade import Checked
+    from pgstead.clusters.way_back import Following
+    from pgstead.operations.major_upgrade import Checked, Upgraded
     from pgstead.platforms.finding import Finding
 
 Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
@@ -200,7 +201,15 @@ def upgrade(
     check: Annotated[
         bool, typer.Option("--check", help="Only tell whether it would work, and what it takes.")
     ] = False,
-    back: Annotated[bool, typer.Option("--back", help="Take an interrupted upgrade back.")] = False,
+    back: Annotated[
+        bool,
+        typer.Option(
+            "--back", help="Return to the old version: of `upgrade.fallback`, or if interrupted."
+        ),
+    ] = False,
+    finish: Annotated[
+        bool, typer.Option("--finish", help="End the way back, and delete the old version's data.")
+    ] = False,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> int:
@@ -210,15 +219,16 @@ def upgrade(
     again. With `--packages`, bring in security patches of PostgreSQL, Patroni, etcd and HAProxy:
     one server at a time, and only while all others are healthy.
     """
-    if packages + check + back > 1:
+    if packages + check + back + finish > 1:
         raise SpecError(
-            "--packages, --check and --back exclude each other", hint="name one of them"
+            "--packages, --check, --back and --finish exclude each other", hint="name one of them"
         )
     if packages:
         _upgrade_packages(file, yes=yes, form=form)
         return 0
-    if back:
-        return _take_back(file)
+    if back or finish:
+        _end_way_back(file, back=back, yes=yes, form=form)
+        return 0
     if check:
         return _check_upgrade(file, form)
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
@@ -231,25 +241,44 @@ def upgrade(
 
     with telling():
         done = major_upgrade.upgrade(file, accept=accept, say=say, tell=stopping)
+    _show_upgraded(done, form)
+    return 0
+
+
+def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
     if form is Format.JSON:
         print_json([asdict(one) for one in done or ()])
-        return 0
+        return
     if not done:
         out().print("Nothing was changed." if done is None else UP_TO_DATE)
     for one in done or ():
         stood = "" if one.seconds is None else f"; writes stopped for {one.seconds:.1f} s"
         out().print(f"{one.name} runs PostgreSQL {one.new}{stood}", markup=False)
-    return 0
+        if one.way_back:
+            out().print(one.way_back, markup=False)
 
 
-def _take_back(file: Path) -> int:
+def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations import major_upgrade  # noqa: PLC0415
+    from pgstead.operations import way_back  # noqa: PLC0415
+
+    def accept(name: str, seen: Following) -> bool:
+        way = seen.way
+        returning = (
+            f"Take {name} back to PostgreSQL {way.old}? Writes stop for some seconds; then"
+            f" {way.follower} leads, and standbys and subscribers have to copy all data anew."
+        )
+        staying = f"Delete the data of PostgreSQL {way.old} on {way.follower}, the way back?"
+        return confirm(returning if back else staying, yes=yes)
 
     with telling():
-        name = major_upgrade.back(file, say=say)
-    out().print(f"{name} serves as before the upgrade", markup=False)
-    return 0
+        if back:
+            done = way_back.back(file, accept=accept, say=say, tell=stopping)
+        else:
+            done = way_back.finish(file, accept=accept, say=say)
+    _show_upgraded([done] if done else None, form)
+    if done and back:
+        err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.", markup=False)
 
 
 def _check_upgrade(file: Path, form: Format) -> int:

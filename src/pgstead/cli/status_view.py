@@ -45,6 +45,8 @@ def _below(status: Status) -> Iterator[Text]:
             yield Text(words, style="dim")
     for sentence in filter(None, (*status.backups, status.alerts)):
         yield Text(sentence, style="dim")
+    for sentence in status.upgrade:
+        yield Text(sentence, style="yellow")
     yield from _versions(status.versions)
     for event in status.events:
         yield Text(f"sentinel {event.at} {event.kind}: {event.text}", style="dim")
@@ -97,6 +99,7 @@ def as_json(status: Status) -> dict[str, Any]:
         "backups": list(status.backups),
         "alerts": status.alerts,
         "versions": list(status.versions),
+        "upgrade": list(status.upgrade),
     }
 
 

@@ -9,30 +9,35 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
-from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from pgstead.clusters import patroni_steps, patroni_view
+from pgstead.clusters import patroni_steps, patroni_view, settings, slots, way_back
 from pgstead.clusters.asking import together
+from pgstead.clusters.condition import in_words
 from pgstead.clusters.full_wal import has_backups
 from pgstead.clusters.groups import PatroniScope, status_of
+from pgstead.clusters.way_back import Following, WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
-from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
+from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, Refused
 from pgstead.machine import File, OnChange, binary, path
 from pgstead.membership import PostgresAccess
+from pgstead.modules.parts import upgrades
 from pgstead.modules.parts.postgresql import materials_key
+from pgstead.modules.parts.scripts import FOLDER, python
+from pgstead.modules.parts.way_back_on_machine import NAME
+from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations import plan as planning
 from pgstead.operations.backup import LONGEST, Target, every_server, leading
 from pgstead.operations.checking import check_start
-from pgstead.operations.connect import reachable
+from pgstead.operations.connect import for_first_write
 from pgstead.operations.first_write import FirstWrite
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.recording import run_steps
@@ -41,7 +46,7 @@ from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
 from pgstead.platforms.local.files import write_file
-from pgstead.waiting import wait, waiting_for
+from pgstead.waiting import latest, wait, waiting_for
 
 PAUSE_SECONDS = 60.0
 """For all members to notice that no failover is to happen."""
@@ -51,6 +56,9 @@ LEADS = 120.0
 
 STOP_SECONDS = 900.0
 """For a server to write all it has in memory."""
+
+CATCHES_UP, NEAR = 60.0, 16 << 20
+"""Seconds for the old version to follow within so many bytes."""
 
 OF_VERSION = ("file:", "service:")
 """Prefixes of attributes that name the folder of PostgreSQL's programs."""
@@ -65,7 +73,11 @@ class Upgrading:
 
     `owner` is whose data it is: `patroni.NAME`, or `machine.NAME`. `system` is the old cluster's
     identifier; `converted` is the new one's, once the leader's data is there. `serving` tells that
-    the new version takes writes, and everybody follows.
+    the new version takes writes, and everybody follows. Until it is `stopping`, any member may
+    lead. Once it is `undoing`, the old version has to come back before anything else.
+
+    When `returning` by the `way` back, `converted` and `serving` tell of the old version. Once that
+    is known to lack nothing, `kept` is how the name of the new version's folder will end.
     """
 
     owner: str
@@ -76,6 +88,11 @@ class Upgrading:
     system: str = ""
     converted: str = ""
     serving: bool = False
+    stopping: bool = False
+    undoing: bool = False
+    way: WayBack | None = None
+    returning: bool = False
+    kept: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,12 +112,13 @@ class Checked:
 
 @dataclass(frozen=True, slots=True)
 class Upgraded:
-    """What was upgraded, and for how many seconds writes stopped."""
+    """What was upgraded, and for how many seconds writes stopped; `way_back` is a sentence."""
 
     name: str
     old: str
     new: str
     seconds: float | None
+    way_back: str = ""
 
 
 def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
@@ -110,7 +128,7 @@ def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
         session.must_be_finished("upgrade --check")
         found = []
         for planned in _wanted(session):
-            work = _Upgrade(session, planned, say)
+            work = Upgrade(session, planned, say)
             found.append(work.checked())
             work.clean()
         return tuple(found)
@@ -131,15 +149,20 @@ def upgrade(
         session.must_exist()
         done = []
         if left := unfinished(session):
-            work = _Upgrade(session, left, say)
+            if left.returning:
+                raise Refused(
+                    f"the return to PostgreSQL {left.old} was interrupted",
+                    hint=f"`pgstead upgrade {file} --back` finishes it",
+                )
+            work = Upgrade(session, left, say)
             work.send()
-            if left.converted:
+            if left.converted and not left.undoing:
                 work.take_up()
                 done.append(work.run(tell))
             else:
                 work.bring_back()
         for planned in _wanted(session):
-            work = _Upgrade(session, planned, say)
+            work = Upgrade(session, planned, say)
             checked = work.checked()
             if checked.problems:
                 work.clean()
@@ -155,24 +178,8 @@ def upgrade(
         return tuple(done)
 
 
-def back(file: Path, *, say: Callable[[str], None]) -> str:
-    """Take an interrupted upgrade back; gives the name of what serves as before.
-
-    Raises `Refused` if there is none, or the new version has taken writes.
-    """
-    with open_session(file, command=UPGRADE) as session:
-        left = unfinished(session)
-        if left is None:
-            raise Refused("no upgrade is under way", hint="`pgstead status` shows what runs")
-        if left.serving:
-            raise _too_late(session, left)
-        work = _Upgrade(session, left, say)
-        work.send()
-        work.bring_back()
-        return work.target.name
-
-
-def _too_late(session: Session, left: Upgrading) -> Refused:
+def too_late(session: Session, left: Upgrading) -> Refused:
+    """Why an interrupted upgrade cannot be undone."""
     return Refused(
         f"PostgreSQL {left.new} has taken writes already",
         hint=f"`pgstead upgrade {session.file}` finishes the upgrade",
@@ -183,7 +190,8 @@ def unfinished(session: Session) -> Upgrading | None:
     """What an interrupted upgrade was about to do."""
     with suppress(OSError, ValueError, TypeError):
         found = json.loads(session.upgrading.read_text(encoding="utf-8"))
-        return Upgrading(**{**found, "standbys": tuple(found["standbys"])})
+        way = found["way"] and WayBack(**found["way"])
+        return Upgrading(**{**found, "standbys": tuple(found["standbys"]), "way": way})
     return None
 
 
@@ -205,7 +213,7 @@ def _targets(session: Session) -> dict[str, Target]:
 
 
 @dataclass
-class _Upgrade:
+class Upgrade:
     """One upgrade; `note` is where it is."""
 
     session: Session
@@ -233,6 +241,17 @@ class _Upgrade:
         return held.access
 
     @property
+    def scope(self) -> PatroniScope:
+        assert self.target.scope is not None  # noqa: S101 - for steps that only clusters take
+        return self.target.scope
+
+    @property
+    def linked(self) -> tuple[str, ...]:
+        """The standbys whose files become the new version's."""
+        way = self.note.way
+        return tuple(one for one in self.note.standbys if way is None or one != way.follower)
+
+    @property
     def everyone(self) -> tuple[str, ...]:
         return (self.note.leader, *self.note.standbys)
 
@@ -240,7 +259,12 @@ class _Upgrade:
 
     def checked(self) -> Checked:
         """Prepare the upgrade, and see whether it would work."""
-        self._all_serve()
+        self.find_leader("be upgraded")
+        if seen := way_back.look(self.session.platform, self.everyone):
+            raise Refused(
+                f"{self.target.name} still keeps PostgreSQL {seen.way.old} of the last upgrade",
+                hint="`pgstead upgrade --finish` removes it",
+            )
         note = self.note
         self.say(f"check whether PostgreSQL {note.new} can take the data")
         self.wanted = self._built(note.new)
@@ -250,16 +274,47 @@ class _Upgrade:
         self.send()
         with waiting_for(f"pg_upgrade's checks on {note.leader}", LONGEST):
             found = self._call(note.leader, "prepare")
+        problems, notes = self._plan_way_back()
         return Checked(
             self.target.name,
             note.old,
             note.new,
-            tuple(found["problems"]),
-            tuple(self._notes(found)),
+            (*found["problems"], *(f"upgrade.fallback: {one}" for one in problems)),
+            (*self._notes(found), *notes),
             WRITES_STOP + found["seconds"],
         )
 
-    def _all_serve(self) -> None:
+    def _plan_way_back(self) -> tuple[list[str], list[str]]:
+        """Choose the standby that keeps the old version; gives problems and notes."""
+        note, leader = self.note, self.session.machine(self.note.leader)
+        if not leader.fallback:
+            asked = "; see `upgrade.fallback`" if note.standbys else ""
+            return [], [f"there is no way back once the new version has taken writes{asked}"]
+        if not slots.possible(self.scope.first.settings):
+            return ["needs wal_level: logical"], []
+        least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
+        if len(self.everyone) < least:
+            return [f"needs {least} members, since one of them has to copy the data anew"], []
+        way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
+        self.note = replace(note, way=way)
+        found, room = self._call(way.source, "survey"), self._call(way.follower, "room")
+        self.note = replace(note, way=replace(way, databases=found["databases"]))
+        problems = found["problems"]
+        notes = [f"PostgreSQL {way.old} follows on {way.follower}, until a schema or role changes"]
+        if room["free"] < room["needed"]:
+            sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
+            problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
+        if found["hopeless"]:
+            words = "tables with generated columns or types such as json need a primary key"
+            problems.append(f"{words} ({_some(found['hopeless'])})")
+        if found["keyless"]:
+            notes.append(f"it follows slowly in tables without a key ({_some(found['keyless'])})")
+        if found["apart"]:
+            words = "it does not follow unlogged tables and materialized views"
+            notes.append(f"{words} ({_some(found['apart'])})")
+        return problems, notes
+
+    def find_leader(self, purpose: str) -> None:
         """Find the leader. Raises `Refused` where a member is missing, or does not follow."""
         scope = self.target.scope
         if scope is None:
@@ -269,7 +324,7 @@ class _Upgrade:
         leader = scope.machine_of(view.leader.name) if view and view.leader else None
         if trouble or leader is None:
             raise Refused(
-                f"{scope.name} cannot be upgraded now: {trouble or 'nobody leads'}",
+                f"{scope.name} cannot {purpose} now: {trouble or 'nobody leads'}",
                 hint="an upgrade takes all members: see `pgstead status`",
             )
         if etcd_of(self.session, scope) is None:
@@ -281,10 +336,9 @@ class _Upgrade:
         self.note = replace(self.note, leader=leader, standbys=standbys)
 
     def _notes(self, found: Mapping[str, Any]) -> Iterator[str]:
-        if found["slots"]:
-            names = ", ".join(found["slots"])
-            if int(self.note.old) < 17:  # noqa: PLR2004 - the first that takes them along
-                yield f"these replication slots are lost, and their subscribers copy anew: {names}"
+        if found["subscriptions"] and int(self.note.old) < 17:  # noqa: PLR2004 - it keeps them
+            names = _some(found["subscriptions"])
+            yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
             yield f"open transactions are ended; the oldest has run for {found['longest']:.0f} s"
 
@@ -332,30 +386,29 @@ class _Upgrade:
         together(install, {one: one for one in self.everyone})
 
     def send(self) -> None:
-        """Send the script, and the password with which it logs in."""
-        text = (
-            resources.files("pgstead.clusters").joinpath("major_on_machine.py").read_text("utf-8")
-        )
+        """Send the programs, and the password with which they log in."""
         role = self.access.superuser
 
         def send(machine: str) -> None:
-            place = f"{self._data(machine)}.upgrade"
-            texts = {
-                "py": text,
-                "secret": role.password,
-                "pgpass": passfile_line(role.name, role.password),
-            }
-            for end, content in texts.items():
-                file = File(f"{place}.{end}", content, mode=0o600, owner="postgres", secret=True)
-                self.session.platform.reach(machine).push(file)
+            reach = self.session.platform.reach(machine)
+            reach.run(["sh", "-c", 'umask 022; mkdir -p "$0"', path(FOLDER)])
+            for program in upgrades.programs():
+                reach.push(program)
+            self._push(machine, "secret", role.password)
+            self._push(machine, "pgpass", passfile_line(role.name, role.password))
 
         together(send, {one: one for one in self.everyone})
+
+    def _push(self, machine: str, ending: str, text: str) -> None:
+        place = f"{self._data(machine)}.upgrade.{ending}"
+        file = File(place, text, mode=0o600, owner="postgres", secret=True)
+        self.session.platform.reach(machine).push(file)
 
     def _data(self, machine: str) -> str:
         software = self.session.machine(machine).software
         return next(one.path for one in software.directories if one.data)
 
-    def _call(self, machine: str, verb: str, **more: str) -> Any:
+    def _call(self, machine: str, verb: str, **more: Any) -> Any:
         """What the script on a machine answers. Raises `NotReady` with why it failed."""
         session, data = self.session, self._data(machine)
         options = {
@@ -368,15 +421,22 @@ class _Upgrade:
             "pgbackrest": binary("pgbackrest") if has_backups(session.machine(machine)) else "",
             **more,
         }
-        is_local = session.platform.kind == "local"
-        python = str(session.local_platform.python) if is_local else "/usr/bin/python3"
-        words = [python, path(f"{data}.upgrade.py"), verb, json.dumps(options)]
+        program = upgrades.UPGRADE
+        if self.note.way is not None:
+            program = upgrades.WAY_BACK
+            options |= {
+                "way": asdict(self.note.way),
+                "machine": machine,
+                "passwords": path(upgrades.PASSWORDS),
+                "authority": path(f"{TLS}/ca.crt"),
+            }
+        words = [python(session.facts), "-B", path(program), verb, json.dumps(options)]
         done = session.platform.reach(machine).run(words, timeout=LONGEST)
         if done.code != 0:
             raise NotReady(f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}")
         return done.stdout if verb == "pack" else json.loads(done.stdout)
 
-    def _call_all(self, verb: str) -> dict[str, Any]:
+    def _call_all(self, verb: str) -> Any:
         return together(lambda one: self._call(one, verb), {one: one for one in self.everyone})
 
     # -- the upgrade
@@ -409,7 +469,8 @@ class _Upgrade:
                 f" before: {error.message}",
                 hint="`pgstead upgrade --check` tells whether it would work now",
             ) from error
-        return Upgraded(self.target.name, note.old, note.new, self.seconds)
+        seen = self._following() if note.way else None
+        return Upgraded(self.target.name, note.old, note.new, self.seconds, str(seen or ""))
 
     def take_up(self) -> None:
         """Go on where an earlier run has converted the data. Raises `Refused` for another file."""
@@ -427,17 +488,26 @@ class _Upgrade:
         if not self.note.converted:
             yield Step("note what is about to be done", self._write)
             if scope is not None:
-                yield Step("have nobody take over", partial(self._pause, scope))
+                yield from slots.keep(scope)
+                yield Step("have nobody take over", self._pause)
             yield Step(f"stop PostgreSQL {old}", self._stop)
             yield Step(f"upgrade the data to PostgreSQL {new}", self._convert)
         if not self.note.serving:
             if scope is not None:
-                yield Step("have etcd forget the old version", partial(self._forget, scope))
+                forgetting = partial(self._forget, self.note.leader, following=True)
+                yield Step("have etcd forget the old version", forgetting)
             yield Step(f"start PostgreSQL {new}", self._start)
             if self.note.standbys:
                 yield Step("have the others follow", self._follow)
             yield Step("wait until it takes writes", self._serve)
+        if way := self.note.way:
+            yield Step(
+                f"keep PostgreSQL {old} on {way.follower}", partial(self._keep, way.follower)
+            )
         yield Step("update extensions and gather statistics", self._finish)
+        if way:
+            copying = partial(follow, self.session, self.target, [way.follower])
+            yield Step(f"have {way.follower} copy the new version's data", copying)
         yield Step("wait until all is whole", partial(await_serving, self.session, self.everyone))
         yield Step("remove what only the upgrade needed", self.clean)
         yield Step("note that it is done", self._done)
@@ -447,7 +517,8 @@ class _Upgrade:
         self.note = replace(self.note, **changes)
         write_file(self.session.upgrading, json.dumps(asdict(self.note), indent=1) + "\n")
 
-    def _pause(self, scope: PatroniScope) -> None:
+    def _pause(self) -> None:
+        scope = self.scope
         patroni_steps.patch(scope, {"pause": True})
         wait(
             lambda: all(one and one.paused for one in together(status_of, scope.members).values()),
@@ -455,11 +526,26 @@ class _Upgrade:
             what="all members to keep their roles",
             interval=(0.05, 0.5),
         )
+        if patroni_view.leader(scope) != scope.members[self.note.leader].name:
+            raise NotReady(f"{self.note.leader} no longer leads")
         self._call_all("checkpoint")
+
+    def _resume(self) -> None:
+        """End the pause, as soon as a member answers."""
+
+        def resumed() -> bool:
+            with suppress(ClientError):
+                patroni_steps.patch(self.scope, {"pause": None})
+                return True
+            return False
+
+        wait(resumed, deadline=PAUSE_SECONDS, what="a member to end the pause")
 
     def _stop(self) -> None:
         """Stop the leader's PostgreSQL while the standbys stream, then theirs, then all else."""
         leader, note = self.note.leader, self.note
+        self._call(leader, "check_slots")
+        self._write(stopping=True)
         self.stopped_at = time.monotonic()
         with waiting_for(f"PostgreSQL on {leader} to stop", STOP_SECONDS):
             if self.target.scope is None:  # without Patroni, its service would start it again
@@ -478,50 +564,68 @@ class _Upgrade:
         whole = together(stop, {one: one for one in self.everyone})
         self.behind = frozenset(one for one in note.standbys if not whole[one])
         self._write(system=ended["system"])
+        if note.way and note.way.follower in self.behind:
+            raise NotReady(f"{note.way.follower} lacks the last writes, and cannot be the way back")
 
     def _convert(self) -> None:
         """From here on the new data is what counts."""
         note = self.note
         with waiting_for("pg_upgrade", LONGEST):
-            system = self._call(note.leader, "convert")["system"]
-        if self.behind < frozenset(note.standbys):
+            made = self._call(note.leader, "convert")
+        if self.behind < frozenset(self.linked):
             self.packed = self._call(note.leader, "pack")
         self.session.materials.remember(materials_key(note.owner), note.new)
         self.session.materials.save()
-        self._write(converted=system)
+        until = time.time() + self.session.machine(note.leader).fallback
+        way = note.way and replace(note.way, shared=made["shared"], until=until)
+        self._write(converted=made["system"], way=way)
 
     def _lay(self, machine: str) -> None:
         """Make the same data on a standby, of its own files, if that is possible."""
         if self.packed and machine not in self.behind:
             with suppress(NotReady):  # then it copies all data
-                place = f"{self._data(machine)}.upgrade.pack"
-                file = File(place, self.packed, mode=0o600, owner="postgres", secret=True)
-                self.session.platform.reach(machine).push(file)
+                self._push(machine, "pack", self.packed)
                 self._call(machine, "lay")
 
-    def _forget(self, scope: PatroniScope, system: str = "") -> None:
-        """Keep the settings only; nobody who is named in the other keys leads any more.
+    def _forget(self, leader: str, system: str = "", *, following: bool = False) -> None:
+        """Keep the settings only, and have that machine lead: it alone has the logical slots.
 
-        An earlier run may have come further, and the new version lead.
+        With `following`, the old version is to follow, if there is a way back. An earlier run may
+        have come further, and started the leader.
         """
+        scope, way = self.scope, self.note.way
         if patroni_view.leader(scope) is not None:
             return
         client = etcd_of(self.session, scope)
-        assert client is not None  # noqa: S101 - `_all_serve` looked
+        assert client is not None  # noqa: S101 - `find_leader` looked
         key = f"{scope.prefix}config"
         config = json.loads(next(one.value for one in client.range(key) if one.key == key))
         config.pop("pause", None)
+        config["ignore_slots"] = ignoring(config, way.databases if way and following else ())
+        if not config["ignore_slots"]:
+            del config["ignore_slots"]
+        if way:
+            wanted = settings.parameters(scope.first.settings)
+            needed = {name: wanted[name] for name in upgrades.LOGICAL if name in wanted}
+            config = settings.with_parameters(config, settings.parameters(config) | needed)
         forget(client, scope.prefix)
+        # Without a lease; Patroni puts its own on the key in its first round.
+        client.put(f"{scope.prefix}leader", scope.members[leader].name)
         if system := system or self.note.converted:
             client.put(f"{scope.prefix}initialize", system)
         client.put(key, json.dumps(config, separators=(",", ":")))
 
     def _update(self, machine: str) -> None:
-        """Bring the machine's files to the new version, and start its services."""
-        services = self.wanted[machine].body.software.services
-        starting = {f"running:{one.name}": OnChange.RESTART for one in services}
+        """Bring the machine's files to the wanted version, and start its services.
+
+        All files are written: after a way back, the state may not know which version they name.
+        """
+        wanted = self.wanted[machine]
+        starting = {
+            f"running:{one.name}": OnChange.RESTART for one in wanted.body.software.services
+        }
         _, changed = self._changed(machine)
-        for step in self.session.platform.update(self.wanted[machine], changed | starting):
+        for step in self.session.platform.update(wanted, _of_version(wanted) | changed | starting):
             step.run()
 
     def _serves(self, machine: str) -> bool:
@@ -543,18 +647,22 @@ class _Upgrade:
             if not self._serves(machine) and self._call(machine, "swap")["new"]:
                 self._update(machine)
 
-        if self.stopped_at is not None and (found := list(reachable(self.session).values())):
-            self.first = FirstWrite(found[0], self.stopped_at)
+        self._try_writing()
+        together(started, {one: one for one in (self.note.leader, *self.linked)})
+        if self.target.scope is not None:
+            self._await_leader(self.note.new)
+
+    def _try_writing(self) -> None:
+        if self.stopped_at is not None and (found := for_first_write(self.session)):
+            self.first = FirstWrite(found, self.stopped_at)
             self.first.begin()
-        together(started, {one: one for one in self.everyone})
-        scope = self.target.scope
-        if scope is not None:
-            wait(
-                lambda: patroni_view.leader(scope) is not None,
-                deadline=LEADS,
-                what=f"PostgreSQL {self.note.new} to lead",
-                interval=(0.05, 0.5),
-            )
+
+    def _await_leader(self, major: str) -> None:
+        def leads() -> bool:
+            view = patroni_view.look(self.scope)
+            return bool(view and view.leader and view.leader.serving)
+
+        wait(leads, deadline=LEADS, what=f"PostgreSQL {major} to lead", interval=(0.2, 0.5))
 
     def _follow(self) -> None:
         """Standbys that could not be given the new data copy it."""
@@ -564,11 +672,28 @@ class _Upgrade:
                 self._call(machine, "clear")
                 self._update(machine)
 
-        together(copy, {one: one for one in self.note.standbys})
-        follow(self.session, self.target, list(self.note.standbys))
+        together(copy, {one: one for one in self.linked})
+        follow(self.session, self.target, list(self.linked))
+
+    def _keep(self, follower: str) -> None:
+        """Its old data goes to a server of its own, which the machine's service starts."""
+        if not self._serves(follower):
+            stop_servers(self.session, follower, self.target.service)
+            self._call(follower, "stay")
+            self._update(follower)
+
+    def _following(self) -> Following | None:
+        """The way back, once the old version has caught up, or has had the time to."""
+        return latest(
+            lambda: way_back.look(self.session.platform, self.everyone),
+            lambda seen: not seen or bool(seen.ended) or (seen.is_open and seen.behind < NEAR),
+            deadline=CATCHES_UP,
+            interval=(0.5, 2.0),
+            what=f"PostgreSQL {self.note.old} to catch up",
+        )
 
     def _serve(self) -> None:
-        """From here on there is no way back."""
+        """From here on a failure undoes nothing."""
         if self.first is not None:
             with self.first.trying():
                 self.seconds = self.first.wait()
@@ -579,7 +704,7 @@ class _Upgrade:
             self._call(leading(self.target), "finish")
 
     def clean(self) -> None:
-        """Remove what the script has made, and the script."""
+        """Remove what the programs have made, and their password."""
         self._call_all("clean")
 
     def _done(self) -> None:
@@ -589,7 +714,7 @@ class _Upgrade:
         if not made.refused:
             refresh(made, self.session.state.record)
 
-    # -- the way back
+    # -- undoing it
 
     def bring_back(self) -> None:
         """Have the old version serve again.
@@ -598,11 +723,14 @@ class _Upgrade:
         """
         note, target = self.note, self.target
         self.say(f"bring PostgreSQL {note.old} back")
-        if target.scope is not None and not note.system and _all_run(target.scope):
-            patroni_steps.patch(target.scope, {"pause": None})
+        if not note.stopping:
+            if target.scope is not None:
+                self._resume()
             self._end()
             return
-        self._stop_new()
+        if not note.undoing:
+            self._stop_new()
+            self._write(undoing=True)
         whole = {one: said["whole"] for one, said in self._call_all("back").items()}
         first = next((one for one in self.everyone if whole[one]), None)
         if first is None:
@@ -613,7 +741,7 @@ class _Upgrade:
         old = self._built(note.old)
         self.session.materials.save()
         if target.scope is not None:
-            self._forget(target.scope, note.system)
+            self._forget(first, note.system)
         self._restore(old[first], whole=True)
         lead(self.session, self.target, first)
         others = {one: one for one in self.everyone if one != first}
@@ -627,11 +755,11 @@ class _Upgrade:
         service, everyone = self.target.service, {one: one for one in self.everyone}
         with suppress(NotReady):  # a server that starts or stops does not answer
             if self._has_written():
-                raise _too_late(self.session, self.note)
+                raise too_late(self.session, self.note)
         together(lambda one: stop_servers(self.session, one, service), everyone)
         if self._has_written():
             together(lambda one: start_servers(self.session, one, service), everyone)
-            raise _too_late(self.session, self.note)
+            raise too_late(self.session, self.note)
 
     def _has_written(self) -> bool:
         """Whether the new version has taken a transaction on any member."""
@@ -642,8 +770,7 @@ class _Upgrade:
         if not whole:
             self._call(old.body.name, "clear")
         if self.note.converted:
-            keys = [key for key in old.attributes if key.startswith(OF_VERSION)]
-            for step in self.session.platform.update(old, dict.fromkeys(keys, OnChange.RELOAD)):
+            for step in self.session.platform.update(old, _of_version(old)):
                 step.run()
 
     def _end(self) -> None:
@@ -652,7 +779,18 @@ class _Upgrade:
         self.session.upgrading.unlink(missing_ok=True)
 
 
-def _all_run(scope: PatroniScope) -> bool:
-    """Whether PostgreSQL was not stopped yet."""
-    found = together(status_of, scope.members).values()
-    return all(one is not None and one.state == "running" for one in found)
+def _of_version(machine: Resource) -> dict[str, OnChange]:
+    """Changes that write everything which may name a version."""
+    return {key: OnChange.RELOAD for key in machine.attributes if key.startswith(OF_VERSION)}
+
+
+def ignoring(config: Mapping[str, Any], names: Iterable[str]) -> list[Any]:
+    """Patroni's `ignore_slots`, with these slots of a way back and no others of one."""
+    there = config.get("ignore_slots") or ()
+    others = (one for one in there if not str(one.get("name")).startswith(NAME))
+    return [*others, *({"name": name} for name in names)]
+
+
+def _some(names: Sequence[str], most: int = 5) -> str:
+    more = f", and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more

@@ -9,10 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgstead.clusters import way_back
 from pgstead.engine.compare import leave_out, make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import OnChange
+from pgstead.modules.parts import upgrades
 from pgstead.operations.checking import check_by_trial, check_written
 from pgstead.operations.session import Session
 
@@ -41,6 +43,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_together(made)
     _check_locales(made)
     _check_slots(made)
+    _check_way_back(session, made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)
@@ -63,6 +66,24 @@ def _check_slots(plan: Plan) -> None:
         from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
         plan_checks.check_slots(plan)
+
+
+def _check_way_back(session: Session, plan: Plan) -> None:
+    """Raise `Refused` if a way back would lose the service that watches its slots."""
+    key = f"service:{upgrades.SERVICE}"
+    losing = [
+        change.address.removeprefix(f"{MACHINE}.")
+        for change in plan.pending
+        if change.recorded
+        and key in change.recorded.values
+        and not (change.resource and key in change.resource.attributes)
+    ]
+    if losing and _has_servers(session) and (seen := way_back.look(session.platform, losing)):
+        raise Refused(
+            f"PostgreSQL {seen.way.old} is still kept as a way back, which needs all members and"
+            " `upgrade.fallback` in the stack file",
+            hint=f"run `pgstead upgrade {session.file} --finish` first",
+        )
 
 
 def _leaders(session: Session) -> frozenset[str]:

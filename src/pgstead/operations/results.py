@@ -41,7 +41,8 @@ class Status:
     empty for a stack without alerts. `versions` is a sentence for each older version that runs.
     `lasting` are those of the problems that do not come and go with the members' health: settings,
     overdue backups, alerts that cannot be sent. `writes_wait` tells that the leader confirms no
-    write, since no standby could have it too.
+    write, since no standby could have it too. `upgrade` are sentences about a major upgrade that
+    is at work, or has left a way back.
     """
 
     name: str
@@ -54,6 +55,7 @@ class Status:
     versions: tuple[str, ...] = ()
     lasting: tuple[str, ...] = ()
     writes_wait: bool = False
+    upgrade: tuple[str, ...] = ()
 
     @property
     def whole(self) -> bool:

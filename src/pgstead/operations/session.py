@@ -401,7 +401,7 @@ class Session:
         if self.upgrading.exists():
             found[UPGRADE] = Refused(
                 f"an upgrade of PostgreSQL in {self.stack.name} was interrupted",
-                hint=f"`pgstead upgrade {self.file}` finishes it, or brings the old version back",
+                hint=f"`pgstead upgrade {self.file}` finishes it, and `--back` takes it back",
             )
         return found
 

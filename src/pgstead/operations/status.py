@@ -80,7 +80,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     session.must_exist()
     groups = group(session.machines, session.materials.server_passwords)
     known = {one.machine: one for one in earlier.members} if earlier else {}
-    with ThreadPoolExecutor(3) as pool:
+    with ThreadPoolExecutor(4) as pool:
+        upgrade = pool.submit(_upgrade, session, groups) if conditions else None
         settings = pool.submit(_settings, session) if conditions else None
         barred = pool.submit(_shut_out, session) if conditions else None
         older = pool.submit(older_versions, session) if conditions else None
@@ -103,6 +104,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         older.result() if older else (),
         lasting,
         _writes_wait(session.machines, seen.patroni),
+        upgrade.result() if upgrade else (),
     )
     return now if earlier is None else _with_earlier(now, earlier)
 
@@ -116,7 +118,20 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
         alerts=earlier.alerts,
         versions=earlier.versions,
         lasting=earlier.lasting,
+        upgrade=earlier.upgrade,
     )
+
+
+def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
+    """Whether a major upgrade is at work, and whether its way back is open."""
+    if session.upgrading.exists() and not session.is_idle:
+        return ("`pgstead upgrade` is at work: queries may be slow until it has made statistics",)
+    if session.platform.kind == "memory" or not any(one.fallback for one in session.machines):
+        return ()
+    from pgstead.clusters import way_back  # noqa: PLC0415 - only for stacks that want one
+
+    found = (way_back.look(session.platform, one.members) for one in groups.patroni.values())
+    return tuple(str(one) for one in found if one)
 
 
 def older_versions(session: Session) -> tuple[str, ...]:

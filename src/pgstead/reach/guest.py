@@ -192,7 +192,8 @@ def bounded(argv: Sequence[str], seconds: float) -> list[str]:
 
 def ending(machine: str, argv: Sequence[str]) -> str:
     """What a timeout message says was waited for."""
-    program = PurePosixPath(argv[0]).name
+    named = (word for word in argv if word != "env" and "=" not in word)
+    program = PurePosixPath(next(named, argv[0])).name
     return f"{machine} to end {'a script' if program == 'sh' else program}"
 
 

@@ -15,6 +15,7 @@ from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
 from pgstead.membership import METRICS_PORT, POOLER, POOLER_PORT, STATISTICS_PORT
 from pgstead.spec import databases, scalars
 from pgstead.spec.access import AccessRule, shut_out
+from pgstead.spec.backup import Pause, seconds
 from pgstead.spec.databases import Databases, Roles, Slots
 from pgstead.spec.machines import (
     BalancerMachine,
@@ -92,6 +93,23 @@ class Application(Model):
     database: PostgresName = Field("app", description="The database.")
 
 
+class Upgrade(Model):
+    """How `pgstead upgrade` changes the major version."""
+
+    fallback: Pause | Literal[False] = Field(
+        False,
+        description=(
+            "How long a server of the old version follows afterwards, e.g. 1d, so that"
+            " `pgstead upgrade --back` can return to it. It sets wal_level to logical."
+        ),
+    )
+
+    @property
+    def seconds(self) -> int:
+        """That time; 0 for none."""
+        return seconds(self.fallback) if self.fallback else 0
+
+
 class Postgres(Model):
     """The PostgreSQL servers, run by Patroni."""
 
@@ -99,10 +117,10 @@ class Postgres(Model):
         None,
         description=(
             "Major version, e.g. 15. By default the newest one that is installed when the"
-            " cluster is created. It cannot be changed later: another version cannot open"
-            " the data."
+            " cluster is created. `pgstead upgrade` takes the data to a higher one."
         ),
     )
+    upgrade: Upgrade = Field(default_factory=Upgrade, description="Upgrades to a higher `version`.")
     locale: Locale | None = Field(
         None,
         description=(
@@ -558,8 +576,11 @@ def _unsafe(name: str, value: object, postgres: Postgres) -> str | None:
 
 def _slots(postgres: Postgres) -> Iterator[Finding]:
     for name, value in postgres.parameters.items():
-        if postgres.slots and name.lower() == "wal_level" and str(value).lower() != "logical":
-            yield ("parameters", name), "must be logical: slots need it"
+        if name.lower() == "wal_level" and str(value).lower() != "logical":
+            if postgres.slots:
+                yield ("parameters", name), "must be logical: slots need it"
+            elif postgres.upgrade.fallback:
+                yield ("parameters", name), "must be logical: upgrade.fallback needs it"
 
 
 def _application(postgres: Postgres) -> Iterator[Finding]:

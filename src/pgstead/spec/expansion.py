@@ -233,8 +233,9 @@ def _postgres(cluster: Cluster) -> dict[str, Tree]:
     postgres = cluster.postgres
     settings: dict[str, Setting] = {**parameters_of(cluster), **postgres.parameters}
     tree: dict[str, Tree] = {"version": postgres.version} if postgres.version else {}
-    if postgres.locale is not None:
-        tree["locale"] = postgres.locale
+    tree |= postgres.model_dump(
+        include={"locale", "upgrade"}, exclude_unset=True, exclude_none=True
+    )
     tree |= {
         "params": [{"key": key, "value": _guc(value)} for key, value in settings.items()],
         "superuser_password": _password("superuser"),

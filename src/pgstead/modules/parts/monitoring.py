@@ -24,7 +24,7 @@ from pgstead.machine import (
 from pgstead.membership import NUMBERS_PORT
 from pgstead.modules.base import Context
 from pgstead.modules.parts.pgbackrest import NOTES, Server, passfile
-from pgstead.modules.parts.scripts import FOLDER, call, folders, script
+from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
 __all__ = ["SERVICE", "monitoring_software", "numbers_command"]
 
@@ -62,8 +62,6 @@ def monitoring_software(
         "port": NUMBERS_PORT,
         "command": call(SERVICE, "--serve"),
     }
-    local = context.facts.shares_kernel
-    python = f"{directory_of('patroni')}/python3" if local else "/usr/bin/python3"
     service = SERVICE if serve else None
     program = resources.files("pgstead.modules.parts").joinpath("exporter.py")
     return Software(
@@ -84,7 +82,7 @@ def monitoring_software(
                 script(
                     "pgstead.modules.parts",
                     "metrics.j2",
-                    python=python,
+                    python=python(context.facts),
                     program=path(PROGRAM),
                     settings=path(SETTINGS),
                 ),

@@ -120,7 +120,7 @@ def _refusal(made: str, asked: str, *, can_be_upgraded: bool) -> tuple[str, ...]
         )
     return reason, (
         f"go back to version {made}; to change to {asked}, dump the databases (pg_dumpall)"
-        " and restore them into a new cluster"
+        " and restore them into a new cluster, unless `pgstead upgrade --back` can return to it"
     )
 
 

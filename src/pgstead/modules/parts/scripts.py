@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import shlex
 
-from pgstead.machine import Command, Directory, File, OnChange, path
+from pgstead.machine import Command, Directory, File, OnChange, directory_of, path
+from pgstead.modules.base import Facts
 from pgstead.render import render
 
-__all__ = ["DONE", "FOLDER", "call", "folders", "script", "step", "word"]
+__all__ = ["DONE", "FOLDER", "call", "folders", "python", "script", "step", "word"]
 
 FOLDER = "/usr/local/lib/pgstead"
 DONE = "/var/lib/pgstead"
@@ -17,6 +18,11 @@ DONE = "/var/lib/pgstead"
 def word(text: object) -> str:
     """`text` as one word of a shell's command line."""
     return shlex.quote(str(text))
+
+
+def python(facts: Facts) -> str:
+    """The interpreter of pgstead's programs on a machine."""
+    return f"{directory_of('patroni')}/python3" if facts.shares_kernel else "/usr/bin/python3"
 
 
 def folders() -> tuple[Directory, ...]:

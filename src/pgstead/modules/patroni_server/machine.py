@@ -49,6 +49,7 @@ from pgstead.modules.parts.pgbackrest import (
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
 from pgstead.modules.parts.scripts import DONE, call, folders, script, step
 from pgstead.modules.parts.software import combine, numbers
+from pgstead.modules.parts.upgrades import way_back_software
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
@@ -97,6 +98,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     locale = chosen_locale(
         context, variables.postgres.locale, data, major.runs, LOCALE, variable=place
     )
+    fallback = variables.postgres.upgrade.seconds
     software = combine(
         _packages(variables, context, major),
         locale_software(context, locale, LOCALE, install=variables.install_dependencies),
@@ -116,6 +118,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _orphans(context),
+        way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(context, _server(variables), install=variables.install_dependencies),
         monitoring_software(
             context,
@@ -152,6 +155,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         postgresql=major.runs,
         next_postgresql=major.next,
+        fallback=fallback,
         locale=locale.name,
         release=_release(variables, context),
         refused=major.refused or locale.refused,

@@ -11,6 +11,7 @@ from pgstead.modules.parts.databases import declared_slots, with_declared
 from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.pgbackrest import ARCHIVING
+from pgstead.modules.parts.upgrades import LOGICAL
 from pgstead.modules.patroni_server.variables import (
     Patroni,
     PatroniServer,
@@ -142,6 +143,8 @@ def _parameters(postgres: Postgres) -> dict[str, object]:
     given: dict[str, object] = {one.key.lower(): one.value for one in postgres.params}
     if postgres.slots:
         given.setdefault("wal_level", "logical")
+    if postgres.upgrade.fallback:
+        given = LOGICAL | given
     wanted = wanted_extensions(postgres.extensions, postgres.databases)
     given = with_libraries(given, wanted, postgres.databases)
     return dict(sorted((REQUIRED_PARAMETERS | given).items()))

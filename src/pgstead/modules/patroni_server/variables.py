@@ -29,7 +29,7 @@ from pgstead.modules.parts.model import (
 )
 from pgstead.modules.parts.postgresql import PackageSource
 from pgstead.spec.access import AccessRule
-from pgstead.spec.cluster import OWN_ROLES
+from pgstead.spec.cluster import OWN_ROLES, Upgrade
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PatroniInstall, Watchdog
 from pgstead.spec.parameters.known import refusal
@@ -116,8 +116,7 @@ class Postgres(Model):
         default=None,
         description=(
             "Major version, e.g. 15. By default the newest one available when the"
-            " cluster is created. It cannot be changed later: another version cannot"
-            " open the data."
+            " cluster is created. `pgstead upgrade` takes the data to a higher one."
         ),
     )
     locale: Locale | None = Field(
@@ -175,6 +174,7 @@ class Postgres(Model):
             " They need wal_level: logical, which is then the default."
         ),
     )
+    upgrade: Upgrade = Field(default_factory=Upgrade, description="Upgrades to a higher `version`.")
     client: Client = Field(
         default_factory=Client, description="What `pgstead dsn` adds to connection strings."
     )

@@ -60,8 +60,8 @@ class PostgresServer(DataMachineVariables):
         default=None,
         description=(
             "Major version, e.g. 15. By default that of postgres_image, or else the"
-            " newest one available when the server is created. It cannot be changed"
-            " later: another version cannot open the data."
+            " newest one available when the server is created. `pgstead upgrade` takes"
+            " the data to a higher one."
         ),
     )
     locale: Locale | None = Field(

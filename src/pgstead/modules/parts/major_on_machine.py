@@ -17,10 +17,12 @@ import json
 import os
 import pwd
 import re
+import shlex
 import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -55,8 +57,7 @@ SELECT json_build_object(
     WHERE spcname NOT IN ('pg_default', 'pg_global')),
   'user', (SELECT rolname FROM pg_authid WHERE oid = 10),
   'prepared', (SELECT count(*) FROM pg_prepared_xacts),
-  'slots', (SELECT json_agg(slot_name) FROM pg_replication_slots
-    WHERE slot_type = 'logical' AND NOT temporary),
+  'subscriptions', (SELECT json_agg(subname) FROM pg_subscription),
   'longest', (SELECT extract(epoch FROM max(now() - xact_start)) FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()),
   'encoding', (SELECT pg_encoding_to_char(encoding) FROM pg_database WHERE datname = 'template0'),
@@ -67,6 +68,21 @@ SELECT json_build_object(
   'keep', current_setting('max_slot_wal_keep_size'),
   'segment', pg_size_bytes(current_setting('wal_segment_size')) >> 20
 )"""
+
+SLOTS = """
+SELECT coalesce(json_agg(s), '[]') FROM (
+  SELECT *, EXISTS (SELECT FROM pg_stat_replication WHERE pid = active_pid AND state = 'streaming')
+    AS is_read
+  FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary) AS s"""
+
+MAKE_SLOT = """
+SELECT pg_create_logical_replication_slot(:'slot_name', :'plugin', false, :'two_phase')
+WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = :'slot_name')"""
+
+# Whatever the owner of a database has set for it must not hold for the superuser's work there.
+SESSION = """SET search_path = pg_catalog, pg_temp; SET statement_timeout = 0;
+SET default_transaction_read_only = off; SET client_encoding = 'UTF8'; SET ROLE NONE;
+"""
 
 EXTENSIONS = """
 SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions
@@ -80,6 +96,9 @@ class Failed(Exception):
 
 class Upgrade:
     """The data folder of one server, and the programs of both versions."""
+
+    UNLOCKED: tuple[str, ...] = ("finish",)
+    """Verbs that may run beside others."""
 
     def __init__(self, options: dict[str, Any]) -> None:
         self.old, self.new = Path(options["old"]), Path(options["new"])
@@ -106,7 +125,7 @@ class Upgrade:
             (self.work / mark).unlink(missing_ok=True)
         carried = f"carried={{{','.join(CARRIED)}}}"
         facts = json.loads(self._ask(FACTS, "-v", carried))
-        problems = list(self._hindrances(facts))
+        problems = [*self._hindrances(facts), *self._unread_slots()]
         if not problems:
             self._initialise(facts)
             problems += [*self._checked(), *self._without_backups()]
@@ -118,7 +137,7 @@ class Upgrade:
         return {
             "problems": problems,
             "seconds": rehearsal,
-            "slots": facts["slots"],
+            "subscriptions": facts["subscriptions"],
             "longest": facts["longest"],
         }
 
@@ -139,6 +158,21 @@ class Upgrade:
         version = self._run([self.new / "postgres", "--version"])
         if re.search(r"\) 17\.[0-5]\b", version) and facts["keep"] != "-1":
             yield "PostgreSQL 17.0 to 17.5 cannot upgrade with max_slot_wal_keep_size: use 17.6"
+
+    def _unread_slots(self) -> Iterator[str]:
+        """Note the subscribers' slots. A server that stops sends everything to those that read."""
+        text = self._ask(SLOTS)
+        (self.work / "slots").write_text(text, "utf-8")
+        for slot in json.loads(text):
+            if not slot["is_read"]:
+                yield (
+                    f"replication slot {slot['slot_name']} would lose the changes that it holds:"
+                    " connect its subscriber and let it catch up, or drop the slot"
+                )
+
+    def _slots(self) -> list[dict[str, Any]]:
+        noted = self.work / "slots"
+        return json.loads(noted.read_text("utf-8")) if noted.exists() else []
 
     def _initialise(self, facts: dict[str, Any]) -> None:
         template = facts["template"]
@@ -205,13 +239,18 @@ class Upgrade:
     def _start(self, *options: str) -> None:
         """Start the new version on its new data, for nobody but us."""
         log = self.work / "start.log"
-        quiet = ("listen_addresses=", f"unix_socket_directories={self.sockets}", "autovacuum=off")
-        words = " ".join([f"-p {PORT}", *options, *(f"-c {one}" for one in quiet)])
+        self._start_on(self.new, self.fresh, PORT, log, *options, "--autovacuum=off")
+
+    def _start_on(self, programs: Path, folder: Path, port: str, log: Path, *options: str) -> None:
+        """Start a server that listens on a socket alone."""
+        quiet = ("--listen_addresses=", f"--unix_socket_directories={self.sockets}")
+        words = shlex.join(["-p", port, *options, *quiet])
         start = ("start", "-s", "-w", "-t", str(START_SECONDS), "-l", log, "-o", words)
         try:
-            self._run([self.new / "pg_ctl", "-D", self.fresh, *start])
+            self._run([programs / "pg_ctl", "-D", folder, *start])
         except Failed as error:
-            raise Failed(f"the new version does not start: {error}\n{_tail(log)}") from None
+            version = self._major(programs)
+            raise Failed(f"PostgreSQL {version} does not start: {error}\n{_tail(log)}") from None
 
     def _without_backups(self) -> Iterator[str]:
         """An older pgBackRest does not know every version: it tries a repository of its own."""
@@ -228,6 +267,12 @@ class Upgrade:
     def checkpoint(self) -> dict[str, Any]:
         """So that the server has little to write when it stops."""
         self._ask("CHECKPOINT")
+        return {}
+
+    def check_slots(self) -> dict[str, Any]:
+        """Once more, at the last moment: a subscriber may have left since the check."""
+        for problem in self._unread_slots():
+            raise Failed(problem)
         return {}
 
     # -- while nobody writes
@@ -261,17 +306,27 @@ class Upgrade:
             ends = [_tail(Path(one)) for one in (*list(logs)[:1], *servers)]
             raise Failed("\n".join(filter(None, ends)) or _tail_of(said))
         self._mark()  # from here on a write to old files can be seen
-        self._start()
+        self._start("--wal_level=logical")
         try:
             for name in self._databases(PORT):
                 self._ask("SELECT 1", port=PORT, database=name)
+            found = self._before_clients()
         finally:
             self._stop(self.new, self.fresh)
         if self._touched(self.fresh):
             raise Failed("the new version has written to the old data")
         self._mark()
         shutil.copy2(self.work / "postgresql.conf", self.fresh / "postgresql.conf")
-        return {"system": self._control(self.new, self.fresh)["Database system identifier"]}
+        system = self._control(self.new, self.fresh)["Database system identifier"]
+        return {**found, "system": system}
+
+    def _before_clients(self) -> dict[str, Any]:
+        """Make the subscribers' slots again, which pg_upgrade keeps only from version 17 on."""
+        for slot in self._slots():
+            keys = ("slot_name", "plugin", "two_phase")
+            given = (f"--set={key}={slot.get(key, False)}" for key in keys)
+            self._ask(MAKE_SLOT, *given, database=slot["database"], port=PORT)
+        return {}
 
     def _mark(self) -> None:
         """Note when the new data was whole, and its next transaction."""
@@ -293,9 +348,13 @@ class Upgrade:
         """What of the new cluster is not the old one's, and which old files make up the rest."""
         linked = {one.stat().st_ino: one for one in _files(self.data) if one.stat().st_nlink > 1}
         links, made = [], io.BytesIO()
+        # Patroni would restart a standby to give it these slots; it must not get any others.
+        slots = {one["slot_name"] for one in self._slots() if not one.get("failover")}
         with tarfile.open(fileobj=made, mode="w:gz", compresslevel=1) as archive:
             for path in sorted(self.fresh.rglob("*")):
                 name, status = str(path.relative_to(self.fresh)), path.lstat()
+                if name.startswith("pg_replslot/") and name.split("/")[1] not in slots:
+                    continue
                 origin = linked.get(status.st_ino) if path.is_file() else None
                 if origin is not None:
                     links.append((name, str(origin.relative_to(self.data)), status.st_size))
@@ -331,6 +390,7 @@ class Upgrade:
                 raise Failed(f"{own} differs from the leader's")
         (self.fresh / LINKS).unlink()
         self.packed.unlink()
+        self._run(["sync", "-f", self.fresh])  # a server trusts data that was shut down cleanly
         self._mark()
         return {}
 
@@ -341,6 +401,7 @@ class Upgrade:
                 shutil.rmtree(self.former, ignore_errors=True)
                 self.data.rename(self.former)
             self.fresh.rename(self.data)
+            flush(self.data.parent)
         return {"new": self._has_new()}
 
     def _has_new(self) -> bool:
@@ -428,8 +489,8 @@ class Upgrade:
         }
 
     def _ask(self, sql: str, *more: str, database: str = "postgres", port: str = "") -> str:
-        options = ("-d", database, "-XAtq", "-v", "ON_ERROR_STOP=1", *more)
-        return self._run([self.new / "psql", *self._at(port), *options], said=sql).strip()
+        options = ("-d", conninfo(dbname=database), "-XAtqw", "-v", "ON_ERROR_STOP=1", *more)
+        return self._run([self.new / "psql", *self._at(port), *options], SESSION + sql).strip()
 
     def _at(self, port: str = "") -> tuple[str, ...]:
         """How programs connect: to the server that serves, or to the one on that port."""
@@ -448,8 +509,7 @@ class Upgrade:
 
     def _started(self, words: list[Any], said: str = "") -> subprocess.CompletedProcess[str]:
         """Servers that it starts keep neither our output nor the lock open."""
-        out, err = self.work / "out", self.work / "err"
-        with out.open("w+b") as output, err.open("w+b") as errors:
+        with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
             done = subprocess.run(
                 list(map(str, words)),
                 input=said.encode(),
@@ -458,12 +518,34 @@ class Upgrade:
                 cwd=self.work,
                 check=False,
             )
-        texts = (one.read_bytes().decode(errors="replace") for one in (out, err))
+            output.seek(0)
+            errors.seek(0)
+            texts = [one.read().decode(errors="replace") for one in (output, errors)]
         return subprocess.CompletedProcess(done.args, done.returncode, *texts)
 
 
+def conninfo(**values: str) -> str:
+    """These values as libpq reads them, whatever characters they have."""
+    escaped = {key: re.sub(r"['\\]", r"\\\g<0>", value) for key, value in values.items()}
+    return " ".join(f"{key}='{value}'" for key, value in escaped.items())
+
+
+def flush(path: Path) -> None:
+    """Write a file, or the names in a folder, to disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def _is_running(folder: Path) -> bool:
-    return (folder / "postmaster.pid").exists()
+    """A server that was killed leaves its file, and another process may get its id."""
+    try:
+        pid = (folder / "postmaster.pid").read_text("utf-8").split()[0]
+        return folder.samefile(f"/proc/{pid}/cwd")
+    except (OSError, IndexError):
+        return False
 
 
 def _files(folder: Path) -> Iterator[Path]:
@@ -495,25 +577,27 @@ def _become(name: str) -> None:
         os.environ["HOME"] = user.pw_dir
 
 
-def main(verb: str, options: str) -> int:
+def main(kind: type[Upgrade], verb: str, options: str) -> int:
     """Do what the verb says, once whatever an earlier pgstead began has ended."""
     _become("postgres")
     os.umask(0o077)
-    upgrade = Upgrade(json.loads(options))
-    upgrade.work.mkdir(mode=0o700, exist_ok=True)
-    with Path(__file__).open("rb") as lock:
+    upgrade = kind(json.loads(options))
+    # The folder: this file is replaced when pgstead sends it again.
+    lock = os.open(upgrade.data.parent, os.O_RDONLY)
+    if verb not in kind.UNLOCKED:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        try:
-            answer = getattr(upgrade, verb)()
-        except Failed as error:
-            sys.stderr.write(f"{error}\n")
-            return 1
-        except OSError as error:
-            sys.stderr.write(f"{error.filename or verb}: {error.strerror}\n")
-            return 1
+    try:
+        upgrade.work.mkdir(mode=0o700, exist_ok=True)
+        answer = getattr(upgrade, verb)()
+    except Failed as error:
+        sys.stderr.write(f"{error}\n")
+        return 1
+    except OSError as error:
+        sys.stderr.write(f"{error.filename or verb}: {error.strerror}\n")
+        return 1
     sys.stdout.write(answer if isinstance(answer, str) else json.dumps(answer))
     return 0
 
 
 if __name__ == "__main__":
-    raise SystemExit(main(*sys.argv[1:]))
+    raise SystemExit(main(Upgrade, *sys.argv[1:]))

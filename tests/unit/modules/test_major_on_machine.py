@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.clusters.major_on_machine import Failed, Upgrade
+from pgstead.modules.parts.major_on_machine import Failed, Upgrade
 
 TABLE, MAP, UNLOGGED = "base/5/16384", "base/5/16384_fsm", "base/5/16400"
 

@@ -1,0 +1,96 @@
+"""Whether a cluster can go back to the version that it had before a major upgrade.
+
+The machines keep all that is known of it: see `modules/parts/way_back_on_machine.py`.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from pgstead.clusters.asking import together
+from pgstead.clusters.condition import in_words
+from pgstead.clusters.recovery import shown
+from pgstead.errors import PgsteadError
+from pgstead.modules.parts.scripts import call
+from pgstead.modules.parts.upgrades import SERVICE
+from pgstead.platforms.base import Platform
+
+
+@dataclass(frozen=True, slots=True)
+class WayBack:
+    """A server of the `old` version on the machine `follower`, which follows that on `source`.
+
+    `address` is the source's. `databases` are by the name of their slot, and `shared` is a digest
+    of roles and databases as they were at the upgrade.
+    """
+
+    old: str
+    new: str
+    source: str
+    address: str
+    follower: str
+    until: float = 0.0
+    databases: dict[str, str] = field(default_factory=dict)
+    shared: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Following:
+    """A way back right now: why it has `ended` for good, or why it is `blocked` for the moment."""
+
+    way: WayBack
+    ended: str = ""
+    blocked: str = ""
+    behind: int = 0
+
+    @property
+    def is_open(self) -> bool:
+        return not (self.ended or self.blocked)
+
+    def __str__(self) -> str:
+        title = f"the way back to PostgreSQL {self.way.old}"
+        if self.ended:
+            return f"{title} has ended: {self.ended}; `pgstead upgrade --finish` cleans up"
+        if self.blocked:
+            return f"{title} cannot be taken now: {self.blocked}"
+        return (
+            f"{title} is open until {shown(self.way.until)}: it follows on {self.way.follower},"
+            f" {in_words(self.behind)} behind"
+        )
+
+
+def look(platform: Platform, members: Iterable[str]) -> Following | None:
+    """Ask the machines of a cluster; None if none of them knows of a way back."""
+
+    def ask(machine: str) -> Any:
+        with suppress(PgsteadError, ValueError):
+            return json.loads(platform.reach(machine).run(call(SERVICE, "look"), timeout=20).stdout)
+        return {}
+
+    return _judged(together(ask, {one: one for one in members}))
+
+
+def _judged(answers: Mapping[str, Mapping[str, Any]]) -> Following | None:
+    way = next((WayBack(**one["way"]) for one in answers.values() if one), None)
+    if way is None:
+        return None
+    source, follower = answers.get(way.source, {}), answers.get(way.follower, {})
+    if source.get("ended") or time.time() > way.until:
+        return Following(way, ended=source.get("ended") or "its time is over")
+    for machine, version, said in (
+        (way.source, way.new, source),
+        (way.follower, way.old, follower),
+    ):
+        if "large" not in said:
+            why = "".join(f": {line}" for line in said.get("error", "").splitlines()[:1])
+            return Following(way, blocked=f"PostgreSQL {version} on {machine} does not answer{why}")
+    for name, digest in source["large"].items():
+        if digest and follower["large"][name] not in ("", digest):
+            return Following(way, ended=f"large objects of database {name} were changed")
+    silent = f"the old version does not follow; see {follower['log']} on {way.follower}"
+    return Following(way, blocked="" if source["follows"] else silent, behind=int(source["behind"]))

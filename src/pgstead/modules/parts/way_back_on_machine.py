@@ -1,0 +1,476 @@
+"""A major upgrade with a way back: what is done for it on the servers' own machines.
+
+One standby's old data stays as it is. A server of the old version, the follower, runs on it and
+subscribes to all tables of the source, which is the member that led during the upgrade. Logical
+replication carries rows only: whatever else changes ends the way back.
+
+Patroni is told to ignore the source's slots. It would create a lost one again, and the follower
+would then miss rows without noticing.
+
+This file is run like `major_on_machine.py`, which lies beside it, and knows all of its verbs.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING or __package__:
+    from pgstead.modules.parts import major_on_machine as major
+else:
+    import major_on_machine as major
+
+NAME = "pgstead_way_back"
+"""Of the schema and the publication in each database, and the prefix of slots and subscriptions."""
+
+FOLLOWER = "50433"
+"""The follower's port, on a socket alone."""
+
+SLOTS = "FROM pg_replication_slots WHERE starts_with(slot_name, 'pgstead_way_back')"
+
+DATABASES = """
+SELECT json_object_agg('pgstead_way_back_' || left(md5(datname), 16), datname)
+FROM pg_database WHERE datallowconn AND NOT datistemplate"""
+
+KEYLESS = """
+FROM pg_class c WHERE relkind = 'r' AND pg_relation_is_publishable(c.oid)
+  AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"""
+
+TABLES = f"""
+CREATE FUNCTION pg_temp.comparable(one regclass) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+  EXECUTE format('EXPLAIN SELECT DISTINCT * FROM ONLY %s', one);
+  RETURN NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = one AND attgenerated <> '');
+EXCEPTION WHEN undefined_function THEN RETURN false;
+END $$;
+SELECT json_build_object(
+  'keyless', ARRAY(SELECT oid::regclass::text {KEYLESS}),
+  'hopeless', ARRAY(SELECT name FROM (
+    SELECT oid::regclass::text AS name, pg_temp.comparable(oid) {KEYLESS} OFFSET 0) AS tried
+    WHERE NOT comparable),
+  'apart', ARRAY(SELECT oid::regclass::text FROM pg_class
+    WHERE relkind = 'm' OR (relkind = 'r' AND relpersistence = 'u')),
+  'timescale', EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb'))"""
+
+SCHEMA = """
+CREATE SCHEMA IF NOT EXISTS pgstead_way_back;
+CREATE TABLE IF NOT EXISTS pgstead_way_back.changes (command text);
+CREATE TABLE IF NOT EXISTS pgstead_way_back.keyless (id oid, identity "char");
+"""
+
+# A published table without a key refuses updates, so the publication goes with the first change of
+# the schema, which may make such a table. Of concurrent changes, one drops it, and all are noted.
+PUBLISH = rf"""{SCHEMA}
+INSERT INTO pgstead_way_back.keyless SELECT oid, relreplident {KEYLESS};
+SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY FULL', id::regclass)
+FROM pgstead_way_back.keyless \gexec
+CREATE PUBLICATION pgstead_way_back FOR ALL TABLES;
+CREATE FUNCTION pgstead_way_back.changed() RETURNS event_trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ BEGIN
+  IF tg_tag IN ('REINDEX', 'REFRESH MATERIALIZED VIEW')
+    OR current_query() ~* '^\s*alter extension \S+ update\s*;?\s*$'
+    OR EXISTS (SELECT FROM pgstead_way_back.changes) THEN RETURN;
+  ELSIF tg_event = 'sql_drop' THEN
+    PERFORM FROM pg_event_trigger_dropped_objects() WHERE original AND NOT is_temporary;
+  ELSE
+    PERFORM FROM pg_event_trigger_ddl_commands() WHERE schema_name IS DISTINCT FROM 'pg_temp';
+  END IF;
+  IF NOT FOUND THEN RETURN; END IF;
+  INSERT INTO pgstead_way_back.changes VALUES (tg_tag);
+  RAISE WARNING 'this change of the schema ends the way back to the old version of PostgreSQL';
+  IF pg_try_advisory_xact_lock(hashtextextended('pgstead_way_back', 0)) THEN
+    DROP PUBLICATION IF EXISTS pgstead_way_back;
+  END IF;
+END $$;
+SELECT format('CREATE EVENT TRIGGER pgstead_way_back_%s ON %1$s'
+    ' EXECUTE FUNCTION pgstead_way_back.changed()', event),
+  format('ALTER EVENT TRIGGER pgstead_way_back_%s ENABLE ALWAYS', event)
+FROM unnest(ARRAY['sql_drop', 'ddl_command_end']) AS event \gexec
+SELECT pg_create_logical_replication_slot(:'slot', 'pgoutput');
+"""
+
+UNPUBLISH = r"""
+SELECT to_regnamespace('pgstead_way_back') IS NOT NULL AS published \gset
+\if :published
+SET lock_timeout = '2s';
+INSERT INTO pgstead_way_back.changes VALUES ('pgstead upgrade --finish');
+DROP PUBLICATION IF EXISTS pgstead_way_back;
+DROP EVENT TRIGGER IF EXISTS pgstead_way_back_sql_drop, pgstead_way_back_ddl_command_end;
+SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY %s', id::regclass,
+  CASE identity WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END)
+FROM pgstead_way_back.keyless JOIN pg_class ON oid = id WHERE relreplident = 'f' \gexec
+DROP SCHEMA pgstead_way_back CASCADE;
+\endif
+"""
+
+SUBSCRIBE = f"""{SCHEMA}
+CREATE SUBSCRIPTION :"slot" CONNECTION :'source' PUBLICATION pgstead_way_back
+WITH (create_slot = false, copy_data = false);
+"""
+
+UNSUBSCRIBE = r"""
+SELECT format('ALTER SUBSCRIPTION %I DISABLE', subname),
+  format('ALTER SUBSCRIPTION %I SET (slot_name = NONE)', subname),
+  format('DROP SUBSCRIPTION %I', subname)
+FROM pg_subscription WHERE subname = :'slot' \gexec
+DROP SCHEMA IF EXISTS pgstead_way_back CASCADE;
+"""
+
+# Event triggers do not see what all databases share.
+SHARED = """
+SELECT md5(string_agg(line, ',' ORDER BY line COLLATE "C")) FROM (
+  SELECT a::text FROM pg_authid a UNION ALL SELECT m::text FROM pg_auth_members m
+  UNION ALL SELECT s::text FROM pg_db_role_setting s
+  UNION ALL SELECT (oid, datname, datdba, datacl, datallowconn)::text FROM pg_database
+) AS shared (line)"""
+
+# Both versions began with the same pages, and a page that is written gets another xmin.
+LARGE_OBJECTS = """
+SELECT CASE WHEN :thorough OR pg_relation_size('pg_largeobject') < 1e8 THEN concat(
+  (SELECT (count(*), sum(xmin::text::bigint)) FROM pg_largeobject),
+  (SELECT (count(*), sum(oid::bigint)) FROM pg_largeobject_metadata)) END"""
+
+FOLLOWING = f"""
+SELECT json_build_object('slots', count(*) FILTER (WHERE wal_status <> 'lost'),
+  'follows', bool_and(active), 'behind', greatest(max(written - confirmed_flush_lsn), 0),
+  'kept', greatest(max(written - restart_lsn), 0))
+FROM (SELECT *, CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+  ELSE pg_current_wal_lsn() END AS written {SLOTS}) AS slots"""
+
+APPLIED = """
+SELECT json_object_agg(subname, coalesce(pg_replication_origin_progress('pg_' || oid, true), '0/0'))
+FROM pg_subscription"""
+
+# Transactions that insert, update, delete or truncate, and end after the follower's last one.
+MISSING = """
+SELECT count(*) FROM (
+  SELECT FROM pg_logical_slot_peek_binary_changes(:'slot', NULL, NULL,
+    'proto_version', '1', 'publication_names', 'pgstead_way_back')
+  GROUP BY xid::text
+  HAVING bool_or(lsn > :'applied') AND bool_or(chr(get_byte(data, 0)) IN ('I', 'U', 'D', 'T'))
+) AS missing"""
+
+SEQUENCES = r"""
+SELECT format('SELECT format(%L, %L, last_value, is_called) FROM %2$s',
+  'SELECT setval(%L, %s, %L);', oid::regclass)
+FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' \gexec
+"""
+
+
+class WayBack(major.Upgrade):
+    """One member of a cluster that is upgraded with a way back.
+
+    Of the options, `way` is a `clusters.way_back.WayBack`, and `machine` this member.
+    """
+
+    UNLOCKED = (*major.Upgrade.UNLOCKED, "look")
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        super().__init__(options)
+        self.way = options["way"]
+        self.databases: dict[str, str] = self.way["databases"]
+        self.is_source = options["machine"] == self.way["source"]
+        self.kept = Path(f"{self.data}.way-back")
+        self.note = Path(f"{self.kept}.json")
+        self.ended = Path(f"{self.kept}.ended")
+        self.log = Path(f"{self.kept}.log")
+        if Path(options["passwords"]).exists():  # which stays right when the password changes
+            os.environ["PGPASSFILE"] = options["passwords"]
+
+    # -- during the upgrade
+
+    def survey(self) -> dict[str, Any]:
+        """Whether the old version could follow this server, and what it would not get."""
+        databases = json.loads(self._ask(DATABASES))
+        found = {one: json.loads(self._ask(TABLES, database=one)) for one in databases.values()}
+        tables = {
+            kind: [f"{name}: {table}" for name, one in found.items() for table in one[kind]]
+            for kind in ("keyless", "hopeless", "apart")
+        }
+        problems = list(self._limits(len(databases)))
+        if any(one["timescale"] for one in found.values()):
+            problems.append("TimescaleDB makes tables by itself, which the old version would lack")
+        return {**tables, "problems": problems, "databases": databases}
+
+    def _limits(self, databases: int) -> Iterator[str]:
+        if self._ask("SELECT count(*) FROM pg_subscription") != "0":
+            yield "it has subscriptions, which both versions would read"
+        # Copying a standby takes two senders and a slot.
+        needed = int(self._ask("SELECT count(*) FROM pg_replication_slots")) + databases + 2
+        for name in ("max_replication_slots", "max_wal_senders"):
+            if int(self._ask(f"SHOW {name}")) < needed:
+                yield f"{databases} databases need {name} to be {needed} or more"
+
+    def room(self) -> dict[str, Any]:
+        """Bytes that a second copy of the data needs here, and that are free."""
+        size = int(self._ask("SELECT sum(pg_database_size(oid)) FROM pg_database"))
+        return {"needed": size + size // 10 + major.ROOM, "free": shutil.disk_usage(self.data).free}
+
+    def _before_clients(self) -> dict[str, Any]:
+        if json.loads(self._ask(DATABASES, port=major.PORT)) != self.databases:
+            raise major.Failed("databases were made or removed since the check")
+        for slot, name in self.databases.items():
+            self._ask(PUBLISH, "-v", f"slot={slot}", database=name, port=major.PORT)
+        return {**super()._before_clients(), "shared": self._ask(SHARED, port=major.PORT)}
+
+    def swap(self) -> dict[str, Any]:
+        """The slots are watched from the first moment on."""
+        self._write_note()
+        return super().swap()
+
+    def back(self) -> dict[str, Any]:
+        """An upgrade that is undone leaves no way back."""
+        self.forget()
+        return super().back()
+
+    def stay(self) -> dict[str, Any]:
+        """Put the old data aside for the follower; the member copies the new version's."""
+        if not self.kept.exists():
+            self.data.rename(self.kept)
+        self.data.mkdir(mode=0o700, exist_ok=True)
+        if not self.note.exists():
+            for slot in (self.kept / "pg_replslot").iterdir():
+                shutil.rmtree(slot)
+            # As after a crash: unlogged tables have no files on a standby, and recovery makes them.
+            (self.kept / "standby.signal").unlink(missing_ok=True)
+            self._write_note()
+        return {}
+
+    def _write_note(self) -> None:
+        """The service calls this program with these options."""
+        part = self.note.with_suffix(".part")
+        part.write_text(json.dumps(self.options), "utf-8")
+        major.flush(part)
+        part.rename(self.note)
+
+    # -- while the new version serves
+
+    def tend(self) -> dict[str, Any]:
+        """One round of the service: keep the follower going, and drop slots that are of no use."""
+        if not self.note.exists():
+            return {}
+        if self.is_source and self._serves():
+            if reason := self._why_ended():
+                self._drop_slots(reason)
+        elif self.kept.exists() and (self.ended.exists() or time.time() > self.way["until"]):
+            self.halt()
+        elif self.kept.exists():
+            self._start_follower()
+            self._subscribe()
+        return {}
+
+    def _serves(self) -> bool:
+        return self._started([self.new / "pg_isready", *self._at()]).returncode == 0
+
+    def _why_ended(self, port: str = "") -> str:
+        """Why there is no way back any more, as the source knows it; empty if there is one."""
+        if self.ended.exists():
+            return self.ended.read_text("utf-8") or "it was ended"
+        if time.time() > self.way["until"]:
+            return "its time is over"
+        if self._ask(SHARED, port=port) != self.way["shared"]:
+            return "a role, a password or a database was changed"
+        slots = json.loads(self._ask(FOLLOWING, port=port))
+        if slots["slots"] < len(self.databases):
+            return f"{self.way['source']} has lost its replication slots"
+        if slots["kept"] > shutil.disk_usage(self.data).free:
+            return "the old version fell so far behind that its WAL would have filled the disk"
+        return next(self._schema_changes(port), "")
+
+    def _schema_changes(self, port: str) -> Iterator[str]:
+        for name in self.databases.values():
+            asked = "SELECT command FROM pgstead_way_back.changes LIMIT 1"
+            if command := self._ask(asked, database=name, port=port):
+                yield f"the schema of database {name} was changed ({command})"
+
+    def _drop_slots(self, reason: str) -> None:
+        if not self.ended.exists():
+            sys.stderr.write(f"the way back has ended: {reason}\n")
+            with suppress(OSError):  # on a full disk, it is all the more urgent
+                self.ended.write_text(reason, "utf-8")
+        end = time.monotonic() + 30
+        while self._ask(f"SELECT count(*) {SLOTS}") != "0":
+            if time.monotonic() > end:
+                raise major.Failed("the slots of the way back are still in use after 30 s")
+            self._ask(f"SELECT pg_terminate_backend(active_pid) {SLOTS}")
+            with suppress(major.Failed):  # the follower may be back already
+                self._ask(f"SELECT pg_drop_replication_slot(slot_name) {SLOTS} AND NOT active")
+
+    def _start_follower(self, *, subscribing: bool = True) -> None:
+        """With settings of its own: no clients, no archive, no jobs, and little memory.
+
+        Its last start has the cluster's limits: Patroni would take over higher ones from the data.
+        """
+        if self._started([self.old / "pg_ctl", "-D", self.kept, "status"]).returncode == 0:
+            return
+        rules, workers = Path(f"{self.kept}.hba"), len(self.databases) + 2
+        rules.write_text("local all all trust\n", "utf-8")
+        settings = {
+            "hba_file": rules,
+            "ident_file": os.devnull,
+            "unix_socket_permissions": "0700",
+            "cluster_name": "way-back",
+            "archive_mode": "off",
+            "logging_collector": "off",
+            "shared_preload_libraries": "",
+            "synchronous_standby_names": "",
+            "shared_buffers": "128MB",
+            "huge_pages": "off",
+            "max_logical_replication_workers": 0,
+        }
+        limits = {
+            "max_connections": 100,
+            "max_locks_per_transaction": 1024,  # subscribing locks every table
+            "max_logical_replication_workers": workers,
+            "max_worker_processes": workers + 2,
+            "wal_retrieve_retry_interval": "1s",
+        }
+        settings.update(limits if subscribing else {})
+        options = [f"--{name}={value}" for name, value in settings.items()]
+        self._start_on(self.old, self.kept, FOLLOWER, self.log, *options)
+
+    def _subscribe(self) -> None:
+        there = self._ask("SELECT subname FROM pg_subscription", port=FOLLOWER).split()
+        for slot in self.databases.keys() - there:
+            source = major.conninfo(
+                host=self.way["address"],
+                port=self.port,
+                user=self.user,
+                dbname=self.databases[slot],
+                passfile=self.options["passwords"],
+                sslmode="verify-full",
+                sslrootcert=self.options["authority"],
+                connect_timeout="5",
+            )
+            given = ("-v", f"slot={slot}", "-v", f"source={source}")
+            self._ask(SUBSCRIBE, *given, database=self.databases[slot], port=FOLLOWER)
+
+    def halt(self) -> dict[str, Any]:
+        """Stop the follower."""
+        self._stop(self.old, self.kept)
+        return {}
+
+    def look(self) -> dict[str, Any]:
+        """The way back, and what this member knows of its condition."""
+        found: dict[str, Any] = {"way": self.way}
+        try:
+            if self.is_source:
+                found["ended"] = self._why_ended()
+                found.update(json.loads(self._ask(FOLLOWING)))
+                found["large"] = self._large_objects("", thorough=False)
+            elif self.kept.exists():
+                found["log"] = str(self.log)
+                found["large"] = self._large_objects(FOLLOWER, thorough=False)
+        except major.Failed as error:
+            found["error"] = str(error)
+        return found
+
+    def _large_objects(self, port: str, *, thorough: bool) -> dict[str, str]:
+        """A digest by database; empty where that takes long, unless it is to be `thorough`."""
+        return {
+            name: self._ask(LARGE_OBJECTS, "-v", f"thorough={thorough}", database=name, port=port)
+            for name in self.databases.values()
+        }
+
+    # -- going back
+
+    def stop_new(self) -> dict[str, Any]:
+        """A clean stop waits until the follower has confirmed everything, if it is connected."""
+        self._stop(self.new, self.data)
+        return {}
+
+    def applied(self) -> dict[str, Any]:
+        """Where the last transaction ends that the follower has on disk, by slot."""
+        return {
+            "applied": json.loads(self._ask(APPLIED, port=FOLLOWER)),
+            "large": self._large_objects(FOLLOWER, thorough=True),
+        }
+
+    def prove(self) -> dict[str, Any]:
+        """Ask the stopped source whether the follower has it all; tells how to set sequences."""
+        alone = ("--archive_mode=off", "--autovacuum=off", "--shared_preload_libraries=")
+        self._start_on(self.new, self.data, major.PORT, self.work / "start.log", *alone)
+        try:
+            if lacks := self._why_ended(major.PORT) or next(self._lacking(), ""):
+                raise major.Failed(lacks)
+            names = self.databases.values()
+            return {one: self._ask(SEQUENCES, database=one, port=major.PORT) for one in names}
+        finally:
+            self.stop_new()
+
+    def _lacking(self) -> Iterator[str]:
+        if self._ask("SELECT count(*) FROM pg_prepared_xacts", port=major.PORT) != "0":
+            yield "prepared transactions are open: commit or roll them back"
+        if self._large_objects(major.PORT, thorough=True) != self.options["large"]:
+            yield "large objects were changed"
+        for slot, name in self.databases.items():
+            given = ("-v", f"slot={slot}", "-v", f"applied={self.options['applied'][slot]}")
+            if (count := self._ask(MISSING, *given, database=name, port=major.PORT)) != "0":
+                yield f"the old version lacks {count} transactions of database {name}"
+
+    def set_sequences(self) -> dict[str, Any]:
+        """Set the follower's sequences by what `prove` told."""
+        self._start_follower()
+        for name, sql in json.loads(self.packed.read_text("utf-8")).items():
+            self._ask(f"{sql}\nCHECKPOINT", database=name, port=FOLLOWER)
+        return {}
+
+    def take_over(self) -> dict[str, Any]:
+        """Put the follower's data in its member's place; the new version's is kept beside it."""
+        if self.kept.exists():
+            self.ended.touch()
+            self.halt()
+            self._start_follower(subscribing=False)
+            for slot, name in self.databases.items():
+                self._ask(UNSUBSCRIBE, "-v", f"slot={slot}", database=name, port=FOLLOWER)
+            self.halt()
+            if self.data.exists():
+                self.data.rename(f"{self.data}{self.options['keep']}")
+            self.kept.rename(self.data)
+            major.flush(self.data.parent)
+        self.forget()
+        return {"system": self._control(self.old, self.data)["Database system identifier"]}
+
+    def give_way(self) -> dict[str, Any]:
+        """Remove the new version's data, to copy the old version's."""
+        self.forget()
+        if self._has_new():
+            self.data.rename(self.former)
+        shutil.rmtree(self.former, ignore_errors=True)
+        return {}
+
+    # -- staying with the new version
+
+    def close(self) -> dict[str, Any]:
+        """Have the source keep no more WAL, and the follower stop."""
+        if self.is_source:
+            self._drop_slots("`pgstead upgrade --finish` has begun")
+        self.ended.touch()
+        return self.halt()
+
+    def unpublish(self) -> dict[str, Any]:
+        """Leave the leader's databases as they were."""
+        for name in self._databases():
+            self._ask(UNPUBLISH, database=name)
+        return {}
+
+    def discard(self) -> dict[str, Any]:
+        """Remove the old version's data."""
+        shutil.rmtree(self.kept, ignore_errors=True)
+        return self.forget()
+
+    def forget(self) -> dict[str, Any]:
+        """Remove the note, so that the service idles, and the files beside it."""
+        for path in (self.note, *self.data.parent.glob(f"{self.kept.name}.*")):
+            path.unlink(missing_ok=True)
+        return {}
+
+
+if __name__ == "__main__":
+    raise SystemExit(major.main(WayBack, *sys.argv[1:]))

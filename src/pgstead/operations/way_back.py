@@ -1,0 +1,263 @@
+"""After a major upgrade: return to the old version of PostgreSQL, or give it up for good.
+
+The new version stops, and is then asked whether the old one has every transaction. Until it has
+said so, a failure or an interruption ends with the new version serving again; afterwards, the next
+run finishes the return.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from pgstead.clusters import patroni_steps, patroni_view, way_back
+from pgstead.clusters.asking import together
+from pgstead.clusters.full_wal import has_backups
+from pgstead.clusters.way_back import Following, WayBack
+from pgstead.engine.resource import Step
+from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
+from pgstead.operations import backup
+from pgstead.operations.major_upgrade import (
+    NEAR,
+    STOP_SECONDS,
+    Upgrade,
+    Upgraded,
+    Upgrading,
+    ignoring,
+    too_late,
+    unfinished,
+)
+from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.recording import run_steps
+from pgstead.operations.restore import follow
+from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.status import await_serving
+from pgstead.operations.stopping import Tell, nobody
+from pgstead.platforms.base import KEPT
+from pgstead.waiting import waiting_for
+
+Accept = Callable[[str, Following], bool]
+"""Asked with the name of a cluster."""
+
+
+def back(
+    file: Path, *, accept: Accept, say: Callable[[str], None], tell: Tell = nobody
+) -> Upgraded | None:
+    """Take the way back, or undo an interrupted upgrade; None if declined.
+
+    Raises `Refused` before anything stops, and `NotReady` where the new version serves again.
+    """
+    with open_session(file, command=UPGRADE) as session:
+        session.must_exist()
+        left = unfinished(session)
+        if left is not None and not left.returning:
+            if left.serving:
+                raise too_late(session, left)
+            upgrade = Upgrade(session, left, say)
+            upgrade.send()
+            upgrade.bring_back()
+            return Upgraded(upgrade.target.name, left.new, left.old, None)
+        if left is not None:
+            work = _Return(session, left, say)
+            work.send()
+            if left.kept:
+                return work.run(tell)
+            work.serve_again()
+        work, seen = _found(session, say)
+        if seen.ended:
+            raise Refused(str(seen), hint="nothing was stopped; pg_dump can carry the data back")
+        work.find_leader("go back")
+        if not accept(work.target.name, work.await_following()):
+            return None
+        work.send()
+        return work.run(tell)
+
+
+def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgraded | None:
+    """End the way back, and remove the old version's data; None if declined."""
+    with open_session(file, command=UPGRADE) as session:
+        session.must_exist()
+        session.must_be_finished("upgrade --finish")
+        work, seen = _found(session, say)
+        work.find_leader("finish its upgrade")
+        if not accept(work.target.name, seen):
+            return None
+        message, hint = "interrupted: the way back is not removed yet", "run the command again"
+        steps = work.finishing()
+        run_steps(session, UPGRADE, work.note.owner, steps, say=say, message=message, hint=hint)
+        return Upgraded(work.target.name, seen.way.old, seen.way.new, None)
+
+
+def _found(session: Session, say: Callable[[str], None]) -> tuple[_Return, Following]:
+    for target in backup.every_server(session):
+        if target.scope and (seen := way_back.look(session.platform, target.machines)):
+            way = seen.way
+            note = Upgrading(
+                target.scope.address, way.old, way.new, way.source, way=way, returning=True
+            )
+            return _Return(session, note, say), seen
+    raise Refused(
+        "no upgrade is under way, and no old version of PostgreSQL is kept",
+        hint="an upgrade keeps one with `upgrade: {fallback: 1d}` beside `version`",
+    )
+
+
+@dataclass
+class _Return(Upgrade):
+    """An upgrade in the other direction."""
+
+    sequences: str = ""
+
+    @property
+    def way(self) -> WayBack:
+        assert self.note.way is not None  # noqa: S101 - there is no return without one
+        return self.note.way
+
+    def run(self, tell: Tell) -> Upgraded:
+        """Go back, or do what is left of it."""
+        name, note = self.target.name, self.note
+        again = f"`pgstead upgrade {self.session.file} --back`"
+        try:
+            run_steps(
+                self.session,
+                UPGRADE,
+                note.owner,
+                self._steps(),
+                say=self.say,
+                message=f"interrupted: {name} is not back at PostgreSQL {note.old} yet",
+                hint=f"{again} goes on from here",
+                tell=tell,
+            )
+        except PgsteadError as error:
+            if self.note.kept:
+                raise
+            self.serve_again()
+            kind = Interrupted if isinstance(error, Interrupted) else NotReady
+            raise kind(
+                f"{name} did not go back, and serves with PostgreSQL {note.new} as before:"
+                f" {error.message}",
+                hint=f"`pgstead status` tells whether the way back is open; {again} tries again",
+            ) from error
+        self._done()
+        if has_backups(self.session.machine(self.way.follower)):
+            self._back_up()
+        return Upgraded(name, note.new, note.old, self.seconds)
+
+    def _steps(self) -> Iterator[Step]:
+        way, session = self.way, self.session
+        others = [one for one in self.everyone if one != way.follower]
+        if not self.note.kept:
+            if self.note.leader != way.source:
+                yield Step(f"switch over to {way.source}", self._switch_to_source)
+            yield Step("note what is about to be done", self._write)
+            yield Step("have nobody take over", self._pause)
+            yield Step(f"stop PostgreSQL {way.new}, and check that nothing is missing", self._stop)
+            yield Step("carry the sequences over", self._set_sequences)
+        if not self.note.converted:
+            yield Step(f"put the data of PostgreSQL {way.old} in place", self._convert)
+        self.wanted = self._built(way.old)
+        session.materials.save()
+        if not self.note.serving:
+            yield Step("have etcd forget the new version", partial(self._forget, way.follower))
+            yield Step(f"start PostgreSQL {way.old}", self._start)
+            yield Step("wait until it takes writes", self._serve)
+        yield Step("have the others copy the data", partial(follow, session, self.target, others))
+        yield Step("wait until all is whole", partial(await_serving, session, self.everyone))
+        yield Step("remove what only the upgrade needed", self.clean)
+
+    def await_following(self) -> Following:
+        """Wait until the old version has nearly everything. Raises `Refused` if it does not."""
+        seen = self._following()
+        if seen is None or not seen.is_open or seen.behind >= NEAR:
+            words = f"PostgreSQL {self.way.old} has not caught up: {seen or 'no member answers'}"
+            raise Refused(words, hint="nothing was stopped; `pgstead status` shows how far it is")
+        return seen
+
+    def _switch_to_source(self) -> None:
+        """Only the source's slots can tell what the follower lacks."""
+        names = (self.scope.members[one].name for one in (self.note.leader, self.way.source))
+        patroni_steps.switch_over(self.scope, *names)
+        await_serving(self.session, self.everyone)
+        self.find_leader("go back")
+        if self.note.leader != self.way.source:
+            raise NotReady(f"{self.way.source} did not take over")
+        self.await_following()
+
+    def _stop(self) -> None:
+        source = self.way.source
+        self._write(stopping=True)
+        self.stopped_at = time.monotonic()
+        with waiting_for(f"PostgreSQL on {source} to stop", STOP_SECONDS):
+            self._call(source, "stop_new")
+        applied = self._call(self.way.follower, "applied")
+
+        def stop(machine: str) -> None:
+            self._stop_member(machine)
+            if machine == source:
+                self.sequences = json.dumps(self._call(source, "prove", **applied))
+
+        with waiting_for(f"{source} to tell whether anything is missing", STOP_SECONDS):
+            together(stop, {one: one for one in self.everyone})
+
+    def _stop_member(self, machine: str) -> None:
+        self._call(machine, "stop_new")  # a paused Patroni would leave it running
+        stop_servers(self.session, machine, self.target.service)
+
+    def _set_sequences(self) -> None:
+        """From here on the old version's data is what counts."""
+        self._push(self.way.follower, "pack", self.sequences)
+        self._call(self.way.follower, "set_sequences")
+        self._write(kept=f"{KEPT}{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}")
+
+    def _convert(self) -> None:
+        follower = self.way.follower
+        if self.stopped_at is None:  # machines may have booted since the earlier run
+            together(self._stop_member, {one: one for one in self.everyone})
+        system = self._call(follower, "take_over", keep=self.note.kept)["system"]
+        others = {one: one for one in self.everyone if one != follower}
+        together(lambda one: self._call(one, "give_way"), others)
+        self._write(converted=system)
+
+    def _start(self) -> None:
+        self._try_writing()
+        waiting = {one: one for one in self.everyone if not self._serves(one)}
+        together(self._update, waiting)
+        self._await_leader(self.way.old)
+
+    def _back_up(self) -> None:
+        """Nothing of the follower's WAL is in the archive."""
+        self.say(f"{self.target.name} is back; take a full backup")
+        with waiting_for("a full backup", backup.LONGEST):
+            leader = backup.leading(self.target)
+            backup.call(self.session, leader, "backup", "full", seconds=backup.LONGEST)
+
+    def serve_again(self) -> None:
+        """Have the new version serve, as before the return began."""
+        self.say(f"have PostgreSQL {self.note.new} serve again")
+        everyone = {one: one for one in self.everyone}
+        if self.note.stopping:
+            self._stop_member(self.way.source)
+            together(self._stop_member, everyone)
+            self._forget(self.way.source, following=True)
+            self._write(stopping=False)
+        together(lambda one: start_servers(self.session, one, self.target.service), everyone)
+        self._resume()
+        self._end()
+
+    def finishing(self) -> Iterator[Step]:
+        """Steps that remove the way back. The machines' notes go last, for a rerun to find it."""
+
+        def unignore() -> None:
+            config = patroni_view.config(self.scope) or {}
+            patroni_steps.patch(self.scope, {"ignore_slots": ignoring(config, ()) or None})
+
+        yield Step("send what does the work", self.send)
+        yield Step(f"stop PostgreSQL {self.way.old}", partial(self._call_all, "close"))
+        yield Step("remove the publications", partial(self._call, self.note.leader, "unpublish"))
+        yield Step("have Patroni forget the slots", unignore)
+        yield Step("remove the old version's data", partial(self._call_all, "discard"))
+        yield Step("remove what only the upgrade needed", self.clean)
