@@ -1,6 +1,7 @@
 """Backups of real servers: what was dropped comes back, and nothing confirmed is missing."""
 
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -84,7 +85,7 @@ def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack) ->
     restore(stack, "--to", before)
     assert tables(stack) == {"first"}
     run(stack, "CREATE TABLE fourth (id int)")
-    restore(stack, "--to", between)
+    assert "which an earlier restore has left" in restore(stack, "--to", between)
     assert tables(stack) == {"second"}
     stack.becomes_whole()
     assert stack.plan() == {}
@@ -138,8 +139,14 @@ def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     for line in process.stderr:
         if line.startswith("recover to"):
             break
-    process.kill()
-    process.communicate()
+    process.send_signal(signal.SIGSTOP)
+    try:
+        second = stack.run("restore", str(stack.file), "--latest", "--yes", code=None)
+    finally:
+        process.kill()
+        process.communicate()
+    assert second.returncode != 0
+    assert "is locked" in second.stderr
     assert "a restore of" in stack.run("up", str(stack.file), "--yes", code=1).stderr
     way_on = f"`pgstead restore {stack.file}` finishes it"
     assert any(way_on in one for one in stack.status()["problems"])
@@ -194,6 +201,7 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     try:
         (tried,) = stack.json("backup", str(stack.file), "--verify", code=1)
         assert not tried["verified"]["ok"]
+        assert f"base/{damaged.parent.name}/{damaged.stem}" in tried["verified"]["said"]
         assert any("could not be restored" in one for one in stack.status()["problems"])
     finally:
         damaged.write_bytes(whole)

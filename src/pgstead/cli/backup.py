@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -16,6 +17,7 @@ from pgstead.cli.arguments import (
     StackFile,
     Yes,
     at_most,
+    find_file,
     moment_of,
     split_file,
 )
@@ -48,7 +50,9 @@ def add(app: typer.Typer) -> None:
 
 
 def backup(
-    file: StackFile = DEFAULT_FILE,
+    words: Annotated[
+        list[str] | None, typer.Argument(metavar="[verify] [FILE]", hidden=True)
+    ] = None,
     *,
     full: Annotated[bool, typer.Option("--full", help="Copy everything, not the changes.")] = False,
     verify: Annotated[
@@ -64,11 +68,24 @@ def backup(
 ) -> int:
     """Take a backup now, or check the newest one.
 
+    `pgstead backup verify` is the same as --verify. It counts the rows of the copy, and tells how
+    long the recovery took and what it would have lost.
+
     Backups are also taken, and checked, on the schedule of `backup` in the stack file.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations import backup as operation  # noqa: PLC0415
 
+    files = list(words or ())
+    if "verify" in files:
+        files.remove("verify")
+        verify = True
+    if len(files) > 1:
+        raise SpecError(
+            f"expected [verify] [FILE], but got: {' '.join(words or ())}",
+            hint="run the command with --help",
+        )
+    file = find_file(Path(files[0]) if files else None)
     with telling():
         takes = full or not verify
         taken = operation.backup(file, server, full=full, say=say, tell=stopping) if takes else ()
@@ -203,32 +220,51 @@ def restore(
         elif preview and not _look(file, wanted, given=given, yes=yes):
             done = ()
         else:
-            done = _in_place(file, wanted if given else None, latest=latest, yes=yes or preview)
+            done = _in_place(file, wanted if given else None, yes=yes or preview)
     _show_restored(done, form)
 
 
-def _in_place(
-    file: Path, wanted: Wanted | None, *, latest: bool, yes: bool
-) -> tuple[Restored, ...]:
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
-    from pgstead.operations import restore_elsewhere  # noqa: PLC0415
+def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored, ...]:
+    from pgstead.operations import restore_elsewhere  # noqa: PLC0415 - start-up time
     from pgstead.operations.restore import restore as run  # noqa: PLC0415
 
     if wanted is None and restore_elsewhere.is_filling(file):
         return restore_elsewhere.finish(file, _talk())
 
     def accept(planned: Restoring) -> bool:
-        err().print(
-            f"Restore {planned.target} to {planned.goal}: PostgreSQL stops, {_size(planned.size)}"
-            f" are restored from the backup of {shown(planned.backup_end)}, then WAL is replayed.",
-            markup=False,
-        )
-        lost = "Nothing that was archived is lost." if latest else "What came later is gone then."
-        kept = " The former data is kept beside it." if planned.keep else ""
-        return confirm(f"{lost}{kept} Go on?", yes=yes)
+        _show_plan(planned, keeps=bool(planned.keep))
+        return confirm("Go on?", yes=yes)
 
     done = run(file, wanted, accept=accept, say=say, tell=stopping)
     return (done,) if done else ()
+
+
+def _show_plan(planned: Restoring, *, keeps: bool) -> None:
+    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+
+    left = "" if planned.timeline == "latest" else ", which an earlier restore has left"
+    if since := planned.moment or planned.point_made:
+        lost = f"what was written in the last {_span(time.time() - since)}, since {shown(since)}"
+    elif planned.point is not None:
+        lost = "what was written after that point"
+    else:
+        lost = "nothing that is archived; a leader that runs archives its last writes first"
+    for line in (
+        f"Restore {planned.target} to {planned.goal}:",
+        f"  backup    {planned.backup} of {shown(planned.backup_end)}, {_size(planned.size)}",
+        f"  timeline  {planned.timeline_number}{left}; up to {_size(planned.wal)} of archived WAL",
+        f"  takes     about {_span(planned.seconds)}; PostgreSQL is stopped meanwhile",
+        f"  lost      {lost}",
+        f"  old data  {'kept beside the new data' if keeps else 'deleted'}",
+    ):
+        err().print(line, markup=False, soft_wrap=True)
+
+
+def _span(seconds: float) -> str:
+    for unit, length in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{max(seconds, 1):.0f} s"
 
 
 def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
@@ -244,6 +280,7 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
         out().print(f"psql '{uri}'", markup=False, soft_wrap=True)
         sys.stdout.flush()
         if sys.stdin.isatty():
+            _show_plan(planned, keeps=not wanted.overwrite)
             return confirm(f"Take {planned.target} back to this moment?", yes=False)
         err().print("It is removed once standard input ends.")
         sys.stdin.read()
@@ -262,7 +299,9 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
     def accept(planned: Restoring, new: Path) -> bool:
         err().print(
             f"Make a new stack, {new}, with the data of {planned.target} at {planned.goal}:"
-            f" {_size(planned.size)} from the backup of {shown(planned.backup_end)}, then WAL.",
+            f" {_size(planned.size)} from the backup of {shown(planned.backup_end)}, then WAL of"
+            f" timeline {planned.timeline_number}. That takes about {_span(planned.seconds)} once"
+            " its machines are there.",
             markup=False,
         )
         return confirm(f"{planned.target} goes on as it is. Go on?", yes=yes)

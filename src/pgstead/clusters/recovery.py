@@ -17,6 +17,12 @@ FAILOVER = "no recovery target specified"
 UNREADABLE = 99
 """pgBackRest's status of a repository that gives errors."""
 
+REPLAYED = 32 * 2**20
+"""Bytes of WAL that a recovery fetches and replays in a second, as a rule of thumb."""
+
+RESTARTS = 15.0
+"""Seconds to stop the servers and to start them again."""
+
 WHAT_CAN = "`pgstead backups` shows what can be restored"
 
 
@@ -80,10 +86,16 @@ class Hole:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """What to restore, and the timeline to follow from there, as PostgreSQL takes it."""
+    """What to restore, and the timeline to follow from there, as PostgreSQL takes it.
+
+    `number` is that timeline's. At most `wal` bytes are replayed, and all takes about `seconds`.
+    """
 
     backup: TakenBackup
     timeline: str
+    number: int
+    wal: int
+    seconds: float
 
 
 def choose(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], moment: float) -> Choice:
@@ -107,10 +119,16 @@ def choose(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], moment: 
                 hint=WHAT_CAN,
             )
     best = max(usable, key=lambda one: one.end)
-    if line is known[-1]:
-        return Choice(best, "latest")
     # PostgreSQL finds a timeline by its history file, and the backup's own may have none.
-    return Choice(best, "current" if line.number == best.timeline else str(line.number))
+    name = "current" if line.number == best.timeline else str(line.number)
+    archived = (*line.left.values(), *(row.end for row in line.archived), best.position)
+    later = (one.position for one in taken if _leads_to(one, line) and one.end > moment)
+    wal = max(0, min(later, default=max(archived)) - (best.first or best.position))
+    # Files come back about as fast as they were saved, by the full backup and those after it.
+    full = max((one.end for one in taken if one.kind == "full" and one.end <= best.end), default=0)
+    copying = sum(one.end - one.begin for one in taken if full <= one.end <= best.end)
+    seconds = copying + wal / REPLAYED + RESTARTS
+    return Choice(best, "latest" if line is known[-1] else name, line.number, wal, seconds)
 
 
 def _known(taken: Sequence[TakenBackup], timelines: Iterable[Timeline]) -> list[Timeline]:
@@ -184,12 +202,19 @@ def _leads_to(backup: TakenBackup, line: Timeline) -> bool:
 def parse_backups(text: str) -> tuple[TakenBackup, ...]:
     """The backups in what `pgbackrest info` says, the oldest first.
 
-    Raises `NotReady` if it could not read the repository.
+    Raises `NotReady` if it could not read the repository, `Refused` if that is another cluster's.
     """
     stanzas = json.loads(text or "[]")
     for status in (repository["status"] for one in stanzas for repository in one["repo"]):
         if status["code"] == UNREADABLE:
-            raise NotReady(f"the repository cannot be read: {status['message']}")
+            raise NotReady(f"the repository cannot be read: {_unreadable(status['message'])}")
+    for stanza in stanzas:  # each is named after its cluster's identifier
+        if others := {str(one["system-id"]) for one in stanza.get("db", ())} - {stanza.get("name")}:
+            raise Refused(
+                f"the repository holds the backups of another cluster ({min(others)})"
+                f" where those of this one ({stanza['name']}) belong",
+                hint="move them away, or name another repository; they are never overwritten",
+            )
     return tuple(
         TakenBackup(
             label=one["label"],
@@ -206,6 +231,13 @@ def parse_backups(text: str) -> tuple[TakenBackup, ...]:
         for one in stanza["backup"]
         if not one.get("error") and one["archive"]["stop"]
     )
+
+
+def _unreadable(said: str) -> str:
+    """With a wrong key, pgBackRest quotes the noise that it has decrypted."""
+    if "CryptoError" in said or "FormatError" in said:
+        return "it is encrypted with another key than this stack's, or its backup.info is damaged"
+    return said
 
 
 def parse_timelines(text: str) -> tuple[Timeline, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -35,6 +36,7 @@ from pgstead.operations.etcd_backup import Snapshots
 from pgstead.operations.session import Session, StackView, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.platforms.local.files import write_file
+from pgstead.run import Finished
 from pgstead.spec.backup import Backup, seconds
 from pgstead.waiting import waiting_for
 
@@ -75,11 +77,21 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """The last backup that was restored to try it: when, whether it was whole, what was seen."""
+    """The last backup that was restored to try it: when, whether it was whole, what was seen.
+
+    The copy took writes after `recovery_seconds`. It then lacked `lost_commits` of the leader's,
+    those of the last `lost_seconds`. None is what was not measured.
+    """
 
     at: float
     ok: bool
     said: str
+    recovery_seconds: int | None = None
+    lost_commits: int | None = None
+    lost_seconds: int | None = None
+    databases: int | None = None
+    tables: int | None = None
+    rows: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,10 +182,16 @@ def call(session: StackView, machine: str, *words: str, seconds: float = 120.0) 
     """What the machine's script of that verb says. Raises `NotReady` with why it failed."""
     done = session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), *words), timeout=seconds)
     if done.code != 0:
-        lines = [line for line in (done.stderr or done.stdout).splitlines() if line.strip()]
-        said = "; ".join(line.strip() for line in lines[-3:]) or f"exit code {done.code}"
-        raise NotReady(f"{machine}: {said}")
+        raise _failure(machine, done)
     return done.stdout
+
+
+def _failure(machine: str, done: Finished) -> NotReady:
+    lines = [line.strip() for line in (done.stderr or done.stdout).splitlines() if line.strip()]
+    # pgBackRest's error may be followed by many hints.
+    errors = [line for line in lines[:-3] if "ERROR: " in line]
+    said = "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.code}"
+    return NotReady(f"{machine}: {said}")
 
 
 def backup(
@@ -382,7 +400,17 @@ def _verified(session: StackView, machine: str) -> Verified | None:
     head, _, said = (text or "").partition("\n")
     words = head.split()
     said = said.strip() or "it gave no reason"
-    return Verified(float(words[1]), words[0] == "0", said) if words else None
+    figures = {"lost_commits": 0, "lost_seconds": 0} if "lacks no commit" in said else {}
+    for found in _FIGURES.finditer(said):
+        figures |= {name: int(value) for name, value in found.groupdict().items() if value}
+    return Verified(float(words[1]), words[0] == "0", said, **figures) if words else None
+
+
+_FIGURES = re.compile(
+    r"ready after (?P<recovery_seconds>\d+) s"
+    r"|lacks (?P<lost_commits>\d+) commits? of the last (?P<lost_seconds>\d+) s"
+    r"|has (?P<rows>\d+) rows? in (?P<tables>\d+) tables? of (?P<databases>\d+) database"
+)
 
 
 def verify(
@@ -390,7 +418,7 @@ def verify(
 ) -> tuple[Backups, ...]:
     """Restore the newest backup beside the leader's data, check every page and index, remove it.
 
-    The result says whether it was whole.
+    The result says whether it was whole. Raises `NotReady` if the check could not begin.
     """
     return _on_each(
         file,
@@ -407,7 +435,10 @@ def _tried(session: Session, target: Target, *, say: Callable[[str], None]) -> B
     machine = leading(target)
     say(f"{target.name}: restoring the newest backup beside the data of {machine}")
     with waiting_for(f"the copy of {target.name} to be checked", LONGEST):
-        session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), "verify"), timeout=LONGEST)
+        words = ("/bin/sh", path(SCRIPT), "verify")
+        done = session.platform.reach(machine).run(words, timeout=LONGEST)
+    if done.code != 0 and not done.stdout.strip():  # what is noted is an earlier check's result
+        raise _failure(machine, done)
     return look(session, target)
 
 

@@ -77,7 +77,8 @@ class Restoring:
     overwritten. `recovered` tells that the data is there, and only the others have to follow.
     Where another cluster's data comes here, `system` is its identifier; if it is another stack's,
     `origin` is that stack's file and the target's name there. `folder` is where its backups were
-    found, if they have to be brought here first.
+    found, if they have to be brought here first. For the user: `timeline_number`, the most `wal`
+    to replay, about how many `seconds` it takes, and `point_made`, the time of the restore point.
     """
 
     target: str
@@ -93,6 +94,10 @@ class Restoring:
     system: str | None = None
     origin: tuple[str, str] | None = None
     folder: str | None = None
+    timeline_number: int = 0
+    wal: int = 0
+    seconds: float = 0.0
+    point_made: float | None = None
 
     @property
     def goal(self) -> str:
@@ -190,6 +195,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     if not taken:
         raise Refused(f"{target.name} has no backup yet", hint="`pgstead backup` takes one")
     moment = now if wanted.moment is None else wanted.moment
+    known = None
     if wanted.point is not None:
         known = points(session).get(f"{target.name}/{wanted.point}")
         if known is None and before is None:
@@ -211,6 +217,10 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         keep=before.keep if before else "" if wanted.overwrite else stamp(),
         system=before.system if before else None,
         origin=before.origin if before else None,
+        timeline_number=choice.number,
+        wal=choice.wal,
+        seconds=choice.seconds,
+        point_made=known,
     )
 
 
@@ -277,21 +287,44 @@ def flush(session: Session, target: Target, planned: Restoring | Wanted) -> None
     """As far as a server still takes writes: the last minutes may be what is wanted.
 
     Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
-    lack rows without a word.
+    lack rows without a word. Raises `Refused` for a moment that the archive does not reach.
     """
+    flushed = _flushed(session, target, planned)
+    if isinstance(planned, Restoring) and not (flushed and planned.timeline == "latest"):
+        _check_reached(session, planned)
+
+
+def _flushed(session: Session, target: Target, planned: Restoring | Wanted) -> bool:
     try:
         machine = leading(target)
     except NotReady:  # nobody writes
-        return
+        return False
     try:
         with waiting_for("the last WAL to be archived", FLUSHED):
-            call(session, machine, "flush", seconds=FLUSHED)
+            return bool(call(session, machine, "flush", seconds=FLUSHED).strip())
     except NotReady as error:
         if planned.moment is None and planned.point is None:
             raise NotReady(
                 f"the last writes cannot be archived, so nothing was stopped: {error.message}",
                 hint="`pgstead backups` shows what waits; run the command again once it is done",
             ) from error
+    return False
+
+
+def _check_reached(session: Session, planned: Restoring) -> None:
+    """PostgreSQL knows that it has reached a moment only by a commit that comes after it."""
+    if planned.moment is None or session.restoring.exists():  # the servers are stopped already
+        return
+    try:
+        last = float(call(session, planned.machine, "committed", str(planned.timeline_number)))
+    except (NotReady, ValueError):  # the recovery will tell
+        return
+    if 0 < last <= planned.moment:
+        raise Refused(
+            f"{planned.goal} is after the last archived commit of timeline"
+            f" {planned.timeline_number}, which is from {shown(last)}",
+            hint="nothing was stopped; give an earlier time, or --latest",
+        )
 
 
 def _stop(session: Session, target: Target, others: list[str]) -> None:
