@@ -185,7 +185,7 @@ def restore(
             "--from",
             metavar="REPOSITORY",
             help="Bring back a stack whose machines and state are lost, from the folder of its"
-            " backups, or s3://BUCKET.",
+            " backups, s3://BUCKET or sftp://HOST.",
         ),
     ] = None,
     passphrase_file: PassphraseFile = None,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,11 +17,12 @@ from pgstead.engine.snapshot import take_snapshot
 from pgstead.engine.vault import Vault
 from pgstead.errors import MissingSoftware, PgsteadError, SpecError, StateError
 from pgstead.machine import File
+from pgstead.modules.parts import sftp as ssh
 from pgstead.modules.parts.pgbackrest import NOTES, STATE, reading
 from pgstead.operations.backup import Target, call, leading, servers
 from pgstead.operations.session import RECOVERY, Session, open_session
 from pgstead.platforms.local.files import read_file, write_file
-from pgstead.run import run
+from pgstead.run import run, tail
 from pgstead.spec.stack import Stack
 
 STORED = "stored-state"
@@ -99,9 +101,13 @@ def passphrase(file: Path) -> str:
 def fetch(stack: Stack, place: str, target: Path) -> Path | None:
     """Copy the newest stored state of that stack from a repository to `target`.
 
-    `place` is a folder, or `s3://` and the stack file's bucket. Gives the folder that the state was
-    in; None for a bucket. Raises `StateError` if there is none, `SpecError` for another bucket.
+    `place` is a folder, `s3://` and the stack file's bucket, or `sftp://` and its server. Gives the
+    folder that the state was in; None for the others. Raises `StateError` if there is none,
+    `SpecError` for another bucket or server.
     """
+    if place.startswith("sftp://"):
+        _fetch_by_sftp(stack, place, target)
+        return None
     if place.startswith("s3://"):
         _fetch_from_bucket(stack, place, target)
         return None
@@ -117,8 +123,50 @@ def fetch(stack: Stack, place: str, target: Path) -> Path | None:
 
 def _in_folder(stack: Stack, folder: Path) -> Iterator[Path]:
     """The folder may be the stack's own, the repository, or what the local platform keeps it in."""
-    for pattern in ("", "backups/", f"{stack.name}-*/", f"{stack.name}-*/backups/"):
-        yield from (one for one in folder.glob(f"{pattern}{STATE}") if one.is_file())
+    for own in (folder, *(one for one in folder.glob("*") if _is_own(stack, one.name))):
+        for pattern in (STATE, f"backups/{STATE}"):
+            yield from (one for one in own.glob(pattern) if one.is_file())
+
+
+def _is_own(stack: Stack, folder: str) -> bool:
+    """Whether it is called NAME-ID: `shop-yesterday` may share a repository with `shop`."""
+    return re.fullmatch(rf"{re.escape(stack.name)}-[^-/\"]+", folder) is not None
+
+
+def _fetch_by_sftp(stack: Stack, place: str, target: Path) -> None:
+    sftp = stack.backup.sftp if stack.backup else None
+    if sftp is None or place.removeprefix("sftp://").rstrip("/") != sftp.host:
+        raise SpecError(
+            f"{place} is not the stack file's SFTP server",
+            hint="give `sftp://` and the host of backup.repository.sftp, without user or path",
+        )
+    with tempfile.TemporaryDirectory() as made:
+        folder = Path(made)
+        for name, text in ssh.sftp_texts(sftp, made).items():
+            write_file(folder / name, text)
+
+        def ask(*commands: str) -> str:
+            words = ("sftp", "-F", ssh.CONFIGURATION, "-b", "-", "repository")
+            lines = "".join(f"@{one}\n" for one in (f"cd {sftp.path}", *commands))
+            try:
+                done = run(words, stdin=lines, cwd=folder, timeout=120.0, check=False)
+            except MissingSoftware as error:
+                hint = "apt-get install openssh-client"
+                raise MissingSoftware(error.message, hint=hint) from None
+            if done.code != 0:
+                raise StateError(
+                    f"cannot read {sftp.path} on {sftp.host}: {tail(done.stderr, 3)}",
+                    hint="check backup.repository.sftp in the stack file",
+                )
+            return done.stdout
+
+        listed = ask(f"-ls -1 {stack.name}-*/{STATE}").split()
+        names = [one for line in listed if _is_own(stack, one := line.removesuffix(f"/{STATE}"))]
+        if not names:
+            raise _missing(stack, place)
+        ask(*(f'get -p "{name}/{STATE}" {number}.{STATE}' for number, name in enumerate(names)))
+        newest = max(folder.glob(f"*.{STATE}"), key=lambda one: one.stat().st_mtime)
+        target.write_bytes(newest.read_bytes())
 
 
 def _fetch_from_bucket(stack: Stack, place: str, target: Path) -> None:
@@ -141,7 +189,7 @@ def _fetch_from_bucket(stack: Stack, place: str, target: Path) -> None:
             there = json.loads(ask("--output=json", "repo-ls"))
             found: dict[str, float] = {}
             for name in there:
-                if name.startswith(f"{stack.name}-"):
+                if _is_own(stack, name):
                     inside = json.loads(ask("--output=json", "repo-ls", name))
                     if STATE in inside:
                         found[name] = inside[STATE]["time"]
@@ -156,5 +204,5 @@ def _fetch_from_bucket(stack: Stack, place: str, target: Path) -> None:
 def _missing(stack: Stack, place: str) -> StateError:
     return StateError(
         f"no state of a stack called {stack.name} is stored in {place}",
-        hint="name the folder of the repository, or `s3://` and its bucket",
+        hint="name the folder of the repository, `s3://` and its bucket, or `sftp://` and its host",
     )

@@ -6,12 +6,13 @@ import re
 from typing import Annotated, Literal
 from urllib.parse import SplitResult, urlsplit
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field, SecretStr, model_validator
 
-from pgstead.spec.models import Duration, Line, Location, Model, Problems, Secret, Text
+from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
 from pgstead.timings import table
 
 MINUTE, DAY = 60, 24 * 3600
+SSH_PORT = 22
 
 
 def seconds(duration: str) -> int:
@@ -94,8 +95,61 @@ class S3(Model):
         return _server(self.endpoint)
 
 
+_HOST_KEY = re.compile(
+    r"^[ \t]*(?:[^#@\s]\S* +)?((?:ssh|ecdsa)-\S+ AAAA[A-Za-z0-9+/]+=*)(?!\S)", re.MULTILINE
+)
+"""In a `.pub` file, or after a host's name as in `known_hosts`."""
+
+_PLAIN_OPENSSH = "b3BlbnNzaC1rZXktdjEAAAAABG5vbmU"
+"""How a key of OpenSSH's begins whose cipher is `none` (PROTOCOL.key)."""
+
+
+def _host_keys(text: str) -> str:
+    if not _HOST_KEY.search(text):
+        raise ValueError("must be the server's public keys, as `ssh-keyscan HOST` prints them")
+    return text
+
+
+def _private_key(key: SecretStr) -> SecretStr:
+    text = key.get_secret_value()
+    if "PRIVATE KEY-----" not in text:
+        raise ValueError("must be the private key itself, e.g. ${file:backup-key}")
+    if "ENCRYPTED" in text or ("BEGIN OPENSSH" in text and _PLAIN_OPENSSH not in text):
+        raise ValueError("must have no passphrase: the servers log in by themselves")
+    return key
+
+
+def _remote_folder(value: str) -> str:
+    if not re.fullmatch(r"(/(?!\.\.?(/|$))[\w.@+-]+)+/?|/", value):
+        raise ValueError("must be a whole path of letters, digits and ._@+-, e.g. /srv/backups")
+    return value
+
+
+class Sftp(Model):
+    """A folder on an SFTP server."""
+
+    host: Host = Field(description="The server's name or address.")
+    port: Port = Field(SSH_PORT, description="Its port.")
+    user: Annotated[Line, Field(pattern=r"^\w[\w.@-]*$")] = Field(description="Who logs in.")
+    private_key: Annotated[Secret, AfterValidator(_private_key)] = Field(
+        description="The user's key, without a passphrase; best as ${file:PATH}."
+    )
+    host_keys: Annotated[Text, AfterValidator(_host_keys)] = Field(
+        description="All public keys of the server, as `ssh-keyscan HOST` prints them. A server "
+        "with another key is refused."
+    )
+    path: Annotated[Line, AfterValidator(_remote_folder)] = Field(
+        description="The folder on the server below which each stack has its own."
+    )
+
+    @property
+    def known(self) -> list[str]:
+        """The server's keys, each as its type and its content."""
+        return sorted(set(_HOST_KEY.findall(self.host_keys)))
+
+
 class Repository(Model):
-    """Where backups and archived WAL are kept: a folder, or a bucket."""
+    """Where backups and archived WAL are kept: a folder, a bucket, or an SFTP server."""
 
     folder: Location | None = Field(
         None,
@@ -103,16 +157,21 @@ class Repository(Model):
         "mount, and that the user postgres may write to.",
     )
     s3: S3 | None = Field(None, description="A bucket of S3, or of what speaks its language.")
+    sftp: Sftp | None = Field(
+        None, description="A folder on an SFTP server; needs pgBackRest 2.48 or newer."
+    )
 
     @model_validator(mode="after")
     def _one(self) -> Repository:
-        if (self.folder is None) == (self.s3 is None):
-            raise Problems([((), "must have one of folder and s3")])
+        if sum(one is not None for one in (self.folder, self.s3, self.sftp)) != 1:
+            raise Problems([((), "must have one of folder, s3 and sftp")])
         return self
 
     @property
     def path(self) -> str:
         """The path in the repository below which each stack has its own."""
+        if self.sftp:
+            return self.sftp.path.rstrip("/")
         return self.s3.prefix.rstrip("/") if self.s3 else str(self.folder)
 
 
@@ -141,6 +200,11 @@ class Backup(Model):
         description="MiB of WAL that may wait on each server while the repository is away. Beyond "
         "it WAL is dropped rather than the disk filled, and a full backup follows.",
     )
+
+    @property
+    def sftp(self) -> Sftp | None:
+        """The repository, if it is on an SFTP server."""
+        return self.repository.sftp if self.repository else None
 
     @model_validator(mode="after")
     def _covers(self) -> Backup:

@@ -10,6 +10,7 @@ from pgstead.machine import Directory, File, OnChange, Package, Service, Softwar
 from pgstead.membership import EtcdAccess, EtcdMember, administrator
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.etcd_server.machine import DATA, TLS
+from pgstead.modules.parts import sftp as ssh
 from pgstead.modules.parts.bucket import address, curl_files, listing
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script
 from pgstead.spec.backup import MINUTE, seconds
@@ -35,8 +36,10 @@ def snapshot_software(
     login, settings = administrator(access), context.backups.settings
     s3 = settings.repository.s3 if settings.repository else None
     place = _place(context.backups, member.cluster)
+    sftp = settings.sftp
+    packages = ("openssl", *(["curl"] if s3 else []), *(["openssh-client"] if sftp else []))
     return Software(
-        packages=tuple(map(Package, ("openssl", *(["curl"] if s3 else [])))) if install else (),
+        packages=tuple(map(Package, packages)) if install else (),
         directories=(
             *folders(),
             Directory(CONFIGURATION, mode=0o700, owner="etcd"),
@@ -46,6 +49,7 @@ def snapshot_software(
             _secret("passphrase", f"{context.materials.password('backup')}\n"),
             *([_secret("login", f"{login[0]}:{login[1]}\n")] if login else []),
             *(curl_files(s3, f"{CONFIGURATION}/s3", owner="etcd") if s3 else ()),
+            *(ssh.sftp_files(sftp, CONFIGURATION, owner="etcd") if sftp else ()),
             script(
                 "pgstead.modules.etcd_server",
                 "etcd-backup.j2",
@@ -54,6 +58,7 @@ def snapshot_software(
                 place=address(s3, place) if s3 else place,
                 bucket=listing(s3, place) if s3 else None,
                 s3=path(f"{CONFIGURATION}/s3"),
+                sftp=path(f"{CONFIGURATION}/{ssh.CONFIGURATION}") if sftp else None,
                 passphrase=path(f"{CONFIGURATION}/passphrase"),
                 login=path(f"{CONFIGURATION}/login") if login else None,
                 control=member.control,

@@ -10,6 +10,7 @@ from pathlib import Path
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
+    Command,
     Directory,
     File,
     OnChange,
@@ -21,20 +22,23 @@ from pgstead.machine import (
     path,
 )
 from pgstead.modules.base import Backups, Context
+from pgstead.modules.parts import sftp as ssh
 from pgstead.modules.parts.bucket import address, curl_files
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script, word
 from pgstead.render import render
-from pgstead.spec.backup import DAY, S3, Backup, seconds
+from pgstead.spec.backup import DAY, S3, Backup, Sftp, seconds
 from pgstead.spec.source import TreePath
 
 __all__ = [
     "ARCHIVING",
     "CONFIGURATION",
+    "NEWER",
     "NOTES",
     "SCRIPT",
     "SERVICE",
     "STATE",
+    "WITH_SFTP",
     "Server",
     "archive_command",
     "backup_software",
@@ -43,6 +47,7 @@ __all__ = [
     "passfile",
     "reading",
     "restore_command",
+    "too_old",
 ]
 
 PACKAGE = "pgstead.modules.parts"
@@ -52,10 +57,11 @@ SCRIPT = f"{FOLDER}/pgbackrest"
 SERVICE = "backup"
 """Takes the backups that are due."""
 
-CONFIGURATION = "/etc/pgbackrest/pgbackrest.conf"
-PASSWORDS = "/etc/pgbackrest/pgpass"
-AUTHORITY = "/etc/pgbackrest/ca.crt"
-CURL = "/etc/pgbackrest/curl"
+SETTINGS = "/etc/pgbackrest"
+CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
+PASSWORDS = f"{SETTINGS}/pgpass"
+AUTHORITY = f"{SETTINGS}/ca.crt"
+CURL = f"{SETTINGS}/curl"
 HOME = "/var/lib/pgbackrest"
 NOTES = f"{HOME}/notes"
 """What the script leaves for pgstead: `failed`, `hole`, `verified`."""
@@ -65,6 +71,11 @@ STATE = "state"
 
 ARCHIVING = {"archive_mode": "always", "archive_timeout": "60s"}
 """PostgreSQL's parameters. A standby keeps what the leader has not archived yet."""
+
+WITH_SFTP = "2.48"
+"""SFTP came with 2.46, and the check of a server's keys against a list with 2.48."""
+
+NEWER = "install pgbackrest from Debian 13 or PostgreSQL's apt repository, or use a folder or S3"
 
 PAUSE = 30
 """Seconds between two looks at what is due."""
@@ -97,6 +108,11 @@ def check_parameters(context: Context, names: Iterable[str], place: TreePath) ->
 _ARCHIVES = frozenset({"archive_mode", "archive_command", "archive_library", "restore_command"})
 
 
+def too_old(version: str) -> str:
+    """Why that version cannot keep backups on an SFTP server."""
+    return f"pgBackRest {version} is too old for an SFTP repository, {WITH_SFTP} or newer is needed"
+
+
 def archive_command() -> str:
     """The command with which PostgreSQL archives a WAL file."""
     return f"/bin/sh {word(path(SCRIPT))} push %p"
@@ -118,19 +134,25 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
         return Software()
     settings = context.backups.settings
     s3 = settings.repository.s3 if settings.repository else None
-    packages = ("pgbackrest", *(["curl"] if s3 else []))
+    sftp = settings.sftp
+    packages = ("pgbackrest", *(["curl"] if s3 else []), *(["openssh-client"] if sftp else []))
+    check = Command(
+        "pgbackrest-has-sftp", call("pgbackrest", "has_sftp"), f"{NOTES}/has-sftp", user="postgres"
+    )
     return Software(
         packages=tuple(map(Package, packages)) if install else (),
         directories=(
             *folders(),
-            Directory("/etc/pgbackrest", mode=0o750, owner="postgres"),
+            Directory(SETTINGS, mode=0o750, owner="postgres"),
             *(Directory(f"{HOME}{one}", mode=0o750, owner="postgres") for one in _FOLDERS),
         ),
         files=(
             *_configuration(context, server, settings),
             *(curl_files(s3, CURL, owner="postgres") if s3 else ()),
+            *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
             _script(server, context.backups, s3),
         ),
+        setup=(check,) if sftp else (),
         services=(
             Service(SERVICE, call("pgbackrest", "schedule"), user="postgres", stop_seconds=20),
         ),
@@ -148,7 +170,11 @@ def _configuration(context: Context, server: Server, settings: Backup) -> Iterat
     text = render(
         PACKAGE,
         "pgbackrest.conf.j2",
-        repository=[("path", place), *(_s3(s3) if s3 else ())],
+        repository=[
+            ("path", place),
+            *(_s3(s3) if s3 else ()),
+            *(_sftp(settings.sftp) if settings.sftp else ()),
+        ],
         passphrase=context.materials.password("backup"),
         days=ceil(seconds(settings.keep) / DAY),
         spool=path(f"{HOME}/spool"),
@@ -184,6 +210,18 @@ def _s3(s3: S3) -> Iterator[tuple[str, str]]:
         yield "storage-ca-file", path(AUTHORITY)
 
 
+def _sftp(sftp: Sftp) -> Iterator[tuple[str, str]]:
+    yield "type", "sftp"
+    yield "sftp-host", sftp.host
+    yield "sftp-host-port", str(sftp.port)
+    yield "sftp-host-user", sftp.user
+    yield "sftp-private-key-file", path(f"{SETTINGS}/{ssh.KEY}")
+    yield "sftp-known-host", path(f"{SETTINGS}/{ssh.HOSTS}")
+    yield "sftp-host-key-check-type", "strict"
+    yield "sftp-host-key-hash-type", "sha256"
+    yield "bundle", "y"  # each file takes several round trips, and most of PostgreSQL's are small
+
+
 def reading(s3: S3, folder: Path) -> str:
     """A configuration for this computer, to read what is in a bucket without a passphrase."""
     authority = folder / "ca.crt"
@@ -212,6 +250,9 @@ def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
         cluster=server.cluster,
         bucket=address(s3, backups.place) if s3 else None,
         curl=path(CURL),
+        sftp=path(f"{SETTINGS}/{ssh.CONFIGURATION}") if settings.sftp else None,
+        with_sftp=WITH_SFTP,
+        too_old=f"{too_old('$found')}: {NEWER}",
         programs=directory_of("postgresql"),
         pgbackrest=binary("pgbackrest"),
         push=archive_command(),

@@ -1,0 +1,46 @@
+"""Single files on an SFTP server, by OpenSSH; backups of PostgreSQL go there by pgBackRest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pgstead.machine import File, OnChange, path
+from pgstead.modules.parts.model import reveal
+from pgstead.spec.backup import SSH_PORT, Sftp
+
+__all__ = ["CONFIGURATION", "HOSTS", "KEY", "sftp_files", "sftp_texts"]
+
+CONFIGURATION, KEY, HOSTS = "sftp", "sftp-key", "sftp-hosts"
+
+
+def sftp_files(sftp: Sftp, folder: str, *, owner: str) -> Iterator[File]:
+    """What a machine needs in that folder to log in."""
+    for name, text in sftp_texts(sftp, path(folder)).items():
+        place = f"{folder}/{name}"
+        yield File(place, text, mode=0o600, owner=owner, secret=True, on_change=OnChange.RELOAD)
+
+
+def sftp_texts(sftp: Sftp, folder: str) -> dict[str, str]:
+    """The same by name. Only the stack file's keys count, none of the user's or the system's."""
+    options = {
+        "HostName": sftp.host,
+        "Port": sftp.port,
+        "User": sftp.user,
+        "IdentityFile": f'"{folder}/{KEY}"',
+        "IdentitiesOnly": "yes",
+        "IdentityAgent": "none",
+        "UserKnownHostsFile": f'"{folder}/{HOSTS}"',
+        "GlobalKnownHostsFile": "/dev/null",
+        "StrictHostKeyChecking": "yes",
+        "UpdateHostKeys": "no",
+        "BatchMode": "yes",
+        "ConnectTimeout": 10,
+        "ServerAliveInterval": 5,
+        "LogLevel": "ERROR",
+    }
+    host = sftp.host if sftp.port == SSH_PORT else f"[{sftp.host}]:{sftp.port}"
+    return {
+        CONFIGURATION: "".join(f"{name} {value}\n" for name, value in options.items()),
+        KEY: f"{reveal(sftp.private_key).strip()}\n",
+        HOSTS: "".join(f"{host} {key}\n" for key in sftp.known),
+    }
