@@ -190,10 +190,19 @@ def takes_writes(stack: Stack) -> bool:
     return False
 
 
+def standbys(dsn: str) -> int:
+    """How many can confirm a write."""
+    with psycopg.connect(dsn) as session:
+        query = "SELECT FROM pg_stat_replication WHERE state = 'streaming' AND sync_priority > 0"
+        return session.execute(query).rowcount
+
+
 @pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
 def test_a_repository_that_hangs_holds_up_nothing(own_folder: Path) -> None:
+    """With two members, writes would wait for the killed one, whatever the repository does."""
+    three = {**TUNED, "postgres": {**TUNED["postgres"], "members": 3}}
     with s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-away-s3") as stack:
-        stack.write(TUNED, backup={**BACKUP, "repository": {"s3": bucket.settings}})
+        stack.write(three, backup={**BACKUP, "repository": {"s3": bucket.settings}})
         stack.up()
         backed_up(stack)
         bucket.process.send_signal(signal.SIGSTOP)
@@ -202,13 +211,13 @@ def test_a_repository_that_hangs_holds_up_nothing(own_folder: Path) -> None:
             stack.run("switchover", str(stack.file), "--yes")
             wait(lambda: takes_writes(stack), deadline=30, what="the new leader to take writes")
             fill(stack, 10)
-            leader = stack.leader()
+            leader, admin = stack.leader(), stack.dsn("--admin")
+            wait(lambda: standbys(admin) == 2, deadline=60, what="the former leader to follow")
             kill(stack, leader)
             stack.run("stop", str(stack.file), leader, "--yes")
-            other = next(one for one in stack.roles() if one != leader)
-            wait(lambda: stack.roles()[other] == "leader", deadline=60, what="another leader")
+            wait(lambda: takes_writes(stack), deadline=60, what="another leader")
             stack.run("start", str(stack.file), leader)
-        assert pause() < 60
+        assert pause() < 30
         told(stack, "did not answer within")
         for machine in stack.roles():
             assert size_of_wal(stack, machine) < MOST_WAL
