@@ -231,7 +231,8 @@ def reading(s3: S3, folder: Path) -> str:
         options["storage-ca-file"] = str(authority)
     lines = [f"repo1-{key}={value}" for key, value in options.items()]
     places = (f"{name}-path={folder}" for name in ("log", "lock", "spool"))
-    return "\n".join(("[global]", *lines, *places, "io-timeout=20", "log-level-file=off", ""))
+    logs = ("log-level-file=off", "log-level-stderr=warn")
+    return "\n".join(("[global]", *lines, *places, "io-timeout=20", *logs, ""))
 
 
 def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
