@@ -1,5 +1,6 @@
 """Backups of real servers: what was dropped comes back, and nothing confirmed is missing."""
 
+import re
 import shutil
 import signal
 import time
@@ -127,6 +128,9 @@ def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> 
         assert "yet to come" in restore(stack, "--to", "2999-01-01", code=2)
         assert "is no time" in restore(stack, "--to", "yesterday", code=2)
         assert "say what to go back to" in restore(stack, code=2)
+        asked = stack.run("restore", str(stack.file), "--to", now(), code=2).stderr
+        told = r"backup +\d+-.*timeline +\d.*takes +about \d.*lost +what was written.*Go on\?"
+        assert re.search(told, asked, re.DOTALL)
         assert session.execute("SELECT count(*) FROM here").fetchone() == (0,)
 
 
@@ -146,7 +150,7 @@ def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
         process.kill()
         process.communicate()
     assert second.returncode != 0
-    assert "is locked" in second.stderr
+    assert "another command is changing the stack" in second.stderr
     assert "a restore of" in stack.run("up", str(stack.file), "--yes", code=1).stderr
     way_on = f"`pgstead restore {stack.file}` finishes it"
     assert any(way_on in one for one in stack.status()["problems"])
@@ -186,6 +190,7 @@ def admin(stack: Stack, statement: str) -> None:
 
 
 def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
+    run(stack, "CREATE TABLE counted AS SELECT generate_series(1, 100)")
     before = time.time()
     (tried,) = stack.json("backup", str(stack.file), "--full", "--verify")
     assert tried["taken"][-1]["kind"] == "full"
@@ -205,7 +210,12 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
         assert any("could not be restored" in one for one in stack.status()["problems"])
     finally:
         damaged.write_bytes(whole)
-    stack.run("backup", str(stack.file), "--verify")
+    (again,) = stack.json("backup", "verify", str(stack.file))
+    found = again["verified"]
+    assert found["rows"] == sum(len(run(stack, f"TABLE {name}")) for name in tables(stack)) >= 100
+    assert found["tables"] == len(tables(stack))
+    assert 0 <= found["recovery_seconds"] <= time.time() - before
+    assert 0 <= found["lost_seconds"] <= time.time() - before
     assert stack.status()["whole"]
 
 

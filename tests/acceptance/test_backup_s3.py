@@ -42,6 +42,10 @@ def test_a_bucket_brings_back_a_stack_that_was_lost(own_folder: Path) -> None:
         said = stack.run("backup", str(stack.file), code=1).stderr
         assert "timeout" in said
         assert time.monotonic() - began < 45
+        with psycopg.connect(stack.dsn()) as session:
+            said = stack.run("restore", str(stack.file), "--latest", "--yes", code=1).stderr
+            assert "the repository did not answer" in said
+            assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
         bucket.process.send_signal(signal.SIGCONT)
         for place in stack.root.rglob("*.log"):
             assert bucket.settings["secret"] not in place.read_text(errors="replace")

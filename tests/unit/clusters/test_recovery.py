@@ -223,3 +223,15 @@ def test_a_moment_before_the_first_backup_is_refused() -> None:
     first = TakenBackup("one", "full", 90.0, 100.0, 1, 1, 1, 1)
     with pytest.raises(Refused, match="no backup from before"):
         choose([first], [], 99.0)
+
+
+def test_the_time_of_a_restore_grows_with_the_backups_and_the_wal_that_it_needs() -> None:
+    gib = 2**30
+    taken = (
+        TakenBackup("F", "full", 0, 100, gib, gib, 1, gib),
+        TakenBackup("I", "incr", 500, 510, gib, 1, 1, 2 * gib),
+    )
+    lines = (Timeline(1, 0.0, archived=(Archived(0, 4 * gib),)),)
+    early, late = choose(taken, lines, 200), choose(taken, lines, 600)
+    assert (early.number, early.wal, early.seconds) == (1, gib, 100 + 32 + 15)
+    assert (late.number, late.wal, late.seconds) == (1, 2 * gib, 110 + 64 + 15)

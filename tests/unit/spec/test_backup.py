@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.spec import from_tree
+from pgstead.spec import Stack, from_tree
 
 
 def repository(bucket: str, **others: Any) -> dict[str, Any]:
@@ -42,3 +42,38 @@ def test_a_bucket_that_cannot_exist_is_refused(
 @pytest.mark.parametrize("bucket", ["shop", "shop.example.org", "Old_Bucket"])
 def test_buckets_of_all_servers_are_taken(bucket: str) -> None:
     from_tree(repository(bucket), folder=Path("/nowhere"), environ={})
+
+
+def with_sftp(**others: Any) -> Stack:
+    sftp = {
+        "host": "backups.example.org",
+        "user": "shop",
+        "path": "/srv/backups/",
+        "private_key": "-----BEGIN PRIVATE KEY-----",
+        "host_keys": "# host:22 SSH-2.0\n[host]:23 ssh-rsa AAAAB3==\nssh-ed25519 AAAAC3 root\n",
+    }
+    tree = {**repository("shop"), "backup": {"repository": {"sftp": sftp | others}}}
+    return from_tree(tree, folder=Path("/nowhere"), environ={})
+
+
+def test_host_keys_are_taken_from_a_scan_or_from_their_files() -> None:
+    backup = with_sftp().backup
+    assert backup is not None
+    assert backup.sftp is not None
+    assert backup.sftp.known == ["ssh-ed25519 AAAAC3", "ssh-rsa AAAAB3=="]
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "words"),
+    [
+        ("host_keys", "SHA256:abc", "ssh-keyscan"),
+        ("host_keys", "@revoked host ssh-rsa AAAAB3", "ssh-keyscan"),
+        ("private_key", "keys/backup", "the private key itself"),
+        ("private_key", "-----BEGIN ENCRYPTED PRIVATE KEY-----", "no passphrase"),
+        ("path", "backups", "a whole path"),
+        ("path", "/srv/../backups", "a whole path"),
+    ],
+)
+def test_an_sftp_server_that_cannot_work_is_refused(key: str, value: str, words: str) -> None:
+    with pytest.raises(SpecError, match=rf"backup\.repository\.sftp\.{key}: .*{words}"):
+        with_sftp(**{key: value})
