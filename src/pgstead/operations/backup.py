@@ -36,7 +36,7 @@ from pgstead.operations.etcd_backup import Snapshots
 from pgstead.operations.session import Session, StackView, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.platforms.local.files import write_file
-from pgstead.run import Finished
+from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup, seconds
 from pgstead.waiting import waiting_for
 
