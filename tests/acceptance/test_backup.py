@@ -1,6 +1,8 @@
 """Backups of real servers: what was dropped comes back, and nothing confirmed is missing."""
 
+import re
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -84,7 +86,7 @@ def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack) ->
     restore(stack, "--to", before)
     assert tables(stack) == {"first"}
     run(stack, "CREATE TABLE fourth (id int)")
-    restore(stack, "--to", between)
+    assert "which an earlier restore has left" in restore(stack, "--to", between)
     assert tables(stack) == {"second"}
     stack.becomes_whole()
     assert stack.plan() == {}
@@ -126,6 +128,9 @@ def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> 
         assert "yet to come" in restore(stack, "--to", "2999-01-01", code=2)
         assert "is no time" in restore(stack, "--to", "yesterday", code=2)
         assert "say what to go back to" in restore(stack, code=2)
+        asked = stack.run("restore", str(stack.file), "--to", now(), code=2).stderr
+        told = r"backup +\d+-.*timeline +\d.*takes +about \d.*lost +what was written.*Go on\?"
+        assert re.search(told, asked, re.DOTALL)
         assert session.execute("SELECT count(*) FROM here").fetchone() == (0,)
 
 
@@ -138,8 +143,14 @@ def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     for line in process.stderr:
         if line.startswith("recover to"):
             break
-    process.kill()
-    process.communicate()
+    process.send_signal(signal.SIGSTOP)
+    try:
+        second = stack.run("restore", str(stack.file), "--latest", "--yes", code=None)
+    finally:
+        process.kill()
+        process.communicate()
+    assert second.returncode != 0
+    assert "another command is changing the stack" in second.stderr
     assert "a restore of" in stack.run("up", str(stack.file), "--yes", code=1).stderr
     way_on = f"`pgstead restore {stack.file}` finishes it"
     assert any(way_on in one for one in stack.status()["problems"])
@@ -179,6 +190,7 @@ def admin(stack: Stack, statement: str) -> None:
 
 
 def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
+    run(stack, "CREATE TABLE counted AS SELECT generate_series(1, 100)")
     before = time.time()
     (tried,) = stack.json("backup", str(stack.file), "--full", "--verify")
     assert tried["taken"][-1]["kind"] == "full"
@@ -194,10 +206,16 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     try:
         (tried,) = stack.json("backup", str(stack.file), "--verify", code=1)
         assert not tried["verified"]["ok"]
+        assert f"base/{damaged.parent.name}/{damaged.stem}" in tried["verified"]["said"]
         assert any("could not be restored" in one for one in stack.status()["problems"])
     finally:
         damaged.write_bytes(whole)
-    stack.run("backup", str(stack.file), "--verify")
+    (again,) = stack.json("backup", "verify", str(stack.file))
+    found = again["verified"]
+    assert found["rows"] == sum(len(run(stack, f"TABLE {name}")) for name in tables(stack)) >= 100
+    assert found["tables"] == len(tables(stack))
+    assert 0 <= found["recovery_seconds"] <= time.time() - before
+    assert 0 <= found["lost_seconds"] <= time.time() - before
     assert stack.status()["whole"]
 
 
