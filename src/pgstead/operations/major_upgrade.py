@@ -45,6 +45,7 @@ from pgstead.operations.restore import etcd_of, follow, forget, lead
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
+from pgstead.operations.stored_state import store
 from pgstead.platforms.local.files import write_file
 from pgstead.waiting import latest, wait, waiting_for
 
@@ -713,6 +714,9 @@ class Upgrade:
         made = planning.make(self.session)
         if not made.refused:
             refresh(made, self.session.state.record)
+        # The stored state says which version's backups bring everything back.
+        for sentence in store(self.session):
+            self.say(sentence)
 
     # -- undoing it
 

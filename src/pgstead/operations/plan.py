@@ -44,6 +44,10 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_locales(made)
     _check_slots(made)
     _check_way_back(session, made)
+    if session.stack.backup and session.stack.backup.sftp:
+        from pgstead.operations.sftp_check import check_sftp  # noqa: PLC0415 - seldom
+
+        check_sftp(session, made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)
