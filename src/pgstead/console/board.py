@@ -1,4 +1,4 @@
-"""All that the console knows of one stack, gathered while somebody looks at it."""
+"""All that the console knows of one stack."""
 
 from __future__ import annotations
 
@@ -60,8 +60,8 @@ class Board:
         self._job: Job | None = None
 
     def start(self) -> None:
-        """Look once, so that the first browser does not wait for it."""
-        threading.Thread(target=self._watcher.after, args=(0, 10.0), daemon=True).start()
+        """Begin to look: writes may stand still while no browser is open."""
+        self._watcher.keep_looking()
         if self._probe:
             self._probe.start()
 

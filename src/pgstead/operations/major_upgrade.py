@@ -301,7 +301,10 @@ class Upgrade:
         found, room = self._call(way.source, "survey"), self._call(way.follower, "room")
         self.note = replace(note, way=replace(way, databases=found["databases"]))
         problems = found["problems"]
-        notes = [f"PostgreSQL {way.old} follows on {way.follower}, until a schema or role changes"]
+        span = f"{leader.fallback / 3600:.3g} h"
+        notes = [
+            f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes"
+        ]
         if room["free"] < room["needed"]:
             sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
             problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
@@ -490,7 +493,7 @@ class Upgrade:
             yield Step("note what is about to be done", self._write)
             if scope is not None:
                 yield from slots.keep(scope)
-                yield Step("have nobody take over", self._pause)
+                yield Step("pause automatic failover", self._pause)
             yield Step(f"stop PostgreSQL {old}", self._stop)
             yield Step(f"upgrade the data to PostgreSQL {new}", self._convert)
         if not self.note.serving:
@@ -509,7 +512,9 @@ class Upgrade:
         if way:
             copying = partial(follow, self.session, self.target, [way.follower])
             yield Step(f"have {way.follower} copy the new version's data", copying)
-        yield Step("wait until all is whole", partial(await_serving, self.session, self.everyone))
+        yield Step(
+            "wait until all are healthy", partial(await_serving, self.session, self.everyone)
+        )
         yield Step("remove what only the upgrade needed", self.clean)
         yield Step("note that it is done", self._done)
 

@@ -54,7 +54,8 @@ def run_recorded(
     except Exception as error:
         session.state.end_apply(number, "failed", redact(f"{type(error).__name__}: {error}"))
         raise
-    session.state.end_apply(number, "done", f"{len(changed)} resources changed")
+    counted = "1 resource" if len(changed) == 1 else f"{len(changed)} resources"
+    session.state.end_apply(number, "done", f"{counted} changed")
     return changed
 
 

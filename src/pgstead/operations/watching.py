@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -155,13 +156,18 @@ class Watcher:
         with self._news:
             if self._wanted_until < time.monotonic():
                 self._latest = None  # from before the pause
-            self._wanted_until = time.monotonic() + timeout + LINGER
+            self._wanted_until = max(self._wanted_until, time.monotonic() + timeout + LINGER)
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="watching", daemon=True)
                 self._thread.start()
             self._news.notify_all()
             self._news.wait_for(lambda: self._newer(number) is not None, timeout)
             return self._newer(number)
+
+    def keep_looking(self) -> None:
+        """Look from now on, also while nobody listens."""
+        self._wanted_until = math.inf
+        self.after(0, 0.0)
 
     def _newer(self, number: int) -> Look | None:
         return self._latest if self._latest and self._latest.number > number else None

@@ -88,7 +88,15 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
             return None
         message, hint = "interrupted: the way back is not removed yet", "run the command again"
         steps = work.finishing()
-        run_steps(session, UPGRADE, work.note.owner, steps, say=say, message=message, hint=hint)
+        run_steps(
+            session,
+            f"{UPGRADE} --finish",
+            work.note.owner,
+            steps,
+            say=say,
+            message=message,
+            hint=hint,
+        )
         return Upgraded(work.target.name, seen.way.old, seen.way.new, None)
 
 
@@ -124,7 +132,7 @@ class _Return(Upgrade):
         try:
             run_steps(
                 self.session,
-                UPGRADE,
+                f"{UPGRADE} --back",
                 note.owner,
                 self._steps(),
                 say=self.say,
@@ -154,7 +162,7 @@ class _Return(Upgrade):
             if self.note.leader != way.source:
                 yield Step(f"switch over to {way.source}", self._switch_to_source)
             yield Step("note what is about to be done", self._write)
-            yield Step("have nobody take over", self._pause)
+            yield Step("pause automatic failover", self._pause)
             yield Step(f"stop PostgreSQL {way.new}, and check that nothing is missing", self._stop)
             yield Step("carry the sequences over", self._set_sequences)
         if not self.note.converted:
@@ -166,7 +174,8 @@ class _Return(Upgrade):
             yield Step(f"start PostgreSQL {way.old}", self._start)
             yield Step("wait until it takes writes", self._serve)
         yield Step("have the others copy the data", partial(follow, session, self.target, others))
-        yield Step("wait until all is whole", partial(await_serving, session, self.everyone))
+        yield Step("wait until all are healthy", partial(await_serving, session, self.everyone))
+        yield Step("look for what did not follow", self._name_outdated)
         yield Step("remove what only the upgrade needed", self.clean)
 
     def await_following(self) -> Following:
@@ -224,9 +233,15 @@ class _Return(Upgrade):
 
     def _start(self) -> None:
         self._try_writing()
-        waiting = {one: one for one in self.everyone if not self._serves(one)}
-        together(self._update, waiting)
-        self._await_leader(self.way.old)
+        if not self._serves(self.way.follower):
+            self._update(self.way.follower)
+        self._await_leader(self.way.old)  # Patroni waits 5 s after a copy that came too early
+        waiting = (one for one in self.everyone if one != self.way.follower)
+        together(self._update, {one: one for one in waiting if not self._serves(one)})
+
+    def _name_outdated(self) -> None:
+        if names := self._call(backup.leading(self.target), "survey")["apart"]:
+            self.say(f"refresh these materialized views and unlogged tables: {', '.join(names)}")
 
     def _back_up(self) -> None:
         """Nothing of the follower's WAL is in the archive."""
@@ -255,7 +270,7 @@ class _Return(Upgrade):
             config = patroni_view.config(self.scope) or {}
             patroni_steps.patch(self.scope, {"ignore_slots": ignoring(config, ()) or None})
 
-        yield Step("send what does the work", self.send)
+        yield Step("send the upgrade's programs", self.send)
         yield Step(f"stop PostgreSQL {self.way.old}", partial(self._call_all, "close"))
         yield Step("remove the publications", partial(self._call, self.note.leader, "unpublish"))
         yield Step("have Patroni forget the slots", unignore)

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult, urlsplit
 
-from pydantic import AfterValidator, Field, SecretStr, model_validator
+from pydantic import (
+    AfterValidator,
+    Field,
+    SecretStr,
+    ValidationError,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+    model_validator,
+)
 
+from pgstead.spec import scalars
 from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
 from pgstead.timings import table
 
@@ -33,6 +42,16 @@ def _days(value: str) -> str:
 
 
 Pause = Annotated[Duration, AfterValidator(_minutes)]
+
+
+def _pause_or_never(value: Any, check: ValidatorFunctionWrapHandler) -> Any:
+    try:
+        return check(scalars.resolve(value) if isinstance(value, str) else value)
+    except ValidationError:
+        raise ValueError("must be a time span of a minute or more, e.g. 1d, or false") from None
+
+
+PauseOrNever = Annotated[Pause | Literal[False], WrapValidator(_pause_or_never)]
 
 
 def _server(endpoint: str) -> SplitResult:
@@ -190,7 +209,7 @@ class Backup(Model):
     incremental: Pause = Field(
         "1d", description="How often what changed since the last backup is copied."
     )
-    verify: Pause | Literal[False] = Field(
+    verify: PauseOrNever = Field(
         "7d",
         description="How often the newest backup is restored beside the leader's data and checked; "
         "false for never.",

@@ -15,7 +15,7 @@ from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
 from pgstead.membership import METRICS_PORT, POOLER, POOLER_PORT, STATISTICS_PORT
 from pgstead.spec import databases, scalars
 from pgstead.spec.access import AccessRule, shut_out
-from pgstead.spec.backup import Pause, seconds
+from pgstead.spec.backup import PauseOrNever, seconds
 from pgstead.spec.databases import Databases, Roles, Slots
 from pgstead.spec.machines import (
     BalancerMachine,
@@ -96,7 +96,7 @@ class Application(Model):
 class Upgrade(Model):
     """How `pgstead upgrade` changes the major version."""
 
-    fallback: Pause | Literal[False] = Field(
+    fallback: PauseOrNever = Field(
         False,
         description=(
             "How long a server of the old version follows afterwards, e.g. 1d, so that"

@@ -118,6 +118,11 @@ def test_what_is_wrong_is_said_in_words_and_at_its_machine() -> None:
     assert "the disk at /data is full" in text(seen, "aside")
 
 
+def test_the_way_back_is_shown() -> None:
+    status = Status("shop", "local", MEMBERS, upgrade=("the way back <is> open",))
+    assert "the way back <is> open" in text(facts(look=Look(1, NOW, status)), "picture")
+
+
 def test_a_short_problem_is_the_title() -> None:
     stopped = "the stack is stopped; start it with `pgstead start shop.yaml`"
     assert view.headline(facts(problems=(stopped,))).title == "The stack is stopped"
@@ -221,7 +226,7 @@ def test_each_time_without_writes_is_told_with_its_cause() -> None:
     )
     drills = (Kept("one", NOW, ("leader-dead",), 1, True, 1.04),)
     told = text(facts(outages=outages, drills=drills), "writes")
-    assert "still connection refused" in told
+    assert "ongoing connection refused" in told
     assert "1.7 s switchover, pg-1 → pg-2" in told
     assert "about 3.2 s the leader stayed" in told
     assert "1.0 s leader-dead" in told

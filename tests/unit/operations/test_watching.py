@@ -12,6 +12,7 @@ from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.up import up
 from pgstead.operations.watching import Slowly, Watcher
+from pgstead.waiting import wait
 from support.asking import ASKING
 
 STACK = """
@@ -103,6 +104,15 @@ def test_nobody_listens_and_nobody_looks(
     look = watcher.after(0, SECONDS)
     assert look
     assert look.number > before, "an old look is not given as a new one"
+
+
+def test_for_the_console_it_looks_on_when_the_last_listener_has_left(
+    watcher: Watcher, looks: Looks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watching, "LINGER", 0.0)
+    watcher.keep_looking()
+    watcher.after(0, 0.0)
+    assert wait(lambda: len(looks.sessions) > 10, deadline=SECONDS, what="more looks")
 
 
 def test_a_changed_stack_file_is_read(watcher: Watcher, file: Path) -> None:

@@ -105,7 +105,7 @@ def _require(context: Context, wanted: str) -> None:
     if there and wanted not in there:
         found = ", ".join(sorted(there, key=int))
         raise MissingSoftware(
-            f"modules.{context.module}: wants PostgreSQL {wanted}, but there is {found}",
+            context.problem((), f"wants PostgreSQL {wanted}, but there is {found}"),
             hint=f"Install the package postgresql-{wanted}, or point `binaries:` to it.",
         )
 

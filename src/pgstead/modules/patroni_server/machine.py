@@ -171,7 +171,7 @@ def _require_patroni(context: Context) -> None:
     version = context.facts.versions.get("patroni")
     if version is not None and numbers(version) < OLDEST:
         raise MissingSoftware(
-            f"modules.{context.module}: Patroni {version} is too old, 4.0 or newer is needed",
+            context.problem((), f"Patroni {version} is too old, 4.0 or newer is needed"),
             hint="Install it from PyPI (patroni[etcd3,psycopg3]) or PostgreSQL's apt repository.",
         )
 
