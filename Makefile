@@ -43,6 +43,7 @@ virtual: dev
 	$(BIN)/pytest -m virtual --timeout 1800 --durations=10 tests/e2e/test_virtual_{systems,cluster,etcd,backup}.py
 
 again: dev ## run the tests that failed last time, one after another
+	env -u PGSTEAD_LONG_UNTIL -u PGSTEAD_VIRTUAL_UNTIL \
 	$(BIN)/pytest --last-failed --last-failed-no-failures none --timeout 1800 -m 'long or not long'
 
 images: dev ## tests that build images, and run servers from container images on virtual machines
