@@ -160,7 +160,7 @@ def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
         one.chmod(mode)
     try:
         with writing(stack) as pause:
-            fill(stack, 3)
+            fill(stack, 4)  # each is a little less than a file, and three must wait
             told(stack, "wait for the repository")
             fill(stack, 20)
             leader = stack.leader()
