@@ -179,7 +179,7 @@ def test_changes_and_destroy_with_data(own_folder: Path) -> None:
                 ),
                 "machine.postgres-3: write postgres-3's data to disk",
                 "machine.load-balancer-1: reload haproxy",
-                "machine.postgres-1: reload patroni",
+                *of_etcd("machine.postgres-1: reload patroni"),
             }
         )
         for step in ("restart PostgreSQL of postgres-", "switch over from postgres-"):
