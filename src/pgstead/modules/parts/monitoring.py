@@ -69,14 +69,7 @@ def monitoring_software(
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
         files=(
             _file(SETTINGS, json.dumps(settings, indent=1) + "\n", service),
-            File(
-                PASSWORDS,
-                passfile(server),
-                mode=0o600,
-                owner="postgres",
-                secret=True,
-                on_change=OnChange.RELOAD,
-            ),
+            passfile(PASSWORDS, server),
             _file(PROGRAM, program.read_text(encoding="utf-8"), service, owner="root"),
             replace(
                 script(

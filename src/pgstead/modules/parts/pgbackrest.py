@@ -182,7 +182,7 @@ def _configuration(context: Context, server: Server, settings: Backup) -> Iterat
         logs=path(f"{HOME}/logs"),
     )
     yield _file(CONFIGURATION, text)
-    yield _file(PASSWORDS, passfile(server))
+    yield passfile(PASSWORDS, server)
     if s3 and s3.ca_certificate:
         yield _file(AUTHORITY, s3.ca_certificate)
 
@@ -191,9 +191,9 @@ def _file(place: str, text: str) -> File:
     return File(place, text, mode=0o600, owner="postgres", secret=True, on_change=OnChange.RELOAD)
 
 
-def passfile(server: Server) -> str:
+def passfile(place: str, server: Server) -> File:
     """The password of its superuser, as libpq reads it."""
-    return passfile_line(server.superuser, server.password)
+    return _file(place, passfile_line(server.superuser, server.password))
 
 
 def _s3(s3: S3) -> Iterator[tuple[str, str]]:

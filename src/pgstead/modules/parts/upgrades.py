@@ -41,14 +41,7 @@ def way_back_software(context: Context, server: Server) -> Software:
         directories=folders(),
         files=(
             *programs(),
-            File(
-                PASSWORDS,
-                passfile(server),
-                mode=0o600,
-                owner="postgres",
-                secret=True,
-                on_change=OnChange.RELOAD,
-            ),
+            passfile(PASSWORDS, server),
             script(
                 PACKAGE,
                 f"{SERVICE}.j2",
