@@ -151,7 +151,8 @@ class Command:
     """A one-time setup command; it is done when `creates` exists.
 
     `service` is one that is to be restarted after it, where that does not show in the
-    service's own command line.
+    service's own command line. One that is `ahead` needs nothing but packages and its own script,
+    can be repeated, and brings what a cluster's settings or databases may need.
     """
 
     name: str
@@ -159,6 +160,7 @@ class Command:
     creates: str
     user: str = "root"
     service: str | None = None
+    ahead: bool = False
 
 
 @dataclass(frozen=True, slots=True)

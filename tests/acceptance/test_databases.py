@@ -104,6 +104,15 @@ def test_another_locale_is_refused(stack: Stack) -> None:
     assert "locale of database Shop-Archiv is icu:sv, which cannot become icu:de" in said
 
 
+def test_a_role_that_is_nowhere_is_refused(stack: Stack) -> None:
+    roles = {**ROLES, "shop": {"member_of": ["pg_read_al_data"]}}
+    stack_file(stack, roles, {"one": {"owner": "shpo"}, "two": {"owner": "somebody"}})
+    said = stack.run("plan", str(stack.file), code=2).stderr
+    assert "databases.one.owner: there is no role shpo; did you mean shop?" in said
+    assert "did you mean pg_read_all_data?" in said
+    assert "somebody" not in said  # made by hand
+
+
 def test_what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
     roles = {name: one for name, one in ROLES.items() if name != "report-reader"}
     databases = {"shop": DATABASES["shop"]}

@@ -72,13 +72,13 @@ def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder:
         stack.up()
         assert "slots" not in servers.api(first).config()
 
-        def copied() -> bool:
+        def copied(primary: str, standby: str) -> bool:
             """A standby keeps its copy only after the subscriber has caught up."""
-            servers.execute(first, "select pg_log_standby_snapshot()")
-            servers.execute(first, "select pg_logical_slot_get_changes('own', null, null)")
-            return servers.one(second, SLOTS) == ["own"]
+            servers.execute(primary, "select pg_log_standby_snapshot()")
+            servers.execute(primary, "select pg_logical_slot_get_changes('own', null, null)")
+            return servers.one(standby, SLOTS) == ["own"]
 
-        eventually(copied, 120)
+        eventually(lambda: copied(first, second), 120)
         servers.execute(first, "create table orders as select 1 as n")
         stack.run("switchover", str(stack.file), "--yes")
         stack.becomes_whole(120)
@@ -86,3 +86,10 @@ def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder:
         stale = "select count(*) from pg_replication_slots where failover and not synced"
         assert servers.one(first, stale) == 0
         assert stack.plan() == {}
+
+        eventually(lambda: copied(second, first), 150)
+        servers.execute(second, "insert into orders values (2)")
+        kill(stack, second)
+        eventually(lambda: stack.roles()[first] == "leader", 90)
+        eventually(lambda: servers.one(first, "select pg_is_in_recovery()") is False)
+        assert "n[integer]:2" in changes(stack, "own")

@@ -26,13 +26,18 @@ pytestmark = [
 ]
 
 SPARE = "db4"
-ARCHIVE = {"locale": "sv_SE.UTF-8", "extensions": ["hypopg"]}
-"""A database that takes a package, and a locale that Debian does not have at first."""
-
-CLUSTER: dict[str, Any] = {
-    "postgres": {"allowed_networks": ["10.99.0.0/24"], "databases": {"archive": ARCHIVE}},
-    "load_balancer": {"pooler": {}},
+DATABASES = {
+    "archive": {"locale": "sv_SE.UTF-8", "extensions": ["hypopg"]},
+    "jobs": {"locale": "da_DK.UTF-8", "extensions": ["pg_cron", "pg_stat_statements"]},
 }
+"""Databases that take a package, and a locale that Debian does not have at first."""
+
+
+def cluster(**databases: Any) -> dict[str, Any]:
+    return {
+        "postgres": {"allowed_networks": ["10.99.0.0/24"], "databases": databases},
+        "load_balancer": {"pooler": {}},
+    }
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +58,7 @@ def stack(lab: Lab, before: dict[str, dict[str, str]], folder: Path) -> Iterator
     with stack_in(
         folder, "t-hosts", environment={"XDG_RUNTIME_DIR": str(lab.folder)}, deadline=900
     ) as made:
-        made.write(CLUSTER, platform=platform(lab, "db1", "db2", "db3"))
+        made.write(cluster(), platform=platform(lab, "db1", "db2", "db3"))
         yield made
 
 
@@ -90,7 +95,17 @@ def test_a_closed_firewall_is_named_before_anything_changes(lab: Lab, stack: Sta
     host.run("ip", "route", "delete", "blackhole", lab.hosts["db1"].address)
 
 
+def test_a_missing_package_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+    three = platform(lab, "db1", "db2", "db3")
+    stack.write(cluster(app={"extensions": ["hypopg", "vector"]}), platform=three)
+    said = stack.run("up", str(stack.file), "--yes", code=1).stderr
+    assert "its sources have no package postgresql-15-pgvector" in said
+    assert "hypopg" not in said
+    lab.hosts["db1"].run("test", "-e", "/var/lib/pgstead", code=1)
+
+
 def test_three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
+    stack.write(cluster(archive=DATABASES["archive"]), platform=platform(lab, "db1", "db2", "db3"))
     known = {name: logins(lab, name) for name in ("db1", "db2", "db3")}
     stack.up()
     assert min(known.values()) > 0
@@ -108,6 +123,21 @@ def test_three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
         ordered = client.execute("select * from (values ('ö'), ('z')) as v(word) order by 1")
         assert ordered.fetchall() == [("z",), ("ö",)]
         assert client.execute("select count(*) from hypopg()").fetchone() == (0,)
+
+
+def test_a_running_cluster_gets_extensions_and_a_locale(lab: Lab, stack: Stack) -> None:
+    three = platform(lab, "db1", "db2", "db3")
+    stack.write(cluster(app={"extensions": ["pg_tgrm"]}), platform=three)
+    said = stack.run("plan", str(stack.file), code=1).stderr
+    assert "has no extension pg_tgrm; did you mean pg_trgm?" in said
+    stack.write(cluster(**DATABASES), platform=three)
+    with writing(stack.dsn()):
+        stack.up()
+    assert stack.plan() == {}
+    with psycopg.connect(stack.dsn("--admin", "--database", "jobs"), autocommit=True) as client:
+        assert client.execute("select 'aa' > 'z'").fetchone() == (True,)
+        assert client.execute("select count(*) > 0 from pg_stat_statements").fetchone() == (True,)
+        client.execute("select cron.schedule('* * * * *', 'select 1')")
 
 
 def test_what_somebody_changed_is_put_back(lab: Lab, stack: Stack) -> None:
@@ -147,13 +177,19 @@ def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stac
 
 def test_a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
     lab.hosts["db3"].power_off()
-    stack.write(CLUSTER, platform=platform(lab, "db1", "db2", SPARE))
+    stack.write(cluster(**DATABASES), platform=platform(lab, "db1", "db2", SPARE))
     with writing(stack.dsn("--with-password")):
         stack.up()
         stack.becomes_whole(180)
     assert stack.plan() == {}
     there = {m["machine"]: m["address"].partition(":")[0] for m in stack.status()["members"]}
     assert there["postgres-3"] == lab.hosts[SPARE].address
+
+
+def test_scheduled_jobs_have_run_meanwhile(stack: Stack) -> None:
+    ran = "select from cron.job_run_details where status = 'succeeded'"
+    with psycopg.connect(stack.dsn("--admin", "--database", "jobs"), autocommit=True) as client:
+        wait(lambda: client.execute(ran).rowcount > 0, deadline=90, what="a job")
 
 
 def test_nothing_is_left_but_packages(

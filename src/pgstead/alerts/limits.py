@@ -18,7 +18,9 @@ from functools import partial
 from pgstead.clients.http import Https
 from pgstead.clients.tls import client_context
 from pgstead.clusters.condition import Disk, Problem, in_time, in_words
+from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import UNREAD
+from pgstead.clusters.slots import is_subscribers
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, TlsClient
@@ -93,7 +95,7 @@ def _span(seconds: float) -> str:
 
 
 def running_out(
-    platform: Platform, machines: Iterable[Machine], leader: str | None, file: object
+    platform: Platform, machines: Sequence[Machine], leader: str | None, file: object
 ) -> tuple[str, ...]:
     """Problems with certificates, etcd's space and slots. `leader` is PostgreSQL's machine."""
     asked: dict[str, Callable[[], list[str]]] = {}
@@ -104,6 +106,7 @@ def running_out(
             asked[f"{one.name} space"] = partial(_etcd_space, one.name, one.membership, file)
         if one.name == leader:
             asked[f"{one.name} slots"] = partial(_slots, platform, one.name)
+            asked[f"{one.name} copies"] = partial(_uncopied, platform, one.name, machines, file)
     answers = in_time(asked, SECONDS)
     return tuple(problem for name in asked for problem in answers.get(name, ()))
 
@@ -154,11 +157,34 @@ def _etcd_space(name: str, member: EtcdMember, file: object) -> list[str]:
     return []
 
 
-def _slots(platform: Platform, leader: str) -> list[str]:
+def _numbers(platform: Platform, machine: str) -> str:
+    """PostgreSQL's numbers; none from a machine that is away."""
     with suppress(PgsteadError):
-        page = platform.reach(leader).run(numbers_command(), timeout=SECONDS).stdout
-        return list(unread(page, leader))
-    return []
+        return platform.reach(machine).run(numbers_command(), timeout=SECONDS).stdout
+    return ""
+
+
+def _slots(platform: Platform, leader: str) -> list[str]:
+    return list(unread(_numbers(platform, leader), leader))
+
+
+def _uncopied(
+    platform: Platform, leader: str, machines: Iterable[Machine], file: object
+) -> list[str]:
+    """Subscribers' slots that only the leader has."""
+
+    def logical(machine: str) -> set[str]:
+        found = (one.labels for one in samples(_numbers(platform, machine)))
+        return {one["slot_name"] for one in found if one.get("slot_type") == "logical"}
+
+    scopes = group(machines).patroni.values()
+    standbys = next(one.members.keys() - {leader} for one in scopes if leader in one.members)
+    names = set(filter(is_subscribers, logical(leader) if standbys else ()))
+    for standby in standbys:
+        if names:
+            names -= logical(standby)
+    words = f"is on no standby, so a failover would lose it; `pgstead up {file}` copies it"
+    return [Problem(f"replication slot {one} {words}", f"slot {one}") for one in sorted(names)]
 
 
 def unread(page: str, leader: str) -> Iterator[str]:

@@ -59,13 +59,14 @@ def dropped(access: PostgresAccess, exists: Callable[[str], bool]) -> Iterator[t
             yield key(slot.name), "there" if exists(slot.name) else DROPPED
 
 
+def is_subscribers(name: str) -> bool:
+    """Whether a logical slot is neither pgstead's own nor that of a table's first copy."""
+    return not name.startswith(OWN_SLOTS) and not _TABLE_COPY.fullmatch(name)
+
+
 def of_subscribers(server: PostgresClient) -> tuple[LogicalSlot, ...]:
-    """A server's logical slots, without pgstead's own and those of a first copy."""
-    return tuple(
-        slot
-        for slot in server.logical_slots()
-        if not slot.name.startswith(OWN_SLOTS) and not _TABLE_COPY.fullmatch(slot.name)
-    )
+    """The logical slots that a server has for subscribers."""
+    return tuple(slot for slot in server.logical_slots() if is_subscribers(slot.name))
 
 
 def how_to_drop(name: str) -> str:

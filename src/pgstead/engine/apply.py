@@ -147,7 +147,24 @@ def _stop(run: Run) -> None:
 def _phases(plan: Plan, run: Run) -> None:
     with ThreadPoolExecutor(WORKERS, thread_name_prefix="apply") as pool:
         for phase, changes in plan.phases():
+            if phase is Phase.SETTINGS:
+                _ahead(plan, run, pool)
             _phase(phase, changes, run, pool)
+
+
+def _ahead(plan: Plan, run: Run, pool: ThreadPoolExecutor) -> None:
+    """Install what settings may need. Each change still has its turn, and is recorded then."""
+    errors: list[PgsteadError] = []
+    for future in [pool.submit(_change, one, run, _install) for one in plan.pending if one.ahead]:
+        _collect(future, errors, run)
+    if errors:
+        raise _first(errors)
+
+
+def _install(change: Change, run: Run) -> None:
+    assert change.resource is not None  # noqa: S101 - it is an update
+    for step in run.providers[change.kind].update(change.resource, change.ahead):
+        _step(change, step, run)
 
 
 def _phase(phase: Phase, changes: tuple[Change, ...], run: Run, pool: ThreadPoolExecutor) -> None:
@@ -162,7 +179,7 @@ def _phase(phase: Phase, changes: tuple[Change, ...], run: Run, pool: ThreadPool
         # Submit no more than there are workers, since `wait` looks at every future each time.
         while ready and len(futures) < WORKERS and not errors:
             address = ready.popleft()
-            futures[pool.submit(_change, by_address[address], run)] = address
+            futures[pool.submit(_change, by_address[address], run, _carry_out)] = address
         done, _ = wait(futures, return_when=FIRST_COMPLETED)
         for future in done:
             address = futures.pop(future)
@@ -215,12 +232,12 @@ def _interrupted() -> Interrupted:
     )
 
 
-def _change(change: Change, run: Run) -> None:
+def _change(change: Change, run: Run, work: Callable[[Change, Run], None]) -> None:
     if run.stop.is_set():
         raise _interrupted()
     run.progress.change_started(change)
     try:
-        _carry_out(change, run)
+        work(change, run)
     except PgsteadError as error:
         run.stop.set()
         error.add_note(change.address)

@@ -9,6 +9,7 @@ from graphlib import CycleError, TopologicalSorter
 from pgstead.engine import lost as losing
 from pgstead.engine.plan import (
     ETCD,
+    EXTENSIONS,
     MACHINE,
     RUNNING,
     Action,
@@ -170,8 +171,11 @@ def _half_made(resource: Resource, recorded: Recorded | None, *, settled: bool) 
     """
     address = resource.address
     if recorded and recorded.status == "replacing":
-        reasons = ("was interrupted while replacing it: will continue",)
+        reasons: tuple[str, ...] = ("was interrupted while replacing it: will continue",)
         return Change(address, Action.REPLACE, reasons, (), resource, recorded, exclusive=True)
+    if recorded is None and resource.kind == EXTENSIONS:  # the first ones of a running server
+        reasons = tuple(f"{one.label}: {one.value}" for one in resource.attributes.values())
+        return Change(address, Action.CREATE, reasons, (), resource, exclusive=settled)
     was = f"was interrupted while {recorded.status} it" if recorded else "was never completed"
     reasons = (f"{was}: will continue",)
     return Change(address, Action.CREATE, reasons, (), resource, recorded, exclusive=settled)

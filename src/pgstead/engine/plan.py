@@ -21,6 +21,9 @@ ETCD = "etcd"
 PACKAGE = "package:"
 """Prefix of attributes that say which version of a package is wanted."""
 
+SETUP = "setup:"
+"""Prefix of attributes that say whether a setup command has run."""
+
 RUNNING = "running:"
 """Prefix of attributes that say whether a service is `running`, `stopped` or `unsupervised`."""
 
@@ -122,6 +125,15 @@ class Change:
         return {difference.key: difference.on_change for difference in self.differences}
 
     @property
+    def ahead(self) -> Mapping[str, OnChange]:
+        """The part of a later update that `Phase.SETTINGS` may need; it interrupts nothing."""
+        if self.action is not Action.UPDATE or not self.resource or self.phase <= Phase.SETTINGS:
+            return {}
+        wanted = self.resource.attributes
+        seen = (one.key for one in self.differences if not isinstance(one.before, Unknown))
+        return {key: OnChange.RELOAD for key in seen if key in wanted and wanted[key].ahead}
+
+    @property
     def phase(self) -> Phase:  # noqa: PLR0911 - one for each case
         """When it takes place."""
         if self.action in (Action.DELETE, Action.FORGET):
@@ -140,7 +152,7 @@ class Change:
 
     def _phase_of_machine(self) -> Phase:
         """Packages come first: settings may need what is in them."""
-        if self.changed and all(key.startswith((PACKAGE, "setup:")) for key in self.changed):
+        if self.changed and all(key.startswith((PACKAGE, SETUP)) for key in self.changed):
             return Phase.REPAIR
         return Phase.MACHINES if self.exclusive else Phase.FILES
 

@@ -18,13 +18,15 @@ class Attribute:
     """One property of a resource, and what it takes to change it.
 
     `label` is its name for the user, e.g. "file /etc/haproxy/haproxy.cfg". `hidden` marks a digest,
-    which the user does not need to see.
+    which the user does not need to see. What is `ahead` is put in place before a cluster's
+    settings and databases, which may need it.
     """
 
     value: Value
     on_change: OnChange
     label: str
     hidden: bool = False
+    ahead: bool = False
 
 
 @dataclass(frozen=True, slots=True)

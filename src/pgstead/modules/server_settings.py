@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from pgstead.modules.checks import Built
 from pgstead.modules.patroni_server.settings import dynamic
-from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.patroni_server.variables import PatroniServer, Postgres
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec import Stack
 from pgstead.spec.parameters.checks import conflicts, problem
@@ -47,6 +47,7 @@ class ServerSettings:
     parameters: Mapping[str, str] = field(repr=False)
     place: TreePath
     image: bool = False
+    extensions: Mapping[str, TreePath] = field(default_factory=dict)
 
 
 def server_settings(stack: Stack, built: Iterable[Built]) -> Iterator[ServerSettings]:
@@ -100,6 +101,7 @@ def _of_patroni(
         written=(*given, *lines),
         parameters={name: text(value) for name, value in parameters.items()},
         place=(*place, "params" if stack.cluster is None else "parameters"),
+        extensions=_extensions(place, postgres),
     )
 
 
@@ -117,4 +119,13 @@ def _alone(one: Built, variables: PostgresServer, major: int | None) -> ServerSe
         parameters=parameters,
         place=place,
         image=variables.postgres_image is not None,
+        extensions=_extensions(one.module.path, variables),
     )
+
+
+def _extensions(place: TreePath, server: Postgres | PostgresServer) -> dict[str, TreePath]:
+    found = dict.fromkeys(server.extensions, (*place, "extensions"))
+    for name, database in server.databases.items():
+        if not database.drop:
+            found |= dict.fromkeys(database.extensions, (*place, "databases", name, "extensions"))
+    return found

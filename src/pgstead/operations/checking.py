@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
 from pgstead.clusters.asking import together
-from pgstead.engine.plan import MACHINE, PACKAGE, Action
+from pgstead.engine.plan import MACHINE, PACKAGE, SETUP, Action
 from pgstead.errors import PlatformError, SpecError
 from pgstead.modules.parts.extensions import KNOWN
 from pgstead.modules.server_settings import ServerSettings, Written, problems
@@ -130,6 +130,11 @@ def _without_coming(server: ServerSettings, machine: Change | None) -> ServerSet
         if machine
         else set()
     )
+    if machine and machine.resource:  # a setup command installs from PostgreSQL's repository
+        setups = {key.rpartition("/")[2] for key in machine.changed if key.startswith(SETUP)}
+        for command in machine.resource.body.software.setup:
+            if command.creates.rpartition("/")[2] in setups:
+                installed.update(command.argv)
     coming = {name for name, one in KNOWN.items() if one.package.format(server.major) in installed}
     libraries = str(server.parameters.get(LIBRARIES[0], "")).split(",")
     left = [one.strip() for one in libraries if one.strip() not in coming]

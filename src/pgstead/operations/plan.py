@@ -15,6 +15,7 @@ from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import OnChange
 from pgstead.modules.parts import upgrades
+from pgstead.operations import content_check
 from pgstead.operations.checking import check_by_trial, check_written
 from pgstead.operations.session import Session
 
@@ -48,6 +49,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         from pgstead.operations.sftp_check import check_sftp  # noqa: PLC0415 - seldom
 
         check_sftp(session, made)
+    if made.pending and not made.refused and _has_servers(session):
+        content_check.check_roles(session, made)
+        content_check.check_extensions(session, made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -112,6 +113,15 @@ def test_all_that_runs_out_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [about(one) for one in found] == ["etcd-1 certificate", "etcd-1 space", "db slot gone"]
     assert found[0] == "etcd-1: its certificate ends in 9 days; `pgstead up shop.yaml` renews it"
     assert found[1].startswith("etcd-1: etcd uses 858 MB of 954 MB")
+
+
+def test_a_slot_that_no_standby_has_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, leader = machines()
+    pages = {"db": PAGE.replace("gone", "pgstead_own"), "other": PAGE.replace("read", "old")}
+    platform: Any = SimpleNamespace(reach=lambda name: Platform(pages[name]).reach(name))
+    monkeypatch.setattr(limits, "certificate_end", lambda *_: time.time() + 300 * DAY)
+    found = running_out(platform, [leader, replace(leader, name="other")], "db", "shop.yaml")
+    assert [about(one) for one in found if "a failover would lose it" in one] == ["slot read"]
 
 
 def test_machines_that_are_away_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,5 +48,10 @@ def test_libraries_are_loaded_beside_those_that_are_given() -> None:
         "shared_preload_libraries": "auto_explain, pgaudit, pg_cron",
         "work_mem": "4MB",
         "cron.database_name": "shop",
+        "cron.use_background_workers": "on",
+    }
+    assert "cron.use_background_workers" not in with_libraries({"cron.host": ""}, names, {})
+    assert with_libraries({}, ["pg_stat_kcache"], {}) == {
+        "shared_preload_libraries": "pg_stat_statements, pg_stat_kcache"
     }
     assert with_libraries(given, ["vector"], DATABASES) == given

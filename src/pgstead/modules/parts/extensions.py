@@ -12,9 +12,12 @@ from pgstead.modules.base import Context
 from pgstead.spec.databases import CRON, DeclaredDatabase
 from pgstead.spec.source import TreePath
 
-__all__ = ["extension_packages", "wanted_extensions", "with_libraries"]
+__all__ = ["extension_packages", "package_of", "wanted_extensions", "with_libraries"]
 
 CRON_DATABASE = "cron.database_name"
+STATEMENTS = "pg_stat_statements"
+"""Comes with PostgreSQL, and must be loaded before the extensions that build on it."""
+
 LIBRARIES = "shared_preload_libraries"
 
 
@@ -73,6 +76,11 @@ KNOWN: Mapping[str, Extension] = MappingProxyType(_known())
 """By the name for CREATE EXTENSION. Others are PostgreSQL's own, or installed by the user."""
 
 
+def package_of(name: str, major: str) -> str | None:
+    """The package of an extension, if it has a known one of its own."""
+    return KNOWN[name].package.format(major) if name in KNOWN else None
+
+
 def wanted_extensions(
     named: Iterable[str], databases: Mapping[str, DeclaredDatabase]
 ) -> tuple[str, ...]:
@@ -91,8 +99,7 @@ def extension_packages(
     """
     found: dict[str, None] = {}
     for name in names:
-        known = KNOWN.get(name)
-        package = None if known is None or major is None else known.package.format(major)
+        package = None if major is None else package_of(name, major)
         if context.facts.shares_kernel:
             if context.facts.lacks_extension(name, major):
                 words = f"there is no extension {name} for PostgreSQL {major or 'here'}"
@@ -101,7 +108,7 @@ def extension_packages(
                 raise MissingSoftware(context.problem(variable, words), hint=hint)
         elif package is not None:
             found[package] = None
-        elif known is not None:
+        elif name in KNOWN:
             words = f"{name} has a package for each version of PostgreSQL, and none is chosen"
             raise MissingSoftware(context.problem(variable, words), hint="Add `version`.")
     return tuple(map(Package, found))
@@ -114,10 +121,13 @@ def with_libraries(
 ) -> dict[str, object]:
     """The parameters, with the libraries that extensions need from the start.
 
-    pg_cron works in one database, the one that has it.
+    pg_cron works in one database, the one that has it. Its jobs run as background workers: as
+    clients they would have no password to log in with.
     """
     found = dict(parameters)
     needed = [name for name in names if name in KNOWN and KNOWN[name].preloaded]
+    if STATEMENTS in names or "pg_stat_kcache" in names:
+        needed.insert(0, STATEMENTS)
     if not needed:
         return found
     given = [one.strip() for one in str(found.get(LIBRARIES, "")).split(",") if one.strip()]
@@ -126,4 +136,6 @@ def with_libraries(
     homes = [name for name, one in databases.items() if CRON in one.extensions and not one.drop]
     if homes:
         found.setdefault(CRON_DATABASE, homes[0])
+    if CRON in names and "cron.host" not in found:
+        found.setdefault("cron.use_background_workers", "on")
     return found

@@ -128,8 +128,8 @@ def locale_software(context: Context, locale: Locale, note: str, *, install: boo
     return replace(made, files=(*notes.files, *made.files))
 
 
-def _made(locale: str, name: str, *, install: bool) -> Software:
-    """A script of that name that makes one of the system's locales where it is missing."""
+def _made(locale: str, name: str, *, install: bool, running: bool = False) -> Software:
+    """A script that makes one of the system's locales, also for a server that is `running`."""
     done = f"{DONE}/locale-{locale}"
     plain = locale.replace(".UTF-8", "")
     file = script(
@@ -138,13 +138,14 @@ def _made(locale: str, name: str, *, install: bool) -> Software:
         name=name,
         locale=locale,
         plain=plain,
+        running=running,
         done=path(done),
     )
     return Software(
         packages=(Package("locales"),) if install else (),
         directories=folders(),
         files=(file,),
-        setup=(step(name, creates=done),),
+        setup=(replace(step(name, creates=done), ahead=True),),
     )
 
 
@@ -174,4 +175,6 @@ def locales_of_databases(
             wanted[database.locale] = None
     if context.facts.shares_kernel:
         return Software()
-    return combine(*(_made(one, f"make-locale-{one}", install=install) for one in wanted))
+    return combine(
+        *(_made(one, f"make-locale-{one}", install=install, running=True) for one in wanted)
+    )

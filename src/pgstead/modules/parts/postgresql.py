@@ -159,6 +159,7 @@ def _from_postgresql(wanted: tuple[Package, ...]) -> Software:
                 call("install-from-postgresql", *words),
                 creates=done,
                 service=service,
+                ahead=True,
             ),
         ),
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -106,11 +106,22 @@ def inside(machine: Machine, digest: Digest, *, sees_inside: bool) -> dict[str, 
         key = f"service:{service.name}"
         found[key] = replace(found[key], value=software.plain_digest(text))
     if sees_inside:
-        return found
+        ahead = found.keys() & _ahead(machine)
+        return found | {key: replace(found[key], ahead=True) for key in ahead}
     text = json.dumps({key: one.value for key, one in sorted(found.items())})
     label = "software, which cannot be changed from outside"
     value = software.plain_digest(text)
     return {SOFTWARE: Attribute(value, OnChange.REPLACE, label, hidden=True)}
+
+
+def _ahead(machine: Machine) -> Iterator[str]:
+    """The keys of what can be installed while the servers run, and of the scripts that do it."""
+    yield from (f"package:{one.name}" for one in machine.software.packages if not one.version)
+    for command in machine.software.setup:
+        if command.ahead:
+            yield f"setup:{command.creates}"
+            for path in (command.creates, *command.argv):
+                yield from (f"file:{path}", f"directory:{path.rpartition('/')[0]}")
 
 
 def unit_text(machine: Machine, service: str) -> str:

@@ -64,6 +64,20 @@ def update_lists(reach: Reach, machine: str, proxy: str | None) -> None:
         raise PlatformError(f"{machine}: {_errors(done.stderr)}")
 
 
+def unknown(reach: Reach, names: Sequence[str], proxy: str | None) -> list[str]:
+    """Those packages that no source has. Raises `PlatformError` if a source does not answer.
+
+    If the machine's own lists lack one, new lists are fetched into a temporary folder.
+    """
+    if not names:
+        return []
+    words = [*_through(proxy), "sh", "-c", _UNKNOWN, _UPDATE, *names]
+    done = reach.run(words, timeout=LIST_SECONDS)
+    if done.code != 0:
+        raise PlatformError(_errors(done.stderr))
+    return done.stdout.split()
+
+
 def upgrade(reach: Reach, machine: str, names: Sequence[str], proxy: str | None) -> None:
     """Install the newest versions of those packages that are there; no service is restarted."""
     words = ["sh", "-c", _UPGRADE, "upgrade", *names]
@@ -100,6 +114,24 @@ _UPDATE = """export LC_ALL=C.UTF-8
 exec apt-get -q -o APT::Update::Error-Mode=any -o DPkg::Lock::Timeout=300 \\
     -o Acquire::Retries=1 -o Acquire::http::Timeout=15 -o Acquire::https::Timeout=15 \\
     update >/dev/null
+"""
+
+_UNKNOWN = """set -eu
+unknown() {
+    for name; do
+        LC_ALL=C apt-cache policy "$name" | grep -A 2 -Fx "$name:" | grep -q 'Candidate: [0-9]' ||
+            echo "$name"
+    done
+}
+[ -n "$(unknown "$@")" ] || exit 0
+folder=$(mktemp -d)
+trap 'rm -rf "$folder"' EXIT
+chmod 755 "$folder"
+mkdir "$folder/lists"
+export APT_CONFIG="$folder/apt.conf"
+printf 'Dir::State::Lists "%s/lists"; Dir::Cache "%s";\\n' "$folder" "$folder" >"$APT_CONFIG"
+sh -c "$0"
+unknown "$@"
 """
 
 _UPGRADE = f"""{QUIETLY}apt-get -q -y -o DPkg::Lock::Timeout=300 \\
