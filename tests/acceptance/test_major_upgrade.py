@@ -14,7 +14,11 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from pgstead.alerts.limits import Filling
+from pgstead.alerts.service import watched
 from pgstead.errors import NotReady
+from pgstead.operations.alerting import View, of_conditions
+from pgstead.operations.session import open_session
 from pgstead.operations.way_back import back
 from pgstead.waiting import wait
 from support.killed import killed_at_every_step
@@ -304,6 +308,9 @@ def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
     assert "the schema of database app was changed (CREATE TABLE AS)" in refused
     slots = "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_type = 'logical'"
     wait(lambda: ask(stack, slots), deadline=60, what="the slots to go by themselves")
+    with patch.dict(os.environ, HOME=str(stack.folder / "home")), open_session(stack.file) as seen:
+        view = View(watched(seen.stack, seen.file, seen.machines), seen.platform)
+        assert "way back to PostgreSQL 15 has ended" in str(of_conditions(view, Filling()))
 
     write(stack, 17, members=3)
     assert "--finish` first" in stack.run("up", file, "--yes", code=1).stderr

@@ -279,6 +279,8 @@ def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
     _show_upgraded([done] if done else None, form)
     if done and back:
         err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.", markup=False)
+    elif done:
+        err().print(f"You can remove `upgrade` from {file} now.", markup=False)
 
 
 def _check_upgrade(file: Path, form: Format) -> int:

@@ -22,10 +22,11 @@ from pgstead.alerts import limits, service
 from pgstead.alerts.limits import Filling
 from pgstead.alerts.news import LEADER
 from pgstead.alerts.telling import Teller, Turn, log
-from pgstead.clusters import postgres
+from pgstead.clusters import postgres, way_back
 from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
 from pgstead.errors import ClientError, PgsteadError
+from pgstead.modules.parts import upgrades
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.sentinel import new_platform
@@ -113,7 +114,18 @@ def of_conditions(view: StackView, filling: Filling) -> tuple[str, ...]:
         *seen.overdue,
         *limits.running_out(view.platform, view.machines, _leader(seen, groups), view.file),
         *_unread(groups),
+        *_ways_back(view, groups),
     )
+
+
+def _ways_back(view: StackView, groups: Groups) -> Iterator[str]:
+    """Ways back after a major upgrade that can no longer be taken."""
+    for scope in groups.patroni.values():
+        services = groups.machines[next(iter(scope.members))].software.services
+        if any(one.name == upgrades.SERVICE for one in services):
+            seen = way_back.look(view.platform, scope.members)
+            if seen and seen.ended:
+                yield Problem(str(seen), f"{scope.name} way back")
 
 
 def _leader(seen: Seen, groups: Groups) -> str | None:

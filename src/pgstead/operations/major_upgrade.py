@@ -13,14 +13,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
+from math import ceil
 from pathlib import Path
 from typing import Any
 
+from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import patroni_steps, patroni_view, settings, slots, way_back
 from pgstead.clusters.asking import together
 from pgstead.clusters.condition import in_words
 from pgstead.clusters.full_wal import has_backups
-from pgstead.clusters.groups import PatroniScope, status_of
+from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.way_back import Following, WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
@@ -64,7 +66,10 @@ CATCHES_UP, NEAR = 60.0, 16 << 20
 OF_VERSION = ("file:", "service:")
 """Prefixes of attributes that name the folder of PostgreSQL's programs."""
 
-WRITES_STOP = 10.0
+PART = 2 << 20
+"""Bytes in one answer of a machine: libvirt passes on 4 MiB of a guest agent's, as base64."""
+
+WRITES_STOP = 7.0
 """Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
 
 
@@ -225,10 +230,14 @@ class Upgrade:
     first: FirstWrite | None = None
     wanted: dict[str, Resource] = field(default_factory=dict)
     """The machines with the new version."""
+    position: str = ""
+    """Where the leader's old data ends."""
     packed: str = ""
     """What standbys need of the leader's new data."""
     behind: frozenset[str] = frozenset()
     """Standbys that lack what the leader wrote last: they copy all data."""
+    started: set[str] = field(default_factory=set)
+    """Machines on which this run has started the new version."""
 
     @cached_property
     def target(self) -> Target:
@@ -438,7 +447,7 @@ class Upgrade:
         done = session.platform.reach(machine).run(words, timeout=LONGEST)
         if done.code != 0:
             raise NotReady(f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}")
-        return done.stdout if verb == "pack" else json.loads(done.stdout)
+        return json.loads(done.stdout)
 
     def _call_all(self, verb: str) -> Any:
         return together(lambda one: self._call(one, verb), {one: one for one in self.everyone})
@@ -523,17 +532,29 @@ class Upgrade:
         self.note = replace(self.note, **changes)
         write_file(self.session.upgrading, json.dumps(asdict(self.note), indent=1) + "\n")
 
+    def _etcd(self) -> EtcdClient:
+        client = etcd_of(self.session, self.scope)
+        assert client is not None  # noqa: S101 - `find_leader` looked
+        return client
+
     def _pause(self) -> None:
         scope = self.scope
         patroni_steps.patch(scope, {"pause": True})
-        wait(
-            lambda: all(one and one.paused for one in together(status_of, scope.members).values()),
-            deadline=PAUSE_SECONDS,
-            what="all members to keep their roles",
-            interval=(0.05, 0.5),
-        )
+        client = self._etcd()
+
+        def paused() -> bool:
+            """A member's API reports a pause before its loop obeys it; the loop writes this key."""
+            keys = client.range(f"{scope.prefix}members/")
+            names = {
+                one.key.rpartition("/")[2] for one in keys if json.loads(one.value).get("pause")
+            }
+            return all(one.name in names for one in scope.members.values())
+
+        what = "all members to keep their roles"
+        wait(paused, deadline=PAUSE_SECONDS, what=what, interval=(0.05, 0.5))
         if patroni_view.leader(scope) != scope.members[self.note.leader].name:
             raise NotReady(f"{self.note.leader} no longer leads")
+        self._call(self.note.leader, "checkpoint")  # standbys can only follow the leader's
         self._call_all("checkpoint")
 
     def _resume(self) -> None:
@@ -548,50 +569,66 @@ class Upgrade:
         wait(resumed, deadline=PAUSE_SECONDS, what="a member to end the pause")
 
     def _stop(self) -> None:
-        """Stop the leader's PostgreSQL while the standbys stream, then theirs, then all else."""
-        leader, note = self.note.leader, self.note
+        """Stop the leader's PostgreSQL while the standbys stream."""
+        leader = self.note.leader
         self._call(leader, "check_slots")
         self._write(stopping=True)
         self.stopped_at = time.monotonic()
         with waiting_for(f"PostgreSQL on {leader} to stop", STOP_SECONDS):
-            if self.target.scope is None:  # without Patroni, its service would start it again
-                stop_servers(self.session, leader, self.target.service)
+            self._stop_service(leader)
             ended = self._call(leader, "stop")
-
-        def stop(machine: str) -> bool:
-            """Whether it has all that the leader wrote."""
-            same = True
-            if machine != leader:
-                position = self._call(machine, "stop", until=ended["position"])["position"]
-                same = position == ended["position"]
-            stop_servers(self.session, machine, self.target.service)
-            return same
-
-        whole = together(stop, {one: one for one in self.everyone})
-        self.behind = frozenset(one for one in note.standbys if not whole[one])
+        stop_servers(self.session, leader, self.target.service)
+        self.position = ended["position"]
         self._write(system=ended["system"])
-        if note.way and note.way.follower in self.behind:
-            raise NotReady(f"{note.way.follower} lacks the last writes, and cannot be the way back")
+
+    def _stop_service(self, machine: str) -> None:
+        """A paused Patroni leaves PostgreSQL running, and ends sooner while that still answers."""
+        if self.session.platform.kind == "local":
+            self.session.local_platform.stop_service(machine, self.target.service)
+        else:
+            stop_servers(self.session, machine, self.target.service)
 
     def _convert(self) -> None:
-        """From here on the new data is what counts."""
+        """Upgrade the leader's data while the standbys stop. Then the new data is what counts."""
         note = self.note
+
+        def work(machine: str) -> Any:
+            if machine == note.leader:
+                return self._call(machine, "convert", pack=bool(self.linked))
+            position = self._call(machine, "stop", until=self.position)["position"]
+            stop_servers(self.session, machine, self.target.service)
+            return position
+
         with waiting_for("pg_upgrade", LONGEST):
-            made = self._call(note.leader, "convert")
-        if self.behind < frozenset(self.linked):
-            self.packed = self._call(note.leader, "pack")
+            answers = together(work, {one: one for one in self.everyone})
+        made = answers[note.leader]
+        self.packed = self._fetch(made["packed"])
+        self.behind = frozenset(one for one in note.standbys if answers[one] != self.position)
+        if note.way and note.way.follower in self.behind:
+            raise NotReady(f"{note.way.follower} lacks the last writes, and cannot be the way back")
         self.session.materials.remember(materials_key(note.owner), note.new)
         self.session.materials.save()
         until = time.time() + self.session.machine(note.leader).fallback
         way = note.way and replace(note.way, shared=made["shared"], until=until)
         self._write(converted=made["system"], way=way)
 
-    def _lay(self, machine: str) -> None:
-        """Make the same data on a standby, of its own files, if that is possible."""
-        if self.packed and machine not in self.behind:
+    def _fetch(self, size: int) -> str:
+        """What the leader has packed."""
+        leader = self.note.leader
+        reach, file = self.session.platform.reach(leader), f"{self._data(leader)}.upgrade.pack"
+        words = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
+        text = "".join(reach.run([*words, f"skip={n}"]).stdout for n in range(ceil(size / PART)))
+        if len(text) != size:
+            raise NotReady(f"{leader}: could read only {len(text)} of {size} bytes of {file}")
+        return text
+
+    def _swap(self, machine: str) -> bool:
+        """Put the new data in place; False for a standby that cannot make it of its own files."""
+        if self.packed and machine != self.note.leader and machine not in self.behind:
             with suppress(NotReady):  # then it copies all data
                 self._push(machine, "pack", self.packed)
-                self._call(machine, "lay")
+                return bool(self._call(machine, "lay")["new"])
+        return bool(self._call(machine, "swap")["new"])
 
     def _forget(self, leader: str, system: str = "", *, following: bool = False) -> None:
         """Keep the settings only, and have that machine lead: it alone has the logical slots.
@@ -602,8 +639,7 @@ class Upgrade:
         scope, way = self.scope, self.note.way
         if patroni_view.leader(scope) is not None:
             return
-        client = etcd_of(self.session, scope)
-        assert client is not None  # noqa: S101 - `find_leader` looked
+        client = self._etcd()
         key = f"{scope.prefix}config"
         config = json.loads(next(one.value for one in client.range(key) if one.key == key))
         config.pop("pause", None)
@@ -642,19 +678,21 @@ class Upgrade:
         return node is not None and node.serving
 
     def _start(self) -> None:
-        """Start the leader, and each standby once it has its data; return when one leads.
+        """Start the leader, and as many standbys as must confirm a write; return when it leads.
 
         A server of the new version has been tried by now, on the leader's data.
         """
 
         def started(machine: str) -> None:
-            if machine != self.note.leader:
-                self._lay(machine)
-            if not self._serves(machine) and self._call(machine, "swap")["new"]:
+            if not self._serves(machine) and self._swap(machine):
                 self._update(machine)
+                self.started.add(machine)
 
+        scope = self.target.scope
+        confirming = scope.first.settings.get("synchronous_node_count", 0) if scope else 0
+        ready = [one for one in self.linked if one not in self.behind]
         self._try_writing()
-        together(started, {one: one for one in (self.note.leader, *self.linked)})
+        together(started, {one: one for one in (self.note.leader, *ready[:confirming])})
         if self.target.scope is not None:
             self._await_leader(self.note.new)
 
@@ -671,11 +709,12 @@ class Upgrade:
         wait(leads, deadline=LEADS, what=f"PostgreSQL {major} to lead", interval=(0.2, 0.5))
 
     def _follow(self) -> None:
-        """Standbys that could not be given the new data copy it."""
+        """Start the other standbys; those that cannot be given the new data copy it."""
 
         def copy(machine: str) -> None:
-            if not self._serves(machine) and not self._call(machine, "swap")["new"]:
-                self._call(machine, "clear")
+            if machine not in self.started and not self._serves(machine):
+                if not self._swap(machine):
+                    self._call(machine, "clear")
                 self._update(machine)
 
         together(copy, {one: one for one in self.linked})

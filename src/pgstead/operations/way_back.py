@@ -201,6 +201,7 @@ class _Return(Upgrade):
         self._write(stopping=True)
         self.stopped_at = time.monotonic()
         with waiting_for(f"PostgreSQL on {source} to stop", STOP_SECONDS):
+            self._stop_service(source)
             self._call(source, "stop_new")
         applied = self._call(self.way.follower, "applied")
 
@@ -233,8 +234,14 @@ class _Return(Upgrade):
 
     def _start(self) -> None:
         self._try_writing()
-        if not self._serves(self.way.follower):
-            self._update(self.way.follower)
+
+        def prepare(machine: str) -> None:
+            if machine != self.way.follower:
+                self._call(machine, "make_room")
+            elif not self._serves(machine):
+                self._update(machine)
+
+        together(prepare, {one: one for one in self.everyone})
         self._await_leader(self.way.old)  # Patroni waits 5 s after a copy that came too early
         waiting = (one for one in self.everyone if one != self.way.follower)
         together(self._update, {one: one for one in waiting if not self._serves(one)})

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from pgstead.modules.parts.major_on_machine import Failed, Upgrade
+from pgstead.modules.parts.major_on_machine import PAGE, Failed, Upgrade
 
 TABLE, MAP, UNLOGGED = "base/5/16384", "base/5/16384_fsm", "base/5/16400"
+WAL = "wal".ljust(3 * PAGE, "\0") + "end"
 
 
 def upgrade(place: Path) -> Upgrade:
@@ -22,6 +23,7 @@ def control(monkeypatch: pytest.MonkeyPatch) -> None:
     """What pg_controldata says."""
     said: dict[str, Any] = {"Latest checkpoint's NextXID": "0:731"}
     monkeypatch.setattr(Upgrade, "_control", lambda *_: said)
+    monkeypatch.setattr(Upgrade, "_major", lambda *_: 17)
 
 
 def write(folder: Path, files: dict[str, str]) -> None:
@@ -35,7 +37,7 @@ def leader(tmp_path: Path) -> Upgrade:
     """Its data of both versions, as pg_upgrade leaves it."""
     made = upgrade(tmp_path / "leader")
     write(made.data, {TABLE: "rows", MAP: "room", UNLOGGED: "passing", f"{UNLOGGED}_init": ""})
-    write(made.fresh, {"PG_VERSION": "17\n", "base/5/1259": "catalog", "pg_wal/1": "wal"})
+    write(made.fresh, {"PG_VERSION": "17\n", "base/5/1259": "catalog", "pg_wal/1": WAL})
     for name in (TABLE, MAP, UNLOGGED, f"{UNLOGGED}_init"):
         (made.fresh / name).hardlink_to(made.data / name)
     return made
@@ -44,17 +46,18 @@ def leader(tmp_path: Path) -> Upgrade:
 def standby_with(tmp_path: Path, leader: Upgrade, files: dict[str, str]) -> Upgrade:
     made = upgrade(tmp_path / "standby")
     write(made.data, files)
-    made.packed.write_text(leader.pack())
+    made.packed.write_text(leader._pack())
     return made
 
 
 def test_a_standby_links_its_own_files_and_copies_the_rest(tmp_path: Path, leader: Upgrade) -> None:
     standby = standby_with(tmp_path, leader, {TABLE: "ROWS", MAP: "rm", f"{UNLOGGED}_init": ""})
     standby.lay()
-    assert (standby.fresh / TABLE).samefile(standby.data / TABLE)
-    assert (standby.fresh / "base/5/1259").read_text() == "catalog"
-    assert (standby.fresh / "pg_wal/1").stat().st_nlink == 1
-    there = {str(one.relative_to(standby.fresh)) for one in standby.fresh.rglob("*")}
+    assert (standby.data / TABLE).samefile(standby.former / TABLE)
+    assert (standby.data / "base/5/1259").read_text() == "catalog"
+    assert (standby.data / "pg_wal/1").stat().st_nlink == 1
+    assert (standby.data / "pg_wal/1").read_text() == WAL
+    there = {str(one.relative_to(standby.data)) for one in standby.data.rglob("*")}
     assert MAP not in there, "servers make it anew"
     assert UNLOGGED not in there, "nothing of it is on a standby"
     assert not standby.packed.exists()

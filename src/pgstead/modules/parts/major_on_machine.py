@@ -19,16 +19,18 @@ import pwd
 import re
 import shlex
 import shutil
+import stat
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
+import zlib
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-LINKS = "pgstead-links.json"
+PAGE = 8192
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
 
@@ -239,7 +241,15 @@ class Upgrade:
     def _start(self, *options: str) -> None:
         """Start the new version on its new data, for nobody but us."""
         log = self.work / "start.log"
-        self._start_on(self.new, self.fresh, PORT, log, *options, "--autovacuum=off")
+        # Jobs of extensions and subscriptions would write; `convert` syncs everything at its end.
+        idle = ("--autovacuum=off", "--max_worker_processes=0", "--fsync=off")
+        self._start_on(self.new, self.fresh, PORT, log, *options, *idle, *self._private())
+
+    def _private(self) -> tuple[str, ...]:
+        """Options for a socket that only this user can open: checking passwords takes time."""
+        rules = self.work / "pg_hba.conf"
+        rules.write_text("local all all trust\n", "utf-8")
+        return "--unix_socket_permissions=0700", f"--hba_file={rules}"
 
     def _start_on(self, programs: Path, folder: Path, port: str, log: Path, *options: str) -> None:
         """Start a server that listens on a socket alone."""
@@ -267,6 +277,7 @@ class Upgrade:
     def checkpoint(self) -> dict[str, Any]:
         """So that the server has little to write when it stops."""
         self._ask("CHECKPOINT")
+        self._run(["sync", "-f", self.data])
         return {}
 
     def check_slots(self) -> dict[str, Any]:
@@ -297,8 +308,15 @@ class Upgrade:
         }
 
     def convert(self) -> dict[str, Any]:
-        """Fill the new cluster, and see that a server starts on it; tells its identifier."""
-        done = self._started(self._pg_upgrade("--link", "--old-options=-c archive_mode=off"))
+        """Fill the new cluster, and see that a server starts on it.
+
+        Tells its identifier, and the size of the file that it has packed for standbys.
+        """
+        options = shlex.join((*self._private(), "--archive_mode=off", "--jit=off"))
+        words = ["--link", f"--old-options={options}", f"--new-options={options}"]
+        if self._major(self.new) >= 15:  # noqa: PLR2004 - which has this option
+            words.append("--no-sync")
+        done = self._started(self._pg_upgrade(*words))
         if done.returncode != 0:
             said = done.stdout + done.stderr
             logs = dict.fromkeys(re.findall(r'last few lines of "([^"]+)"', said))
@@ -317,8 +335,12 @@ class Upgrade:
             raise Failed("the new version has written to the old data")
         self._mark()
         shutil.copy2(self.work / "postgresql.conf", self.fresh / "postgresql.conf")
-        system = self._control(self.new, self.fresh)["Database system identifier"]
-        return {**found, "system": system}
+        with subprocess.Popen(["sync", "-f", self.fresh]) as syncing:  # noqa: S607 - coreutils
+            system = self._control(self.new, self.fresh)["Database system identifier"]
+            packed = self.packed.write_text(self._pack() if self.options["pack"] else "", "ascii")
+        if syncing.returncode != 0:
+            raise Failed("the new data could not be written to disk")
+        return {**found, "system": system, "packed": packed}
 
     def _before_clients(self) -> dict[str, Any]:
         """Make the subscribers' slots again, which pg_upgrade keeps only from version 17 on."""
@@ -340,47 +362,47 @@ class Upgrade:
             return False
         since = mark.stat().st_mtime_ns
         return any(
-            one.st_nlink > 1 and one.st_mtime_ns >= since
-            for one in (path.lstat() for path in _files(folder))
+            stat.S_ISREG(one.st_mode) and one.st_nlink > 1 and one.st_mtime_ns >= since
+            for _, one in _contents(folder)
         )
 
-    def pack(self) -> str:
-        """What of the new cluster is not the old one's, and which old files make up the rest."""
-        linked = {one.stat().st_ino: one for one in _files(self.data) if one.stat().st_nlink > 1}
-        links, made = [], io.BytesIO()
+    def _pack(self) -> str:
+        """What of the new cluster is not the old one's, and which old files make up the rest.
+
+        That is a line of JSON, and then each different page once: most are the same in all
+        databases, or empty.
+        """
+        linked = {one.st_ino: name for name, one in _contents(self.data) if one.st_nlink > 1}
         # Patroni would restart a standby to give it these slots; it must not get any others.
         slots = {one["slot_name"] for one in self._slots() if not one.get("failover")}
-        with tarfile.open(fileobj=made, mode="w:gz", compresslevel=1) as archive:
-            for path in sorted(self.fresh.rglob("*")):
-                name, status = str(path.relative_to(self.fresh)), path.lstat()
-                if name.startswith("pg_replslot/") and name.split("/")[1] not in slots:
-                    continue
-                origin = linked.get(status.st_ino) if path.is_file() else None
-                if origin is not None:
-                    links.append((name, str(origin.relative_to(self.data)), status.st_size))
-                elif not name.startswith("pg_upgrade_output.d"):
-                    archive.add(path, name, recursive=False)
-            text = json.dumps(links).encode()
-            head = tarfile.TarInfo(LINKS)
-            head.size = len(text)
-            archive.addfile(head, io.BytesIO(text))
-        return base64.b64encode(made.getvalue()).decode()
+        folders, links, files = [], [], {}
+        pages: dict[bytes, int] = {}
+        for name, status in _contents(self.fresh):
+            top, *below = name.split("/")
+            if top == "pg_upgrade_output.d" or (top == "pg_replslot" and {*below[:1]} - slots):
+                continue
+            if stat.S_ISDIR(status.st_mode):
+                folders.append(name)
+            elif status.st_ino in linked:
+                links.append((name, linked[status.st_ino], status.st_size))
+            else:
+                with (self.fresh / name).open("rb") as file:
+                    read = iter(partial(file.read, PAGE), b"")
+                    files[name] = [pages.setdefault(page, len(pages)) for page in read]
+        head = json.dumps([folders, links, files, list(map(len, pages))]).encode()
+        return base64.b64encode(zlib.compress(b"".join((head, b"\n", *pages)), 1)).decode()
 
     def lay(self) -> dict[str, Any]:
-        """Make the leader's new cluster here, of its archive and this standby's own old files."""
+        """Make the leader's new cluster here, of what it packed and own old files; then `swap`."""
         shutil.rmtree(self.fresh, ignore_errors=True)
-        self.fresh.mkdir(mode=0o700)
-        packed = io.BytesIO(base64.b64decode(self.packed.read_bytes()))
-        with tarfile.open(fileobj=packed, mode="r:gz") as archive:
-            for member in archive:
-                place = self.fresh / member.name
-                if member.isdir():
-                    place.mkdir(mode=0o700, exist_ok=True)
-                else:
-                    with place.open("wb") as file:
-                        shutil.copyfileobj(archive.extractfile(member) or io.BytesIO(), file)
-                    place.chmod(0o600)
-        for name, origin, size in json.loads((self.fresh / LINKS).read_text("utf-8")):
+        packed = io.BytesIO(zlib.decompress(base64.b64decode(self.packed.read_bytes())))
+        folders, links, files, sizes = json.loads(packed.readline())
+        pages = [packed.read(size) for size in sizes]
+        for name in ("", *folders):
+            (self.fresh / name).mkdir(mode=0o700)
+        for name, numbers in files.items():
+            (self.fresh / name).write_bytes(b"".join(pages[number] for number in numbers))
+        for name, origin, size in links:
             own = self.data / origin
             if own.exists() and own.stat().st_size == size:
                 os.link(own, self.fresh / name)
@@ -388,11 +410,10 @@ class Upgrade:
             # both anew.
             elif not name.endswith("_fsm") and not (self.data / f"{_fork(origin)}_init").exists():
                 raise Failed(f"{own} differs from the leader's")
-        (self.fresh / LINKS).unlink()
         self.packed.unlink()
         self._run(["sync", "-f", self.fresh])  # a server trusts data that was shut down cleanly
         self._mark()
-        return {}
+        return self.swap()
 
     def swap(self) -> dict[str, Any]:
         """Put the new data in the old one's place, if it is whole; tells whether it is there."""
@@ -548,10 +569,12 @@ def _is_running(folder: Path) -> bool:
         return False
 
 
-def _files(folder: Path) -> Iterator[Path]:
-    for place, _, names in os.walk(folder):
-        for name in names:
-            yield Path(place, name)
+def _contents(folder: Path, prefix: str = "") -> Iterator[tuple[str, os.stat_result]]:
+    """Everything in a folder by its relative path, each folder before what is in it."""
+    for entry in list(os.scandir(folder)) if folder.exists() else ():
+        yield prefix + entry.name, entry.stat(follow_symlinks=False)
+        if entry.is_dir(follow_symlinks=False):
+            yield from _contents(folder / entry.name, f"{prefix}{entry.name}/")
 
 
 def _fork(name: str) -> str:
@@ -595,7 +618,7 @@ def main(kind: type[Upgrade], verb: str, options: str) -> int:
     except OSError as error:
         sys.stderr.write(f"{error.filename or verb}: {error.strerror}\n")
         return 1
-    sys.stdout.write(answer if isinstance(answer, str) else json.dumps(answer))
+    sys.stdout.write(json.dumps(answer))
     return 0
 
 

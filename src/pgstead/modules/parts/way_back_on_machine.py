@@ -438,10 +438,14 @@ class WayBack(major.Upgrade):
         return {"system": self._control(self.old, self.data)["Database system identifier"]}
 
     def give_way(self) -> dict[str, Any]:
-        """Remove the new version's data, to copy the old version's."""
+        """Put the new version's data aside, to copy the old version's."""
         self.forget()
         if self._has_new():
             self.data.rename(self.former)
+        return {}
+
+    def make_room(self) -> dict[str, Any]:
+        """Remove what `give_way` has put aside."""
         shutil.rmtree(self.former, ignore_errors=True)
         return {}
 

@@ -286,6 +286,11 @@ class LocalPlatform:
         """Stop all services cleanly; data stays, and only `start` or `up` starts them again."""
         self._services(self._card(machine)).stop_all()
 
+    def stop_service(self, machine: str, service: str) -> None:
+        """Stop one service cleanly, until the machine's next start."""
+        card = self._card(machine)
+        self._services(card).stop_one(card.service(service))
+
     def restart(self, machine: str, service: str) -> None:
         """Restart one service and wait until it is ready."""
         self._services(self._card(machine)).restart(service)
