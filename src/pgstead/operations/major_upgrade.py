@@ -27,7 +27,7 @@ from pgstead.clusters.way_back import Following, WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
-from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, Refused
+from pgstead.errors import ClientError, Interrupted, MissingSoftware, NotReady, PgsteadError, Refused
 from pgstead.machine import File, OnChange, binary, path
 from pgstead.membership import PostgresAccess
 from pgstead.modules.parts import upgrades
@@ -395,6 +395,13 @@ class Upgrade:
             if early:
                 for step in self.session.platform.update(self.wanted[machine], early):
                     step.run()
+            program = f"{self._programs(self.note.new)}/pg_upgrade"
+            if self.session.platform.reach(machine).run(["test", "-x", program]).code != 0:
+                raise MissingSoftware(
+                    f"{machine} has no {program}",
+                    hint=f"install postgresql-{self.note.new} on all members; pgstead does that"
+                    " only with `install_dependencies: true`",
+                )
 
         together(install, {one: one for one in self.everyone})
 
