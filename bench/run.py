@@ -7,6 +7,7 @@ import cluster
 import domains
 import drill
 import hosts
+import looking
 import machine
 import pooler
 import quickstart
@@ -23,6 +24,7 @@ if __name__ == "__main__":
         machine,
         cluster,
         quickstart,
+        looking,
         hosts,
         backup,
         pooler,

@@ -7,16 +7,22 @@ a file passes through a quoting filter, so that no value can end its line.
 from __future__ import annotations
 
 import json
+import os
 import re
+import zlib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache
 from importlib import resources
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pgstead.caches import cache_folder
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
-    from jinja2 import Environment
+    from jinja2 import BytecodeCache, Environment
+    from jinja2.bccache import Bucket
 
 __all__ = ["conf_string", "haproxy_word", "render", "yaml_block", "yaml_scalar"]
 
@@ -115,6 +121,7 @@ def _environment() -> Environment:
 
     environment = Environment(
         loader=FunctionLoader(_load),
+        bytecode_cache=_compiled(),
         undefined=StrictUndefined,
         autoescape=False,  # noqa: S701 - configuration files, not HTML; see the filters
         trim_blocks=True,
@@ -128,6 +135,30 @@ def _environment() -> Environment:
         "conf": conf_string,
     }
     return environment
+
+
+def _compiled() -> BytecodeCache | None:
+    """Where compiled templates are kept, if this user has a cache that nobody else can change."""
+    from jinja2 import FileSystemBytecodeCache, __version__  # noqa: PLC0415 - start-up time
+
+    class Optional(FileSystemBytecodeCache):
+        def load_bytecode(self, bucket: Bucket) -> None:
+            with suppress(Exception):  # a damaged file
+                super().load_bytecode(bucket)
+
+        def dump_bytecode(self, bucket: Bucket) -> None:
+            with suppress(OSError):  # a full disk
+                super().dump_bytecode(bucket)
+
+    with suppress(OSError, RuntimeError):
+        folder = cache_folder() / "templates"
+        found = (one.stat() for one in folder.parents[:2])
+        if all(one.st_uid == os.geteuid() and not one.st_mode & 0o022 for one in found):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            # Jinja notices a changed template, but not other options in this file.
+            options = zlib.crc32(Path(__file__).read_bytes())
+            return Optional(str(folder), f"{__version__}-{options:x}-%s")
+    return None
 
 
 def _load(name: str) -> tuple[str, str | None, Callable[[], bool]]:

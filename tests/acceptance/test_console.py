@@ -96,7 +96,7 @@ def test_a_switchover_shows_to_every_browser(
 
 def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
     with open_session(stack.file) as session, lock(session.state, "rest"):
-        page.shows("h1", "rest is changing")
+        page.shows("h1", "rest is at work")
         page.click("[data-ask=ask-switchover]")
         page.click("[data-start=switchover]")
         page.shows(".chip", "switchover failed")

@@ -6,6 +6,7 @@ Importing this package is cheap; each command imports what it needs.
 from __future__ import annotations
 
 import gc
+import os
 import sys
 
 ASK_BECOME_PASS = "--ask-become-pass"  # noqa: S105 - an option
@@ -17,12 +18,14 @@ YOUNG = 200_000
 def main() -> None:
     """Run the command line and leave with the exit code that docs/commands.md lists."""
     gc.set_threshold(YOUNG)
-    from pgstead.cli.app import app  # noqa: PLC0415 - keeps importing the package cheap
+    os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # or it reads every package's metadata
+    from pgstead.cli.app import app_for  # noqa: PLC0415 - keeps importing the package cheap
     from pgstead.cli.failure import guarded  # noqa: PLC0415
     from pgstead.cli.signals import install  # noqa: PLC0415
 
     install()
-    code = guarded(lambda: app(args=_in_front(sys.argv[1:]), standalone_mode=False))
+    words = _in_front(sys.argv[1:])
+    code = guarded(lambda: app_for(words)(args=words, standalone_mode=False))
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
     sys.exit(code)
 

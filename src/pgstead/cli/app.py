@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from copy import copy
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -61,6 +62,20 @@ for theme in (
 ):
     theme.add(app)
 use_command(app)
+
+
+def app_for(words: list[str]) -> typer.Typer:
+    """The app with only the command that these words begin with: typer prepares all that it has."""
+    named = [
+        one
+        for one in app.registered_commands
+        if one.callback and [one.name or one.callback.__name__] == words[:1]
+    ]
+    if not named:
+        return app
+    alone = copy(app)
+    alone.registered_commands, alone.registered_groups = named, []
+    return alone
 
 
 def _version(value: bool) -> None:  # noqa: FBT001 - typer's callback form

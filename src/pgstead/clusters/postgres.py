@@ -71,6 +71,7 @@ class Target:
     """A PostgreSQL whose roles and databases pgstead manages; its servers by machine name.
 
     `parameters` are what they should run with; `logical` is whether these allow logical slots.
+    `primary` is the machine that was just found to lead, for several questions in a row.
     """
 
     address: str
@@ -79,6 +80,7 @@ class Target:
     parameters: Mapping[str, object]
     scope: PatroniScope | None = None
     logical: bool = False
+    primary: str | None = None
 
     @property
     def service(self) -> str:
@@ -215,15 +217,11 @@ class PostgresProvider(ClusterProvider):
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
         return Present(values, found.notes, labels)
 
-    def shut_out(self) -> dict[str, str]:
+    def shut_out(self, target: Target) -> dict[str, str]:
         """Roles with passwords set by pgstead that cannot log in: why, by role.
 
         Patroni, standbys and pgstead keep the sessions that they have, until these end.
         """
-        found = (self._roles_shut_out(one) for one in self.targets.values())
-        return {role: why for each in found for role, why in each.items()}
-
-    def _roles_shut_out(self, target: Target) -> dict[str, str]:
         if not self._was_made(target.address):
             return {}
         primary = find_primary(target)
@@ -562,6 +560,8 @@ def find_primary(target: Target) -> str | None:
     """The machine whose server accepts writes; None if none answers."""
     if target.scope is None:
         return next(iter(target.servers))
+    if target.primary is not None:
+        return target.primary
     leads = together(_leads, target.scope.members)
     return next((machine for machine, yes in leads.items() if yes), None)
 

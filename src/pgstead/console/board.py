@@ -22,6 +22,7 @@ from pgstead.operations import backup, drill_reports, plan, sentinel
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.watching import Look, Slowly, Watcher
+from pgstead.sentinel.decision import NO_QUORUM, PAUSED
 from pgstead.sentinel.events import Kind
 
 PLANS, BACKUPS, EVENTS = 30.0, 60.0, 10.0
@@ -229,10 +230,15 @@ def _commands(session: Session) -> Iterator[Event]:
 
 def _sentinels(session: Session) -> Iterator[Event]:
     if session.state.recorded():
+        before = ""
         for one in sentinel.events(session, SHOWN_EVENTS):
-            if one.kind is Kind.SEEN and one.text.endswith(LEADS):
-                continue  # Patroni tells of that, too
-            yield Event(datetime.fromisoformat(one.at), "sentinel", one.text)
+            if one.kind is not Kind.SEEN or not one.text.endswith(LEADS):  # Patroni tells of that
+                yield Event(datetime.fromisoformat(one.at), "sentinel", one.text)
+            elif before:
+                yield Event(datetime.fromisoformat(one.at), "sentinel", f"over: {before}")
+                before = ""
+            if one.text.startswith((PAUSED, NO_QUORUM)):
+                before = one.text.partition(":")[0]
 
 
 def _leaders(session: Session) -> Iterator[Event]:

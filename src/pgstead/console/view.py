@@ -195,7 +195,7 @@ def headline(facts: Facts) -> Headline:
         who = look.changing
         since = f"{who.since.astimezone():%H:%M:%S}"
         words = f"By {who.user} on {who.host}, since {since}. {_leads(status, first)}"
-        return Headline("busy", f"`{who.command}` is changing {status.name}", words)
+        return Headline("busy", f"`{who.command}` is at work on {status.name}", words)
     if status.whole:
         return Headline("good", "Everything works", _leads(status, first))
     if _settling(facts) and first:

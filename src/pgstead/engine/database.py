@@ -17,14 +17,13 @@ from typing import Any, Literal
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
-from pgstead.engine.state_url import parse_url
+from pgstead.engine.state_url import FOLDER, parse_url, sqlite_file
 from pgstead.errors import StateError
 
 BUSY_SECONDS = 15
 """Seconds that a write to SQLite waits for other processes."""
 
 CONNECT_SECONDS = 10
-FOLDER = ".pgstead"
 
 Parameters = Mapping[str, Any]
 
@@ -44,7 +43,7 @@ class Database:
         self._url = parse_url(url)
         if self._url.get_backend_name() == "sqlite":
             self.kind = "sqlite"
-            self.path = Path(self._url.database).absolute() if self._url.database else None
+            self.path = sqlite_file(url)
             self.where = str(self.path) if self.path else "memory"
             self._engine = _sqlite(self.path)
         else:

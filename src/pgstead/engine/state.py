@@ -4,36 +4,32 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Collection, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 import sqlalchemy as sa
 
 from pgstead.engine import schema
-from pgstead.engine.database import FOLDER, Database
+from pgstead.engine.database import Database
 from pgstead.engine.history import History, timestamp
 from pgstead.engine.home import Home
 from pgstead.engine.resource import Recorded
 from pgstead.engine.schema import applies, materials, resources, stacks, steps
-from pgstead.engine.state_url import inside
+from pgstead.engine.state_url import default_url, url_of
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
     from sqlalchemy.dialects import postgresql, sqlite
 
-
-def default_url(stack_file: Path, name: str) -> str:
-    """Where a stack's state is kept by default: SQLite beside the stack file."""
-    path = stack_file.absolute().parent / FOLDER / f"{name}.db"
-    return f"sqlite:///{quote(str(path))}"
-
-
-def url_of(given: str | None, stack_file: Path, name: str) -> str:
-    """Where a stack's state is: as its file says, whose relative paths begin there."""
-    if given is None:
-        return default_url(stack_file, name)
-    return inside(given, stack_file.absolute().parent)
+__all__ = [
+    "State",
+    "clear",
+    "default_url",
+    "draft",
+    "open_state",
+    "recorded_row",
+    "update_materials",
+    "url_of",
+]
 
 
 def open_state(url: str, stack_name: str, *, create: bool) -> State:
@@ -95,7 +91,7 @@ class State(History):
 
     def __init__(self, database: Database, stack: str, stack_id: str, *, writable: bool) -> None:
         super().__init__(database, stack, writable=writable)
-        self.stack_id = stack_id
+        self.stack_id, self.path = stack_id, database.path
         self._upsert = _upsert(database)
 
     def home(self) -> Home | None:

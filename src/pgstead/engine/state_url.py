@@ -4,20 +4,43 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, quote, unquote, urlencode
-
-import sqlalchemy as sa
-from sqlalchemy.exc import ArgumentError
 
 from pgstead.errors import StateError
 
-__all__ = ["inside", "parse_url"]
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+
+__all__ = ["FOLDER", "default_url", "inside", "parse_url", "sqlite_file", "url_of"]
+
+FOLDER = ".pgstead"
 
 _SQLITE = "sqlite:///"
 _FILES = ("passfile", "sslcert", "sslcrl", "sslcrldir", "sslkey", "sslrootcert")
 """Parameters of libpq that name files."""
 
 _HINT = "use sqlite:////absolute/path or postgresql://user:password@host/database"
+
+
+def default_url(stack_file: Path, name: str) -> str:
+    """Where a stack's state is kept by default: SQLite beside the stack file."""
+    path = stack_file.absolute().parent / FOLDER / f"{name}.db"
+    return f"sqlite:///{quote(str(path))}"
+
+
+def url_of(given: str | None, stack_file: Path, name: str) -> str:
+    """Where a stack's state is: as its file says, whose relative paths begin there."""
+    if given is None:
+        return default_url(stack_file, name)
+    return inside(given, stack_file.absolute().parent)
+
+
+def sqlite_file(url: str) -> Path | None:
+    """SQLite's file; None for PostgreSQL and for a database in memory."""
+    scheme, _, rest = url.partition("://")
+    path = unquote(rest.removeprefix("/"))
+    return Path(path).absolute() if scheme == "sqlite" and path else None
 
 
 def inside(url: str, folder: Path) -> str:
@@ -48,6 +71,8 @@ def _path(text: str, folder: Path) -> str:
 
 def parse_url(url: str) -> sa.URL:
     """What SQLAlchemy connects to. Raises `StateError`, without the URL's secrets."""
+    import sqlalchemy as sa  # noqa: PLC0415 - start-up time
+
     scheme, _, rest = url.partition("://")
     if scheme == "sqlite":
         # A path is taken as it is, since SQLAlchemy would end it at a question mark.
@@ -64,7 +89,7 @@ def parse_url(url: str) -> sa.URL:
     try:
         found = sa.make_url(f"postgresql+psycopg://{login}{at}{first}{slash}{database}")
         options = dict(sa.make_url(f"postgresql://?{query.replace('+', '%2B')}").query)
-    except (ArgumentError, ValueError):
+    except (sa.exc.ArgumentError, ValueError):
         raise StateError("the state's PostgreSQL URL is malformed", hint=_HINT) from None
     if several:  # SQLAlchemy takes them as parameters only
         options["host"] = several

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pgstead.engine.state import default_url, open_state
+from pgstead.engine.state_reader import read_state
+from pgstead.engine.state_url import default_url
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ def warnings(stack: spec.Stack, file: Path, folder: Path) -> tuple[str, ...]:
 
 def _told(file: Path, name: str) -> str:
     try:
-        state = open_state(default_url(file, name), name, create=False)
+        state = read_state(default_url(file, name), name)
     except StateError:
         return ""
     try:

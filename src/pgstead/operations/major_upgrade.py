@@ -27,7 +27,15 @@ from pgstead.clusters.way_back import Following, WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
-from pgstead.errors import ClientError, Interrupted, MissingSoftware, NotReady, PgsteadError, Refused
+from pgstead.errors import (
+    ClientError,
+    Interrupted,
+    MissingSoftware,
+    NotReady,
+    PgsteadError,
+    PlatformError,
+    Refused,
+)
 from pgstead.machine import File, OnChange, binary, path
 from pgstead.membership import PostgresAccess
 from pgstead.modules.parts import upgrades
@@ -129,9 +137,8 @@ class Upgraded:
 
 def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
     """Whether the upgrades that the stack file asks for would work. No server is interrupted."""
-    with open_session(file, command=UPGRADE) as session:
+    with open_session(file, command=f"{UPGRADE} --check") as session:
         session.must_exist()
-        session.must_be_finished("upgrade --check")
         found = []
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
@@ -632,7 +639,7 @@ class Upgrade:
     def _swap(self, machine: str) -> bool:
         """Put the new data in place; False for a standby that cannot make it of its own files."""
         if self.packed and machine != self.note.leader and machine not in self.behind:
-            with suppress(NotReady):  # then it copies all data
+            with suppress(NotReady, PlatformError):  # then it copies all data
                 self._push(machine, "pack", self.packed)
                 return bool(self._call(machine, "lay")["new"])
         return bool(self._call(machine, "swap")["new"])

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Protocol
 
 from pgstead import redaction, spec
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clusters.resources import annotate, left_behind, resources_of
 from pgstead.engine.home import Home, home_of, is_copy
 from pgstead.engine.lock import check_held, kind_of, lock
 from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.resource import Present, Unknown
-from pgstead.engine.state import open_state, url_of
+from pgstead.engine.state_reader import read_state
+from pgstead.engine.state_url import url_of
 from pgstead.engine.vault import Vault
 from pgstead.errors import ClientError, PgsteadError, PlatformError, Refused, SpecError, StateError
 from pgstead.modules.base import Backups, Context, Facts
@@ -257,6 +257,8 @@ class Session:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Everything that the user should know."""
+        from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
+
         mended = (f"repaired what a killed drill had left broken: {w}" for w in self.brought_back)
         unfinished = (f"{one.message}: {one.hint}" for one in self.unfinished.values())
         return (
@@ -275,7 +277,7 @@ class Session:
     @cached_property
     def original(self) -> Home | None:
         """Where the state was copied from; None if it is not a copy."""
-        database = self.state.database.path
+        database = self.state.path
         known = self.state.home() if database else None
         if known is None or database is None:
             return None
@@ -300,7 +302,7 @@ class Session:
 
     def settle(self) -> None:
         """Remember where the state is now, to notice if it is copied."""
-        database = self.state.database.path
+        database = self.state.path
         if database is not None and (here := home_of(database, self.file)) != self.state.home():
             self.state.remember_home(here)
 
@@ -322,6 +324,8 @@ class Session:
     @cached_property
     def desired(self) -> tuple[Resource, ...]:
         """What should exist, as resources. Raises `Refused` if an address is no longer free."""
+        from pgstead.clusters.resources import annotate, resources_of  # noqa: PLC0415 - start-up time
+
         _settle_addresses(self)
         digest = self.materials.digest
         machines = self.platform.resources_of(self.machines, digest)
@@ -624,7 +628,12 @@ def open_session(
     check(stack)
     with ExitStack() as closing:
         url = url_of(stack.state.url, file, stack.name)
-        state = open_state(url, stack.name, create=command is not None)
+        if command is None:
+            state = read_state(url, stack.name)
+        else:
+            from pgstead.engine.state import open_state  # noqa: PLC0415 - start-up time
+
+            state = open_state(url, stack.name, create=True)
         closing.callback(state.close)
         held = closing.enter_context(lock(state, command)) if command else None
         session = Session(file, stack, state, held)

@@ -80,19 +80,20 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     session.must_exist()
     groups = group(session.machines, session.materials.server_passwords)
     known = {one.machine: one for one in earlier.members} if earlier else {}
-    with ThreadPoolExecutor(4) as pool:
+    with ThreadPoolExecutor(3) as pool:
         upgrade = pool.submit(_upgrade, session, groups) if conditions else None
-        settings = pool.submit(_settings, session) if conditions else None
-        barred = pool.submit(_shut_out, session) if conditions else None
+        settings = pool.submit(_settings, session, groups) if conditions else None
         older = pool.submit(older_versions, session) if conditions else None
         seen = look(session, groups, conditions=conditions, known=known)
     if resting := session.resting:
         seen = _resting(seen, resting)
     leads = seen.patroni is None or seen.patroni.leader is not None
-    shut_out = barred.result() if barred else () if leads else _shut_out(session)
-    not_in_effect = settings.result() if settings else ()
+    wrong = settings.result() if settings else ()
+    if not (conditions or leads):
+        targets = postgres.targets(groups).values()
+        wrong = tuple(words for one in targets for words in _shut_out(session, groups, one))
     sending, unsent = _alerts(session) if conditions else ("", ())
-    lasting = (*shut_out, *not_in_effect, *seen.overdue, *unsent)
+    lasting = (*wrong, *seen.overdue, *unsent)
     now = Status(
         session.stack.name,
         session.platform.kind,
@@ -236,13 +237,20 @@ def _own(session: Session) -> Iterable[str]:
             yield f"{words}; `pgstead restore {session.file}` brings it"
 
 
-def _shut_out(session: Session) -> tuple[str, ...]:
+def _shut_out(session: Session, groups: Groups, target: postgres.Target) -> tuple[str, ...]:
     """PostgreSQL roles that Patroni, standbys or pgstead can no longer log in as."""
-    provider = session.providers["postgres"]
-    if not isinstance(provider, PostgresProvider):
-        return ()
+    materials = session.materials
+    provider = PostgresProvider(
+        groups,
+        session.platform,
+        materials.digest,
+        recorded=session.state.recorded(),
+        previous=materials.server_passwords,
+    )
     repairs = f"`pgstead up {session.file}` repairs this"
-    return tuple(f"role {role}: {why}; {repairs}" for role, why in provider.shut_out().items())
+    return tuple(
+        f"role {role}: {why}; {repairs}" for role, why in provider.shut_out(target).items()
+    )
 
 
 def status_once_whole(session: Session, seconds: float) -> Status:
@@ -292,12 +300,13 @@ def _why(session: Session, seen: Collection[Status]) -> str:
     return "; ".join(filter(None, (*problems, words)))
 
 
-def _settings(session: Session) -> tuple[str, ...]:
-    """Settings that PostgreSQL did not accept, unread slots, and indexes in an old order."""
+def _settings(session: Session, groups: Groups) -> tuple[str, ...]:
+    """Roles that are shut out, refused settings, unread slots, and indexes in an old order."""
     if session.platform.kind == "memory":
         return ()
     previous = session.materials.server_passwords
-    found = postgres.targets(group(session.machines)).values()
+    targets = postgres.targets(groups).values()
+    found = [replace(one, primary=postgres.find_primary(one)) for one in targets]
 
     def outdated(target: postgres.Target) -> Iterable[str]:
         with suppress(ClientError):
@@ -307,6 +316,7 @@ def _settings(session: Session) -> tuple[str, ...]:
         return tuple(words for target in found for words in question(target))
 
     questions: list[Callable[[postgres.Target], Iterable[str]]] = [
+        lambda target: _shut_out(session, groups, target),
         lambda target: postgres.not_in_effect(target, previous),
         lambda target: postgres.unread(target, previous),
         outdated,

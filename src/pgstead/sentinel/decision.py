@@ -42,6 +42,8 @@ waits 2 s at most for the others' answers (patroni.ha)."""
 Look = Callable[[bool], Seen]
 """Takes a fresh look; the argument says whether to ask every member."""
 
+PAUSED, NO_QUORUM = "Patroni is paused", "etcd has no quorum"
+
 
 def decide(look: Look, me: str) -> Iterator[Step]:
     """Give steps without end; do each before you ask for the next.
@@ -78,9 +80,9 @@ def judge(evidence: Evidence, seen: Seen, me: str) -> Step:
 def _blocked(seen: Seen) -> str:
     """Why nothing at all may be done now; empty if something may."""
     if seen.dcs is None:
-        return f"etcd has no quorum: {seen.trouble}"
+        return f"{NO_QUORUM}: {seen.trouble}"
     if seen.dcs.paused:
-        return "Patroni is paused"
+        return PAUSED
     return f"{seen.held} is changing the stack" if seen.held else ""
 
 

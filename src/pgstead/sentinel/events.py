@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -39,10 +41,11 @@ class Log:
     """A log file. What is seen again and again is written only once.
 
     A problem that is gone at the next look is not written at all, e.g. a leader that is a moment
-    late.
+    late. With `echo`, events also go to standard error, which is a service's log.
     """
 
     path: Path
+    echo: bool = False
     _seen: str = field(default="", init=False)
     _doubted: bool = field(default=False, init=False)
     _first: Event | None = field(default=None, init=False)
@@ -81,6 +84,9 @@ class Log:
         self._append(Event(_now(), kind, text))
 
     def _append(self, event: Event) -> None:
+        if self.echo:
+            with suppress(OSError):
+                sys.stderr.write(f"{event.at.replace('T', ' ')} {event.kind}: {event.text}\n")
         self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         number = os.open(self.path, flags, 0o600)

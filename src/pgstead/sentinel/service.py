@@ -126,7 +126,7 @@ def run(config: Path) -> None:
 
     said = _read(config)
     platform = StackLocation(**said["stage"]).platform()
-    hold, log = FileHold(Path(said["hold"])), Log(Path(said["events"]))
+    hold, log = FileHold(Path(said["hold"])), Log(Path(said["events"]), echo=True)
     watch(Target.from_json(said["target"]), platform, hold, log)
 
 
