@@ -113,6 +113,20 @@ def test_a_role_that_is_nowhere_is_refused(stack: Stack) -> None:
     assert "somebody" not in said  # made by hand
 
 
+def test_a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
+    stack_file(stack, ROLES, {"shop": {"extensions": ["pg_trmg"]}})
+    said = stack.run("plan", str(stack.file), code=1).stderr
+    assert "databases.shop.extensions: there is no extension pg_trmg" in said
+
+
+def test_a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:
+    stack.write({**SMALL, "load_balancer": {"pooler": {}}})
+    seen = stack.status()
+    assert seen["problems"] == []
+    ((version,),) = ask(stack, "show server_version")
+    assert seen["postgresql"] == version.split()[:1]
+
+
 def test_what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
     roles = {name: one for name, one in ROLES.items() if name != "report-reader"}
     databases = {"shop": DATABASES["shop"]}

@@ -72,6 +72,8 @@ def fenced(stack: Stack, session: Session, leader: str, strike: str) -> None:
     said = events(stack)[before:]
     assert f"{leader} lost the leader's key" in said
     assert f"{leader} is running again" in said
+    log = stack.run("logs", str(stack.file), "sentinel", "--since", "1h").stdout
+    assert f"done: {leader} lost the leader's key" in log
     assert (f"{leader} is off" in said) == (strike == "frozen")
 
 

@@ -33,7 +33,7 @@ def table(status: Status) -> Group:
         found.add_column(column, justify="right", no_wrap=True)
     for member in status.members:
         found.add_row(*_row(member))
-    return Group(Text(f"{status.name} on {status.platform}", style="bold"), found, *_below(status))
+    return Group(Text(status.title, style="bold"), found, *_below(status))
 
 
 def _below(status: Status) -> Iterator[Text]:
@@ -100,6 +100,7 @@ def as_json(status: Status) -> dict[str, Any]:
         "alerts": status.alerts,
         "versions": list(status.versions),
         "upgrade": list(status.upgrade),
+        "postgresql": list(status.postgresql),
     }
 
 

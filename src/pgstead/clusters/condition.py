@@ -52,6 +52,7 @@ ROUTINE = (
     "no pg_hba.conf entry",
     "pg_hba.conf rejects",
     "connection ",
+    "could not send end-of-streaming",
     "sorry, too many clients",
     "archive command failed",
     "remaining connection slots",

@@ -22,7 +22,7 @@ from pgstead.operations import backup, drill_reports, plan, sentinel
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.watching import Look, Slowly, Watcher
-from pgstead.sentinel.decision import NO_QUORUM, PAUSED
+from pgstead.sentinel.decision import HELD, NO_QUORUM, PAUSED
 from pgstead.sentinel.events import Kind
 
 PLANS, BACKUPS, EVENTS = 30.0, 60.0, 10.0
@@ -36,6 +36,7 @@ PLAN_FILE = "console-plan.json"
 
 SHOWN_EVENTS = 30
 LEADS = " leads"
+ENDS = {PAUSED: "Patroni is no longer paused", NO_QUORUM: "etcd has a quorum again"}
 
 
 class Board:
@@ -124,7 +125,7 @@ class Board:
         status = look.status
         self.name = status.name if status else self.name
         health = (leader(status), status.whole) if status else None
-        now = (look.changing, str(look.error), health)
+        now = (look.changing, str(look.error), health, id(self._watcher.session))
         if now != self._before:
             self._before = now
             self._look_again()
@@ -180,6 +181,9 @@ class Board:
                 found = [*_commands(session), *_sentinels(session), *_leaders(session)]
         except Exception:  # noqa: BLE001 - as above
             return None
+        # Patroni forgets its leaders with an upgrade or a restore.
+        known = self._events.known or ()
+        found += [one for one in known if one.kind == "leader" and one not in found]
         return tuple(sorted(found, key=lambda one: one.at, reverse=True)[:SHOWN_EVENTS])
 
     # -- changes
@@ -225,20 +229,26 @@ class Board:
 def _commands(session: Session) -> Iterator[Event]:
     for one in session.state.history(SHOWN_EVENTS):
         told = f": {one.summary}" if one.summary else ""
-        yield Event(one.started, "command", f"`{one.command}` by {one.by}, {one.outcome}{told}")
+        yield Event(
+            one.ended or one.started, "command", f"`{one.command}` by {one.by}, {one.outcome}{told}"
+        )
 
 
 def _sentinels(session: Session) -> Iterator[Event]:
     if session.state.recorded():
-        before = ""
+        ending = holder = ""
         for one in sentinel.events(session, SHOWN_EVENTS):
-            if one.kind is not Kind.SEEN or not one.text.endswith(LEADS):  # Patroni tells of that
-                yield Event(datetime.fromisoformat(one.at), "sentinel", one.text)
-            elif before:
-                yield Event(datetime.fromisoformat(one.at), "sentinel", f"over: {before}")
-                before = ""
-            if one.text.startswith((PAUSED, NO_QUORUM)):
-                before = one.text.partition(":")[0]
+            at = datetime.fromisoformat(one.at)
+            if one.text.endswith(HELD) and one.text != holder:
+                holder = one.text
+                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}began")
+            # Patroni tells of leaders.
+            if one.kind is not Kind.SEEN or not one.text.endswith((LEADS, HELD)):
+                yield Event(at, "sentinel", one.text)
+                ending = ENDS.get(one.text.partition(":")[0], ending)
+            elif ending:
+                yield Event(at, "sentinel", ending)
+                ending = ""
 
 
 def _leaders(session: Session) -> Iterator[Event]:

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from pgstead.modules.checks import Built
+from pgstead.modules.parts.extensions import wanted_extensions
 from pgstead.modules.patroni_server.settings import dynamic
-from pgstead.modules.patroni_server.variables import PatroniServer, Postgres
+from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec import Stack
 from pgstead.spec.parameters.checks import conflicts, problem
@@ -101,7 +102,7 @@ def _of_patroni(
         written=(*given, *lines),
         parameters={name: text(value) for name, value in parameters.items()},
         place=(*place, "params" if stack.cluster is None else "parameters"),
-        extensions=_extensions(place, postgres),
+        extensions=wanted_extensions(postgres.extensions, postgres.databases, place),
     )
 
 
@@ -119,13 +120,5 @@ def _alone(one: Built, variables: PostgresServer, major: int | None) -> ServerSe
         parameters=parameters,
         place=place,
         image=variables.postgres_image is not None,
-        extensions=_extensions(one.module.path, variables),
+        extensions=wanted_extensions(variables.extensions, variables.databases, one.module.path),
     )
-
-
-def _extensions(place: TreePath, server: Postgres | PostgresServer) -> dict[str, TreePath]:
-    found = dict.fromkeys(server.extensions, (*place, "extensions"))
-    for name, database in server.databases.items():
-        if not database.drop:
-            found |= dict.fromkeys(database.extensions, (*place, "databases", name, "extensions"))
-    return found

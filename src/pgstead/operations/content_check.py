@@ -43,7 +43,9 @@ def check_roles(session: Session, plan: Plan) -> None:
             if name not in known and (there is not None or not name.startswith("pg_"))
         ]
         if lines and there is not None:
-            raise SpecError("\n".join(lines), hint="Nothing was changed. Add the role to `roles`.")
+            raise SpecError(
+                "\n".join(lines), hint="Nothing was changed. Correct it, or add it to `roles`."
+            )
         if changing[address] is Action.CREATE:
             session.tried.update({line: line for line in lines})
 

@@ -32,7 +32,7 @@ LINES = 100
 """How many lines are shown if neither a number nor a moment is given."""
 
 ROUTINE = re.compile(
-    r"INFO: no action\. |WARN: (ignoring common name|invalid auth)"
+    r"INFO: (no action\.|deleted a simple token) |WARN: (ignoring common name|invalid auth)"
     r"|\S+:\d+ \[\d\d/[A-Z][a-z]{2}/\d{4}:"
 )
 """How lines begin that say nothing new: Patroni's of each second while nothing happens, etcd's of

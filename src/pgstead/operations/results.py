@@ -42,7 +42,7 @@ class Status:
     `lasting` are those of the problems that do not come and go with the members' health: settings,
     overdue backups, alerts that cannot be sent. `writes_wait` tells that the leader confirms no
     write, since no standby could have it too. `upgrade` are sentences about a major upgrade that
-    is at work, or has left a way back.
+    is at work, or has left a way back. `postgresql` are the versions that its servers say they run.
     """
 
     name: str
@@ -56,6 +56,13 @@ class Status:
     lasting: tuple[str, ...] = ()
     writes_wait: bool = False
     upgrade: tuple[str, ...] = ()
+    postgresql: tuple[str, ...] = ()
+
+    @property
+    def title(self) -> str:
+        """Its name, where it is, and what it runs."""
+        runs = f", PostgreSQL {' and '.join(self.postgresql)}" if self.postgresql else ""
+        return f"{self.name} on {self.platform}{runs}"
 
     @property
     def whole(self) -> bool:

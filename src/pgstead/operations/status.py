@@ -7,8 +7,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from pgstead.alerts.news import LEADER
 from pgstead.certificates import read
@@ -35,8 +36,9 @@ from pgstead.membership import (
 )
 from pgstead.operations import sentinel
 from pgstead.operations.results import MemberStatus, Status
-from pgstead.operations.session import Session, StackView
+from pgstead.operations.session import Session, StackView, Wanted
 from pgstead.operations.switchover import view_of
+from pgstead.platforms.base import Platform
 from pgstead.waiting import latest, wait
 
 PRIMARY = "primary"
@@ -83,8 +85,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     with ThreadPoolExecutor(3) as pool:
         upgrade = pool.submit(_upgrade, session, groups) if conditions else None
         settings = pool.submit(_settings, session, groups) if conditions else None
-        older = pool.submit(older_versions, session) if conditions else None
-        seen = look(session, groups, conditions=conditions, known=known)
+        asking = pool.submit(_programs, session) if conditions else None
+        seen = look(_made(session), groups, conditions=conditions, known=known)
     if resting := session.resting:
         seen = _resting(seen, resting)
     leads = seen.patroni is None or seen.patroni.leader is not None
@@ -94,6 +96,10 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         wrong = tuple(words for one in targets for words in _shut_out(session, groups, one))
     sending, unsent = _alerts(session) if conditions else ("", ())
     lasting = (*wrong, *seen.overdue, *unsent)
+    programs = asking.result() if asking else {}
+    runs = {
+        one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
+    }
     now = Status(
         session.stack.name,
         session.platform.kind,
@@ -102,12 +108,39 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         sentinel.events(session, SHOWN_EVENTS),
         seen.backups,
         sending,
-        older.result() if older else (),
+        versions.sentences(programs),
         lasting,
         _writes_wait(session.machines, seen.patroni),
         upgrade.result() if upgrade else (),
+        tuple(sorted(filter(None, runs))),
     )
     return now if earlier is None else _with_earlier(now, earlier)
+
+
+class _View(NamedTuple):
+    """Implements `StackView`."""
+
+    file: Path
+    stack: Wanted
+    platform: Platform
+    machines: tuple[Machine, ...]
+
+
+def _made(session: Session) -> StackView:
+    """The stack without connection poolers that are only in its file so far."""
+
+    def made(machine: Machine) -> Machine:
+        member = machine.membership
+        if not isinstance(member, LoadBalancer | StandaloneServer) or member.pooler_port is None:
+            return machine
+        known = session.state.recorded().get(f"machine.{machine.name}")
+        values = known.values if known else {}
+        services = {key for key, value in values.items() if key.startswith("service:") and value}
+        if services and "service:pgbouncer" not in services:
+            return replace(machine, membership=replace(member, pooler_port=None))
+        return machine
+
+    return _View(session.file, session.stack, session.platform, tuple(map(made, session.machines)))
 
 
 def _with_earlier(now: Status, earlier: Status) -> Status:
@@ -120,6 +153,7 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
         versions=earlier.versions,
         lasting=earlier.lasting,
         upgrade=earlier.upgrade,
+        postgresql=earlier.postgresql,
     )
 
 
@@ -137,9 +171,13 @@ def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
 
 def older_versions(session: Session) -> tuple[str, ...]:
     """Servers that do not run the newest version that their machine knows of, in sentences."""
+    return versions.sentences(_programs(session))
+
+
+def _programs(session: Session) -> dict[str, tuple[versions.Program, ...]]:
     made = those_made((one.name for one in session.machines), session.state.recorded())
     machines = [one for one in session.machines if one.name in made]
-    return versions.sentences(versions.look(session.platform, machines, session.facts.versions))
+    return versions.look(session.platform, machines, session.facts.versions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,23 +344,24 @@ def _settings(session: Session, groups: Groups) -> tuple[str, ...]:
         return ()
     previous = session.materials.server_passwords
     targets = postgres.targets(groups).values()
-    found = [replace(one, primary=postgres.find_primary(one)) for one in targets]
 
     def outdated(target: postgres.Target) -> Iterable[str]:
         with suppress(ClientError):
             yield from map(str, collations.outdated(target, previous))
 
-    def ask(question: Callable[[postgres.Target], Iterable[str]]) -> tuple[str, ...]:
-        return tuple(words for target in found for words in question(target))
-
-    questions: list[Callable[[postgres.Target], Iterable[str]]] = [
-        lambda target: _shut_out(session, groups, target),
-        lambda target: postgres.not_in_effect(target, previous),
-        lambda target: postgres.unread(target, previous),
-        outdated,
-    ]
-    with ThreadPoolExecutor(len(questions)) as pool:  # each connects, which takes a while
-        return tuple(words for answer in pool.map(ask, questions) for words in answer)
+    with ThreadPoolExecutor(4) as pool:  # each connects, which takes a while
+        asked: list[Future[tuple[str, ...]]] = []
+        for target in targets:
+            refused: Future[tuple[str, ...]]
+            refused = pool.submit(tuple, postgres.not_in_effect(target, previous))
+            led = replace(target, primary=postgres.find_primary(target))
+            asked += [
+                pool.submit(_shut_out, session, groups, led),
+                refused,
+                pool.submit(tuple, postgres.unread(led, previous)),
+                pool.submit(tuple, outdated(led)),
+            ]
+    return tuple(words for answer in asked for words in answer.result())
 
 
 def _view(machines: Iterable[Machine]) -> ClusterView | None:

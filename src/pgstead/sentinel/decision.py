@@ -42,6 +42,7 @@ waits 2 s at most for the others' answers (patroni.ha)."""
 Look = Callable[[bool], Seen]
 """Takes a fresh look; the argument says whether to ask every member."""
 
+HELD = "is changing the stack"
 PAUSED, NO_QUORUM = "Patroni is paused", "etcd has no quorum"
 
 
@@ -83,7 +84,7 @@ def _blocked(seen: Seen) -> str:
         return f"{NO_QUORUM}: {seen.trouble}"
     if seen.dcs.paused:
         return PAUSED
-    return f"{seen.held} is changing the stack" if seen.held else ""
+    return f"{seen.held} {HELD}" if seen.held else ""
 
 
 def _about_leader(evidence: Evidence, seen: Seen) -> Step:

@@ -22,7 +22,7 @@ def context(platform: str, *, lacks: bool = False) -> Context:
 
 
 def packages(platform: str, major: str | None, *names: str) -> list[str]:
-    found = extension_packages(context(platform), names, major, ("extensions",))
+    found = extension_packages(context(platform), wanted_extensions(names, {}), major)
     return [one.name for one in found]
 
 
@@ -37,7 +37,7 @@ def test_packages_are_those_of_the_version() -> None:
     with pytest.raises(MissingSoftware, match="none is chosen"):
         packages("libvirt", None, "vector")
     with pytest.raises(MissingSoftware, match="no extension vector") as error:
-        extension_packages(context("local", lacks=True), ["vector"], "15", ("extensions",))
+        extension_packages(context("local", lacks=True), {"vector": ()}, "15")
     assert "postgresql-15-pgvector" in str(error.value.hint)
 
 

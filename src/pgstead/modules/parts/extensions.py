@@ -82,15 +82,18 @@ def package_of(name: str, major: str) -> str | None:
 
 
 def wanted_extensions(
-    named: Iterable[str], databases: Mapping[str, DeclaredDatabase]
-) -> tuple[str, ...]:
-    """The extensions of a server: those that are named, and those of its databases."""
-    kept = (one for one in databases.values() if not one.drop)
-    return tuple(dict.fromkeys((*named, *(name for one in kept for name in one.extensions))))
+    named: Iterable[str], databases: Mapping[str, DeclaredDatabase], place: TreePath = ()
+) -> dict[str, TreePath]:
+    """The extensions of a server and of its databases, each with where it is written."""
+    found = dict.fromkeys(named, (*place, "extensions"))
+    for name, database in databases.items():
+        if not database.drop:
+            found |= dict.fromkeys(database.extensions, (*place, "databases", name, "extensions"))
+    return found
 
 
 def extension_packages(
-    context: Context, names: Collection[str], major: str | None, variable: TreePath
+    context: Context, names: Mapping[str, TreePath], major: str | None
 ) -> tuple[Package, ...]:
     """The packages of those extensions, for servers of that major version.
 
@@ -98,13 +101,13 @@ def extension_packages(
     extension that is not there, or whose package cannot be named.
     """
     found: dict[str, None] = {}
-    for name in names:
+    for name, variable in names.items():
         package = None if major is None else package_of(name, major)
         if context.facts.shares_kernel:
             if context.facts.lacks_extension(name, major):
                 words = f"there is no extension {name} for PostgreSQL {major or 'here'}"
-                what = "it" if package is None else f"the package {package}"
-                hint = f"Install {what}, or leave it out."
+                what = f"Install the package {package}" if package else "Check its name, install it"
+                hint = f"{what}, or leave it out."
                 raise MissingSoftware(context.problem(variable, words), hint=hint)
         elif package is not None:
             found[package] = None

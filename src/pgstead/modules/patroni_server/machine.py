@@ -189,9 +189,8 @@ def _packages(variables: PatroniServer, context: Context, major: Major) -> Softw
     postgres = variables.postgres
     extensions = extension_packages(
         context,
-        wanted_extensions(postgres.extensions, postgres.databases),
+        wanted_extensions(postgres.extensions, postgres.databases, ("postgres",)),
         major.runs,
-        ("postgres", "extensions"),
     )
     return combine(
         postgresql_packages(

@@ -137,7 +137,6 @@ def _packages(variables: PostgresServer, context: Context, major: Major) -> Soft
             context,
             wanted_extensions(variables.extensions, variables.databases),
             major.runs,
-            ("extensions",),
         ),
         install=variables.install_dependencies,
     )
