@@ -204,7 +204,8 @@ def parse_backups(text: str) -> tuple[TakenBackup, ...]:
 
     Raises `NotReady` if it could not read the repository, `Refused` if that is another cluster's.
     """
-    stanzas = json.loads(text or "[]")
+    # With a wrong key, pgBackRest quotes what it has decrypted, control characters included.
+    stanzas = json.loads(text or "[]", strict=False)
     for status in (repository["status"] for one in stanzas for repository in one["repo"]):
         if status["code"] == UNREADABLE:
             raise NotReady(f"the repository cannot be read: {_unreadable(status['message'])}")
