@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import gc
-import os
 import threading
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -13,6 +11,7 @@ import typer
 
 from pgstead.cli.arguments import find_file
 from pgstead.cli.console import err
+from pgstead.cli.signals import exit_at_once
 from pgstead.errors import SpecError
 
 
@@ -70,10 +69,9 @@ def console(
 
     made = Console(boards(chosen, may_change=may_change, measures=measures))
     with serving(made, Listen(address, port, certificate, key)) as url:
+        exit_at_once()  # else a look at a server that is silent would hold up the end
         typer.echo(url)
         err().print("Open this address in a browser. Ctrl-C ends the console.", style="dim")
-        with suppress(KeyboardInterrupt):
-            # A signal that another thread has got is only noticed when this one wakes up.
-            while not threading.Event().wait(0.5):
-                pass
-        os._exit(0)  # else a look at a server that is silent would hold up the end
+        # A signal that another thread has got is only noticed when this one wakes up.
+        while not threading.Event().wait(0.5):
+            pass

@@ -42,6 +42,13 @@ class Stopping:
         raise KeyboardInterrupt
 
 
+def exit_at_once() -> None:
+    """Have Ctrl-C and SIGTERM end the process with code 0: an import may swallow an exception."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, lambda *_: os._exit(0))
+
+
 def take_hangup() -> None:
     """Treat a closed terminal like Ctrl-C, for commands that must clean up first."""
     if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
