@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
@@ -16,10 +17,13 @@ SHOW_CURSOR = b"\x1b[?25h"
 
 def install() -> None:
     """Have Ctrl-C and SIGTERM raise `KeyboardInterrupt`; ignored signals stay ignored."""
-    stopping = Stopping()
+    _handle(Stopping())
+
+
+def _handle(handler: Callable[[int, FrameType | None], None]) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, stopping)
+            signal.signal(number, handler)
 
 
 SAID = b"stopped at once: servers may be down; `pgstead status` says what to do\n"
@@ -44,9 +48,7 @@ class Stopping:
 
 def exit_at_once() -> None:
     """Have Ctrl-C and SIGTERM end the process with code 0: an import may swallow an exception."""
-    for number in (signal.SIGINT, signal.SIGTERM):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda *_: os._exit(0))
+    _handle(lambda *_: os._exit(0))
 
 
 def take_hangup() -> None:

@@ -20,7 +20,7 @@ from pgstead.errors import PlatformError, SpecError
 from pgstead.modules.parts.extensions import KNOWN
 from pgstead.modules.server_settings import ServerSettings, Written, problems
 from pgstead.render import conf_string
-from pgstead.spec.nearest import nearest
+from pgstead.spec.nearest import did_you_mean
 from pgstead.spec.parameters.checks import RENAMED
 from pgstead.spec.parameters.known import RESTART_PARAMETERS, every_parameter
 
@@ -250,8 +250,7 @@ def _better(written: Written) -> str:
     """A suggestion for a misspelt time zone."""
     if not written.name.lower().endswith("timezone"):
         return ""
-    close = nearest(str(written.value), available_timezones())
-    return f"; did you mean {close}?" if close else ""
+    return did_you_mean(str(written.value), available_timezones())
 
 
 def _names(words: str, libraries: str) -> bool:

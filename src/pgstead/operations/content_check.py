@@ -17,7 +17,7 @@ from pgstead.modules.server_settings import ServerSettings
 from pgstead.operations.session import Session
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
-from pgstead.spec.nearest import nearest
+from pgstead.spec.nearest import did_you_mean
 from pgstead.spec.source import TreePath
 
 
@@ -37,7 +37,7 @@ def check_roles(session: Session, plan: Plan) -> None:
         server = next(one for one in session.blueprint.servers if one.machine in target.servers)
         lines = [
             session.stack.source.line(
-                (*server.place[:-1], *path), f"there is no role {name}{_perhaps(name, known)}"
+                (*server.place[:-1], *path), f"there is no role {name}{did_you_mean(name, known)}"
             )
             for path, name in named
             if name not in known and (there is not None or not name.startswith("pg_"))
@@ -125,7 +125,7 @@ def _not_to_be_had(session: Session, server: ServerSettings) -> Iterator[tuple[s
     if there and not coming:  # a package may hold further extensions
         for name, package in missing.items():
             if "databases" in server.extensions[name]:
-                close = _perhaps(name, {*there, *KNOWN} - {name})
+                close = did_you_mean(name, {*there, *KNOWN} - {name})
                 advice = f"; it is in the package {package}" if package else close
                 yield name, f"has no extension {name}{advice}"
     hosts = settings if isinstance(settings, HostsPlatform) else None
@@ -136,8 +136,3 @@ def _not_to_be_had(session: Session, server: ServerSettings) -> Iterator[tuple[s
     for name, package in coming.items():
         if package in unknown:
             yield name, f"cannot install {name}: its sources have no package {package}"
-
-
-def _perhaps(name: str, known: set[str]) -> str:
-    close = nearest(name, known)
-    return f"; did you mean {close}?" if close else ""

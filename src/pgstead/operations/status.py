@@ -7,6 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -128,12 +129,13 @@ class _View(NamedTuple):
 
 def _made(session: Session) -> StackView:
     """The stack without connection poolers that are only in its file so far."""
+    recorded = cache(session.state.recorded)  # once, and not at all without a pooler
 
     def made(machine: Machine) -> Machine:
         member = machine.membership
         if not isinstance(member, LoadBalancer | StandaloneServer) or member.pooler_port is None:
             return machine
-        known = session.state.recorded().get(f"machine.{machine.name}")
+        known = recorded().get(f"machine.{machine.name}")
         values = known.values if known else {}
         services = {key for key, value in values.items() if key.startswith("service:") and value}
         if services and "service:pgbouncer" not in services:

@@ -18,12 +18,17 @@ def nearest(name: str, known: Iterable[str]) -> str | None:
     return folded[close[0]] if close else None
 
 
+def did_you_mean(name: str, known: Iterable[str]) -> str:
+    """`; did you mean X?`, or nothing where no known name is near."""
+    close = nearest(name, known)
+    return f"; did you mean {close}?" if close else ""
+
+
 def suggestion(name: str, known: Iterable[str]) -> str:
     """`; did you mean X?`, or the known names where none is near and they are few."""
     names = sorted(set(known))
-    close = nearest(name, names)
-    if close:
-        return f"; did you mean {close}?"
+    if words := did_you_mean(name, names):
+        return words
     if 0 < len(names) <= _LISTED:
         return f"; known are {', '.join(names)}"
     return ""
