@@ -19,7 +19,7 @@ from pgstead.clients.http import Https
 from pgstead.clients.tls import client_context
 from pgstead.clusters.condition import Disk, Problem, in_time, in_words
 from pgstead.clusters.groups import group
-from pgstead.clusters.postgres import UNREAD
+from pgstead.clusters.postgres_problems import UNREAD
 from pgstead.clusters.slots import is_subscribers
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine

@@ -30,14 +30,16 @@ def out() -> Console:
     """The console for results."""
     from rich.console import Console  # noqa: PLC0415 - not needed for JSON
 
-    return Console(highlight=False, width=None if sys.stdout.isatty() else WIDE)
+    return Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else WIDE)
 
 
 def err() -> Console:
     """The console for progress, warnings and questions."""
     from rich.console import Console  # noqa: PLC0415 - not needed for JSON
 
-    return Console(stderr=True, highlight=False, width=None if sys.stderr.isatty() else WIDE)
+    return Console(
+        stderr=True, highlight=False, emoji=False, width=None if sys.stderr.isatty() else WIDE
+    )
 
 
 def say(title: str) -> None:

@@ -72,7 +72,7 @@ def _tell(error: BaseException | None, message: str, hint: str | None, code: int
     from rich.console import Console  # noqa: PLC0415 - not needed where nothing fails
     from rich.text import Text  # noqa: PLC0415
 
-    console = Console(stderr=True, soft_wrap=True, highlight=False)
+    console = Console(stderr=True, soft_wrap=True, highlight=False, emoji=False)
     console.print(Text.assemble(("error: ", "bold red"), redact(message)))
     if hint:
         console.print(Text.assemble(("hint: ", "bold cyan"), redact(hint)))

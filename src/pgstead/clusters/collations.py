@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.etcd_view import Previous
 from pgstead.clusters.postgres import Target, changing, connected, find_primary
 
@@ -60,11 +61,17 @@ def outdated(target: Target, previous: Previous) -> Iterator[Outdated]:
     if primary is None:
         return
     with connected(target, primary, previous) as server:
-        names = [row[0] for row in server.rows(_DATABASES)] if server.version >= FIRST else []
-    for name in names:
-        with connected(target, primary, previous, database=name) as server:
-            server.distrust_owner()
-            yield Outdated(name, tuple(map(tuple, server.rows(_INDEXES))))
+        yield from outdated_on(target, primary, server, previous)
+
+
+def outdated_on(
+    target: Target, primary: str, server: PostgresClient, previous: Previous
+) -> Iterator[Outdated]:
+    """The same, for a caller that is connected to the primary."""
+    for (name,) in server.rows(_DATABASES) if server.version >= FIRST else ():
+        with connected(target, primary, previous, database=name) as database:
+            database.distrust_owner()
+            yield Outdated(name, tuple(map(tuple, database.rows(_INDEXES))))
 
 
 def rebuild(target: Target, previous: Previous, database: str, index: tuple[str, str]) -> None:

@@ -208,6 +208,7 @@ sed -n 's/^\\(MemTotal\\|MemAvailable\\): *\\([0-9]*\\) kB$/\\1 \\2/p' /proc/mem
 for one in "$folder".kept-* "$folder"/member.kept-*; do
   [ ! -d "$one" ] || printf 'kept %s\\n' "$one"
 done
+[ -r "$folder/current_logfiles" ] || exit 0
 log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)
 case $log in '') exit 0;; /*) ;; *) log=$folder/$log;; esac
 tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):' | sed 's/^/log /'

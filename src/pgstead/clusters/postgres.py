@@ -48,7 +48,7 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
-from pgstead.membership import OWN_SLOTS, PatroniMember, PostgresAccess, StandaloneServer
+from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.waiting import latest, wait
 
@@ -71,7 +71,6 @@ class Target:
     """A PostgreSQL whose roles and databases pgstead manages; its servers by machine name.
 
     `parameters` are what they should run with; `logical` is whether these allow logical slots.
-    `primary` is the machine that was just found to lead, for several questions in a row.
     """
 
     address: str
@@ -80,7 +79,6 @@ class Target:
     parameters: Mapping[str, object]
     scope: PatroniScope | None = None
     logical: bool = False
-    primary: str | None = None
 
     @property
     def service(self) -> str:
@@ -147,7 +145,7 @@ def resource_of(target: Target, digest: Digest) -> Resource:
     )
 
 
-def _given(target: Target) -> Mapping[str, object] | None:
+def given_parameters(target: Target) -> Mapping[str, object] | None:
     """The parameters that Patroni was given for its servers; None where there is no Patroni."""
     if target.scope is None:
         return None
@@ -197,10 +195,10 @@ class PostgresProvider(ClusterProvider):
             return Present({})
         made = self._was_made(address)
         with ThreadPoolExecutor(1) as pool:
-            given = pool.submit(_given, target)
+            given = pool.submit(given_parameters, target)
             primary = find_primary(target)
         if primary is None:
-            shut = self._shut_out(target) if made else None
+            shut = shut_out(target, self.previous) if made else None
             nobody = Unknown(f"{address} has no primary that answers") if made else None
             return nobody if shut is None else self._locked(target, shut)
         # A standalone server that has just answered exists, whether it is recorded or not.
@@ -217,41 +215,6 @@ class PostgresProvider(ClusterProvider):
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
         return Present(values, found.notes, labels)
 
-    def shut_out(self, target: Target) -> dict[str, str]:
-        """Roles with passwords set by pgstead that cannot log in: why, by role.
-
-        Patroni, standbys and pgstead keep the sessions that they have, until these end.
-        """
-        if not self._was_made(target.address):
-            return {}
-        primary = find_primary(target)
-        superuser = target.access.superuser
-        shut = self._shut_out(target) if primary is None else None
-        if primary is not None:
-            try:
-                with self._connect(target, primary) as server:
-                    earlier = partial(self._earlier, target)
-                    return dict(content.hindered(server, target.access, earlier))
-            except Denied as error:
-                shut = error
-            except ClientError:
-                return {}
-        return {superuser.name: shut.message} if shut else {}
-
-    def _shut_out(self, target: Target) -> Denied | None:
-        """Why no login works, from the first server that refuses it; None if one works."""
-        said = together(partial(self._refusal, target), {name: name for name in target.servers})
-        return next((error for error in said.values() if error is not None), None)
-
-    def _refusal(self, target: Target, machine: str) -> Denied | None:
-        try:
-            with self._connect(target, machine):
-                return None
-        except Denied as error:
-            return error
-        except ClientError:
-            return None
-
     def _locked(self, target: Target, error: Denied) -> Observed:
         """What to report for a server that accepts none of our logins: something to repair."""
         role = target.access.superuser.name
@@ -263,7 +226,7 @@ class PostgresProvider(ClusterProvider):
 
     def _look(self, target: Target, primary: str, machine: str) -> Looked | ClientError:
         """What a server holds and runs with, over one connection to each."""
-        earlier = partial(self._earlier, target)
+        earlier = partial(earlier_passwords, target, self.previous)
         held: dict[str, Value | Unknown] = {}
         notes: tuple[str, ...] = ()
         try:
@@ -309,7 +272,10 @@ class PostgresProvider(ClusterProvider):
         """Update passwords, roles and databases, then undo settings made by hand."""
         target = self.targets[resource.address]
         role = target.access.superuser
-        if content.password_key(role.name) in changed and self._shut_out(target) is not None:
+        if (
+            content.password_key(role.name) in changed
+            and shut_out(target, self.previous) is not None
+        ):
             title = f"let role {role.name} log in again, through the server's local socket"
             yield Step(title, partial(self._regain, target))
         if any(not content.is_by_hand(key) for key in changed):
@@ -341,10 +307,10 @@ class PostgresProvider(ClusterProvider):
             with suppress(ClientError):
                 api(member).reload()
         wait(
-            lambda: self._shut_out(target) is None,
+            lambda: shut_out(target, self.previous) is None,
             deadline=SERVER_SECONDS,
             what=f"{target.access.superuser.name} to be able to log in",
-            error=lambda: str(self._shut_out(target) or ""),
+            error=lambda: str(shut_out(target, self.previous) or ""),
         )
 
     def _converge(self, target: Target, *, alone: bool = False) -> None:
@@ -392,13 +358,29 @@ class PostgresProvider(ClusterProvider):
         service = self.machines[machine].software.services[0].name
         self.platform.restart(machine, service)
 
-    def _earlier(self, target: Target, role: str) -> tuple[str, ...]:
-        return self.previous(f"{target.address}/{content.password_key(role)}")
-
     def _connect(
         self, target: Target, machine: str, seconds: int = CONNECT_SECONDS
     ) -> AbstractContextManager[PostgresClient]:
         return connected(target, machine, self.previous, seconds)
+
+
+def earlier_passwords(target: Target, previous: Previous, role: str) -> tuple[str, ...]:
+    """The passwords that the servers may still have for a role."""
+    return previous(f"{target.address}/{content.password_key(role)}")
+
+
+def shut_out(target: Target, previous: Previous) -> Denied | None:
+    """Why the superuser cannot log in, from the first server that refuses it; None if none does."""
+
+    def refusal(machine: str) -> Denied | None:
+        try:
+            with connected(target, machine, previous):
+                return None
+        except ClientError as error:
+            return error if isinstance(error, Denied) else None
+
+    said = together(refusal, {name: name for name in target.servers})
+    return next((error for error in said.values() if error is not None), None)
 
 
 def connected(
@@ -411,7 +393,7 @@ def connected(
 ) -> AbstractContextManager[PostgresClient]:
     """A connection as superuser, with the wanted password or an earlier one."""
     role = target.access.superuser
-    earlier = previous(f"{target.address}/{content.password_key(role.name)}")
+    earlier = earlier_passwords(target, previous, role.name)
     login = replace(_login(target, machine, role.password), database=database)
     return connect_with_any(login, earlier, seconds=seconds)
 
@@ -481,17 +463,6 @@ def disagreements(
     return found
 
 
-def not_in_effect(target: Target, previous: Previous) -> Iterator[str]:
-    """Settings that servers were given and do not use, in words, without pending changes."""
-    seen = _configurations(target, previous)
-    for key, has in content.in_use(seen, target.parameters, _given(target)):
-        name = key.removeprefix(content.runs_key(""))
-        if key == content.REFUSED and has != content.NONE:
-            yield f"PostgreSQL refuses a part of its configuration: {has}"
-        elif key != content.REFUSED and has != str(target.parameters[name]):
-            yield f"{name} is {has}, not {target.parameters[name]} as the stack file says"
-
-
 def _configurations(target: Target, previous: Previous) -> dict[str, Configuration]:
     """The configuration that servers report, by machine; those that do not answer are left out."""
 
@@ -524,33 +495,6 @@ def _slots(target: Target, there: Sequence[LogicalSlot]) -> Iterator[tuple[str, 
         yield from slots.dropped(target.access, lambda name: any(s.name == name for s in there))
 
 
-UNREAD = 1 << 30
-"""Bytes of WAL that may be kept for a subscriber that is away before somebody should know."""
-
-
-def unread(target: Target, previous: Previous) -> Iterator[str]:
-    """Slots that fill the disk since nobody reads them, or that a failover would lose, in words."""
-    primary = find_primary(target)
-    if primary is None:
-        return
-    with suppress(ClientError), connected(target, primary, previous) as server:
-        for slot in server.logical_slots():
-            if not slot.active and slot.retained >= UNREAD:
-                yield (
-                    f"nobody reads replication slot {slot.name}, and {primary} keeps"
-                    f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
-                    " drop it"
-                    + (
-                        ""
-                        if slot.name.startswith(OWN_SLOTS)
-                        else f" ({slots.how_to_drop(slot.name)})"
-                    )
-                )
-    if target.scope is not None and target.logical:
-        for name in slots.look(replace(target.scope, previous=previous)).unsafe:
-            yield f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
-
-
 def _login(target: Target, machine: str, password: str) -> Login:
     host, port, ca = target.servers[machine]
     return Login(host, port, target.access.superuser.name, password, ca)
@@ -560,8 +504,6 @@ def find_primary(target: Target) -> str | None:
     """The machine whose server accepts writes; None if none answers."""
     if target.scope is None:
         return next(iter(target.servers))
-    if target.primary is not None:
-        return target.primary
     leads = together(_leads, target.scope.members)
     return next((machine for machine, yes in leads.items() if yes), None)
 

@@ -220,7 +220,7 @@ def _release(number: int) -> str:
 _LOOK = f"""{SHOW}
 socket=$1 venv=$2
 shift 2
-[ -z "$socket" ] || python3 - "$socket" <<'END'
+[ -z "$socket" ] || python3 -IS - "$socket" <<'END'
 import socket, sys
 with socket.socket(socket.AF_UNIX) as haproxy:
     haproxy.settimeout(3)

@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,7 +22,7 @@ from pgstead.alerts import limits, service
 from pgstead.alerts.limits import Filling
 from pgstead.alerts.news import LEADER
 from pgstead.alerts.telling import Teller, Turn, log
-from pgstead.clusters import postgres, way_back
+from pgstead.clusters import postgres, postgres_problems, way_back
 from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
 from pgstead.errors import ClientError, PgsteadError
@@ -139,8 +139,10 @@ def _leader(seen: Seen, groups: Groups) -> str | None:
 def _unread(groups: Groups) -> Iterator[str]:
     """Slots that nobody reads on servers of their own."""
     for target in postgres.targets(replace(groups, patroni={})).values():
-        for words in postgres.unread(target, never):
-            yield Problem(words, words.partition(",")[0])  # without the figures behind it
+        (machine,) = target.servers
+        with suppress(ClientError), postgres.connected(target, machine, never) as server:
+            for words in postgres_problems.unread(machine, server):
+                yield Problem(words, words.partition(",")[0])  # without the figures behind it
 
 
 def _groups(view: StackView) -> Groups:

@@ -212,7 +212,8 @@ def events(session: Session, last: int) -> tuple[Event, ...]:
         if one.name.startswith(service.NAME):
             with suppress(PlatformError):
                 texts.append(session.platform.reach(one.name).read(service.EVENTS) or "")
-    found = [event for text in texts for event in parse(text.splitlines())]
+    # One line more: the last may be half written.
+    found = [event for text in texts for event in parse(text.splitlines()[-last - 1 :])]
     return tuple(sorted(found, key=lambda event: event.at)[-last:])
 
 

@@ -19,11 +19,11 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import collations, condition, postgres, versions
+from pgstead.clusters import condition, postgres, postgres_problems, versions
+from pgstead.clusters.asking import together
 from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd_view import roles
-from pgstead.clusters.groups import Groups, api, group, status_of, those_made
-from pgstead.clusters.postgres import PostgresProvider
+from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import (
@@ -93,8 +93,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     leads = seen.patroni is None or seen.patroni.leader is not None
     wrong = settings.result() if settings else ()
     if not (conditions or leads):
-        targets = postgres.targets(groups).values()
-        wrong = tuple(words for one in targets for words in _shut_out(session, groups, one))
+        wrong = tuple(_refused_logins(session, groups))
     sending, unsent = _alerts(session) if conditions else ("", ())
     lasting = (*wrong, *seen.overdue, *unsent)
     programs = asking.result() if asking else {}
@@ -277,22 +276,6 @@ def _own(session: Session) -> Iterable[str]:
             yield f"{words}; `pgstead restore {session.file}` brings it"
 
 
-def _shut_out(session: Session, groups: Groups, target: postgres.Target) -> tuple[str, ...]:
-    """PostgreSQL roles that Patroni, standbys or pgstead can no longer log in as."""
-    materials = session.materials
-    provider = PostgresProvider(
-        groups,
-        session.platform,
-        materials.digest,
-        recorded=session.state.recorded(),
-        previous=materials.server_passwords,
-    )
-    repairs = f"`pgstead up {session.file}` repairs this"
-    return tuple(
-        f"role {role}: {why}; {repairs}" for role, why in provider.shut_out(target).items()
-    )
-
-
 def status_once_whole(session: Session, seconds: float) -> Status:
     """The status once the stack is healthy, or after so many seconds.
 
@@ -345,25 +328,27 @@ def _settings(session: Session, groups: Groups) -> tuple[str, ...]:
     if session.platform.kind == "memory":
         return ()
     previous = session.materials.server_passwords
-    targets = postgres.targets(groups).values()
+    found: list[str] = []
+    targets = postgres.targets(groups)
+    for address, seen in together(
+        lambda one: postgres_problems.look(one, previous), targets
+    ).items():
+        found += (*_shut_out(session, address, seen.shut_out), *seen.others)
+    return tuple(found)
 
-    def outdated(target: postgres.Target) -> Iterable[str]:
-        with suppress(ClientError):
-            yield from map(str, collations.outdated(target, previous))
 
-    with ThreadPoolExecutor(4) as pool:  # each connects, which takes a while
-        asked: list[Future[tuple[str, ...]]] = []
-        for target in targets:
-            refused: Future[tuple[str, ...]]
-            refused = pool.submit(tuple, postgres.not_in_effect(target, previous))
-            led = replace(target, primary=postgres.find_primary(target))
-            asked += [
-                pool.submit(_shut_out, session, groups, led),
-                refused,
-                pool.submit(tuple, postgres.unread(led, previous)),
-                pool.submit(tuple, outdated(led)),
-            ]
-    return tuple(words for answer in asked for words in answer.result())
+def _refused_logins(session: Session, groups: Groups) -> Iterable[str]:
+    """A reason why nobody leads: Patroni cannot log in."""
+    for address, target in postgres.targets(groups).items():
+        if denied := postgres.shut_out(target, session.materials.server_passwords):
+            yield from _shut_out(session, address, {target.access.superuser.name: denied.message})
+
+
+def _shut_out(session: Session, address: str, reasons: Mapping[str, str]) -> Iterable[str]:
+    """Roles that cannot log in, in words; not those of servers that are still being made."""
+    if reasons and was_made(session.state.recorded().get(address)):
+        for role, why in reasons.items():
+            yield f"role {role}: {why}; `pgstead up {session.file}` repairs this"
 
 
 def _view(machines: Iterable[Machine]) -> ClusterView | None:

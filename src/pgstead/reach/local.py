@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shutil
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,10 +18,19 @@ from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
 from pgstead.machine import File
 from pgstead.programs import SYSTEM_PATH
 from pgstead.reach.base import Finished
-from pgstead.run import run
+from pgstead.run import identity, run
 
 FOLLOW_SECONDS = 0.2
 """Seconds between two looks at a log that is followed."""
+
+SETPRIV = Path("/usr/bin/setpriv")
+"""Changes the user. To do that itself, Python copies its whole process: 10 ms for each command.
+
+It starts as root in the command's environment, so that must hold nothing that loads code.
+"""
+
+BLOCK = 1 << 16
+"""Bytes of a log that are read at once, from its end."""
 
 
 @dataclass(frozen=True)
@@ -56,10 +66,12 @@ class LocalReach:
 
         It runs in the machine's folder, or in / if there is no folder yet.
         """
+        words = [self.text(word) for word in argv]
         try:
+            switch = self._switch(words[0])
             done = run(
-                [self.text(word) for word in argv],
-                user=self.user,
+                [*switch, *words],
+                user=None if switch else self.user,
                 stdin=stdin,
                 env=self.environment,
                 cwd=self.folder if self.folder.is_dir() else Path("/"),
@@ -69,6 +81,16 @@ class LocalReach:
         except (CommandFailed, MissingSoftware) as error:
             raise PlatformError(f"{self.machine}: {error.message}", hint=error.hint) from error
         return Finished(done.code, done.stdout, done.stderr)
+
+    def _switch(self, program: str) -> tuple[str, ...]:
+        """Words that run a program as the servers' user, if it and `SETPRIV` are there."""
+        if self.user is None or not SETPRIV.is_file() or SETPRIV.is_symlink():  # BusyBox cannot
+            return ()
+        who = identity(self.user)
+        if not who or not shutil.which(program, path=self.environment.get("PATH")):
+            return ()
+        ids = (f"--reuid={who['user']}", f"--regid={who['group']}")
+        return (str(SETPRIV), *ids, "--init-groups", "--")
 
     def read(self, path: str) -> str | None:
         """The text of a file, or None where there is none."""
@@ -101,7 +123,9 @@ class LocalReach:
                 hint=f"it has logs of: {', '.join(self._services(path.parent)) or 'none'}",
             )
         with log:
-            older = [] if since is None else self._older(path, since)
+            start = _before_last(log, lines)
+            log.seek(start)
+            older = [] if since is None or start else self._older(path, since)
             yield from (line.rstrip("\n") for line in deque(chain(older, log), maxlen=lines))
             if not follow:
                 return
@@ -147,6 +171,16 @@ def on_this_computer(user: str | None) -> LocalReach:
         environment={"PATH": SYSTEM_PATH, "LANG": "C.UTF-8"},
         user=user,
     )
+
+
+def _before_last(log: IO[str], lines: int) -> int:
+    """A position after which a log has more than that many lines, or its start."""
+    position, found = os.fstat(log.fileno()).st_size, 0
+    while position and found <= lines:
+        size = min(BLOCK, position)
+        position -= size
+        found += os.pread(log.fileno(), size, position).count(b"\n")
+    return position
 
 
 def _until_rotated(path: Path, log: IO[str]) -> Iterator[str]:

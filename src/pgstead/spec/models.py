@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 from pydantic import (
     AfterValidator,
@@ -55,6 +55,15 @@ class Model(BaseModel):
         extra="forbid", frozen=True, strict=True, defer_build=True, hide_input_in_errors=True
     )
 
+    @classmethod
+    def model_rebuild(cls, **options: Any) -> bool | None:
+        """Build the models within first: pydantic then reuses them wherever they occur."""
+        for field in cls.model_fields.values():
+            for inner in _models_in(field.annotation):
+                if not inner.__pydantic_complete__:
+                    inner.model_rebuild()
+        return super().model_rebuild(**options)
+
     @model_validator(mode="before")
     @classmethod
     def _plain(cls, data: Any, info: ValidationInfo) -> Any:
@@ -89,6 +98,13 @@ class Model(BaseModel):
         """Whether a key without a value means the defaults."""
         field = cls.model_fields.get(key)
         return field is not None and field.default_factory is not None
+
+
+def _models_in(annotation: Any) -> Iterator[type[Model]]:
+    if isinstance(annotation, type) and issubclass(annotation, Model):
+        yield annotation
+    for argument in get_args(annotation):
+        yield from _models_in(argument)
 
 
 @cache

@@ -1,0 +1,110 @@
+"""What is wrong inside running PostgreSQL servers, in words, for `status` and alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from pgstead.clients.postgres import Configuration, Denied, PostgresClient
+from pgstead.clusters import collations, slots
+from pgstead.clusters import postgres_content as content
+from pgstead.clusters.asking import together
+from pgstead.clusters.etcd_view import Previous
+from pgstead.clusters.postgres import Target, connected, earlier_passwords, given_parameters
+from pgstead.errors import ClientError
+from pgstead.membership import OWN_SLOTS
+
+UNREAD = 1 << 30
+"""Bytes of WAL that may be kept for a subscriber that is away before somebody should know."""
+
+
+class Problems(NamedTuple):
+    """`shut_out` says why Patroni, standbys or pgstead cannot log in, by role.
+
+    They keep the sessions that they have, so nothing else shows it until these end.
+    """
+
+    shut_out: Mapping[str, str]
+    others: tuple[str, ...]
+
+
+def look(target: Target, previous: Previous) -> Problems:
+    """Ask all servers, over one connection to each; those that do not answer are left out."""
+    configurations: dict[str, Configuration] = {}
+
+    def ask(machine: str) -> Problems | ClientError | None:
+        try:
+            with connected(target, machine, previous) as server:
+                with suppress(ClientError):  # a superuser that lost its rights is reported below
+                    configurations[machine] = server.configuration(target.parameters)
+                if not server.in_recovery():
+                    return _of_primary(target, machine, server, previous)
+        except ClientError as error:
+            return error
+        return None
+
+    with ThreadPoolExecutor(2) as pool:
+        given = pool.submit(given_parameters, target)
+        unsafe = pool.submit(_unsafe, target, previous)
+        said = together(ask, {name: name for name in target.servers}).values()
+    primary = next((one for one in said if isinstance(one, Problems)), None)
+    if primary is None:
+        denied = next((one for one in said if isinstance(one, Denied)), None)
+        primary = Problems({target.access.superuser.name: denied.message} if denied else {}, ())
+    seen = {name: configurations[name] for name in target.servers if name in configurations}
+    refused = _not_in_effect(target, seen, given.result())
+    return Problems(primary.shut_out, (*refused, *primary.others, *unsafe.result()))
+
+
+def _of_primary(
+    target: Target, machine: str, server: PostgresClient, previous: Previous
+) -> Problems:
+    """A question that fails does not hide the answers to the others."""
+    shut_out: dict[str, str] = {}
+    others: list[str] = []
+    with suppress(ClientError):
+        earlier = partial(earlier_passwords, target, previous)
+        shut_out.update(content.hindered(server, target.access, earlier))
+    with suppress(ClientError):
+        others += unread(machine, server)
+    with suppress(ClientError):
+        others += map(str, collations.outdated_on(target, machine, server, previous))
+    return Problems(shut_out, tuple(others))
+
+
+def _not_in_effect(
+    target: Target, seen: Mapping[str, Configuration], given: Mapping[str, object] | None
+) -> Iterator[str]:
+    """Settings that servers were given and do not use, without pending changes."""
+    for key, has in content.in_use(seen, target.parameters, given):
+        name = key.removeprefix(content.runs_key(""))
+        if key == content.REFUSED and has != content.NONE:
+            yield f"PostgreSQL refuses a part of its configuration: {has}"
+        elif key != content.REFUSED and has != str(target.parameters[name]):
+            yield f"{name} is {has}, not {target.parameters[name]} as the stack file says"
+
+
+def unread(machine: str, server: PostgresClient) -> Iterator[str]:
+    """Slots that fill a primary's disk since nobody reads them. Raises `ClientError`."""
+    for slot in server.logical_slots():
+        if not slot.active and slot.retained >= UNREAD:
+            how = "" if slot.name.startswith(OWN_SLOTS) else f" ({slots.how_to_drop(slot.name)})"
+            yield (
+                f"nobody reads replication slot {slot.name}, and {machine} keeps"
+                f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
+                f" drop it{how}"
+            )
+
+
+def _unsafe(target: Target, previous: Previous) -> list[str]:
+    """Slots that a failover would lose."""
+    if target.scope is None or not target.logical:
+        return []
+    return [
+        f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
+        for name in slots.look(replace(target.scope, previous=previous)).unsafe
+    ]
