@@ -7,7 +7,6 @@ a file passes through a quoting filter, so that no value can end its line.
 from __future__ import annotations
 
 import json
-import os
 import re
 import zlib
 from collections.abc import Callable, Mapping
@@ -17,7 +16,7 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pgstead.caches import cache_folder
+from pgstead.caches import code_folder
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -150,11 +149,8 @@ def _compiled() -> BytecodeCache | None:
             with suppress(OSError):  # a full disk
                 super().dump_bytecode(bucket)
 
-    with suppress(OSError, RuntimeError):
-        folder = cache_folder() / "templates"
-        found = (one.stat() for one in folder.parents[:2])
-        if all(one.st_uid == os.geteuid() and not one.st_mode & 0o022 for one in found):
-            folder.mkdir(mode=0o700, exist_ok=True)
+    with suppress(OSError):
+        if folder := code_folder("templates"):
             # Jinja notices a changed template, but not other options in this file.
             options = zlib.crc32(Path(__file__).read_bytes())
             return Optional(str(folder), f"{__version__}-{options:x}-%s")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 import tempfile
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
@@ -12,6 +13,8 @@ from pathlib import Path
 
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
+
+_MAKING = threading.Lock()
 
 
 @contextmanager
@@ -41,12 +44,17 @@ def _write(descriptor: int, data: bytes) -> None:
         data = data[os.write(descriptor, data) :]
 
 
-@lru_cache(maxsize=64)
 def client_context(client: TlsClient) -> ssl.SSLContext:
     """A TLS context that trusts the client's authority alone and presents its certificate.
 
     Raises `ClientError` if a text is no PEM, or certificate and key do not match.
     """
+    with _MAKING:  # threads that begin together would each make their own
+        return _context(client)
+
+
+@lru_cache(maxsize=64)
+def _context(client: TlsClient) -> ssl.SSLContext:
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2

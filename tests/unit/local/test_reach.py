@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import os
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import File, path, replace_tokens
 from pgstead.platforms.local.files import write_file
 from pgstead.platforms.local.places import MachinePlaces
+from pgstead.reach import local
 from pgstead.reach.local import LocalReach
 
 
@@ -47,6 +49,32 @@ def test_commands_run_in_the_machines_folder(reach: LocalReach, tmp_path: Path) 
 def test_a_command_that_is_not_there_is_told_of(reach: LocalReach) -> None:
     with pytest.raises(PlatformError, match="m: the program /no/such is not installed"):
         reach.run(["/no/such"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the user")
+def test_a_command_has_the_same_rights_with_and_without_setpriv(
+    reach: LocalReach, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reach = replace(reach, user="nobody")
+    rights = ["sh", "-c", "id -un; grep -E '^(Uid|Gid|Groups|Cap)' /proc/self/status; env"]
+    quick = reach.run(rights).stdout
+    assert quick.startswith("nobody\n")
+    with pytest.raises(PlatformError, match="/no/such is not installed"):
+        reach.run(["/no/such"])
+    monkeypatch.setattr(local, "SETPRIV", Path("/no/such"))
+    assert reach.run(rights).stdout == quick
+
+
+@pytest.mark.parametrize("end", ["", "\n"])
+def test_lines_stay_whole_wherever_a_block_begins(
+    reach: LocalReach, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    lines = ["größer", "", "€" * 9, "x", "last"]
+    write_file(tmp_path / "log/app.log", "\n".join(lines) + end)
+    for block in range(1, 50):
+        monkeypatch.setattr(local, "BLOCK", block)
+        for count in range(7):
+            assert list(reach.logs("app", lines=count)) == (lines[-count:] if count else [])
 
 
 def test_the_last_lines_of_a_log(reach: LocalReach, tmp_path: Path) -> None:
