@@ -14,6 +14,7 @@ import fcntl
 import os
 import re
 import shlex
+import shutil
 import struct
 import subprocess
 import sys
@@ -27,10 +28,8 @@ from rich.text import Text
 
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.append(str(ROOT / "tests"))
-COMMANDS = (
-    "pgstead up examples/quickstart.yaml --yes",
-    "pgstead status examples/quickstart.yaml",
-)
+QUICKSTART = "examples/quickstart.yaml"
+COMMANDS = (f"pgstead up {QUICKSTART} --yes", f"pgstead status {QUICKSTART}")
 _CONTROL = re.compile(r"\r|\n|\x1b\[(?P<number>\d*)(?P<action>[AK])|\x1b\[\?\d+[hl]|\x1b[()]B")
 
 
@@ -118,6 +117,19 @@ def session(commands: list[str], *, folder: Path, width: int) -> list[str]:
     while lines and not lines[-1].strip():
         lines.pop()
     return lines
+
+
+def quickstart(width: int) -> list[str]:
+    """The README's session, in a folder of its own; its cluster is removed at the end."""
+    with tempfile.TemporaryDirectory() as name:
+        file = Path(name, QUICKSTART)
+        file.parent.mkdir()
+        shutil.copy(ROOT / QUICKSTART, file)
+        try:
+            lines = session(list(COMMANDS), folder=Path(name), width=width)
+        finally:
+            _pgstead("destroy", file, "--yes", "--delete-data")
+    return [line.replace(name, "/home/you") for line in lines]
 
 
 def draw(lines: list[str], *, title: str, width: int) -> str:
@@ -211,7 +223,7 @@ def _take_pictures(url: str, stack: Path, folder: Path) -> None:
 def main() -> None:
     """Run, draw, write."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("commands", nargs="*", default=list(COMMANDS))
+    parser.add_argument("commands", nargs="*", help="by default, the quickstart")
     parser.add_argument("--output", "-o", type=Path, default=ROOT / "docs" / "terminal.svg")
     parser.add_argument("--folder", type=Path, default=ROOT, help="where the commands run")
     parser.add_argument("--title", default="pgstead")
@@ -226,7 +238,10 @@ def main() -> None:
         draw_console(given.output.parent)
         return
     try:
-        lines = session(given.commands, folder=given.folder, width=given.width)
+        if given.commands:
+            lines = session(given.commands, folder=given.folder, width=given.width)
+        else:
+            lines = quickstart(given.width)
     except subprocess.CalledProcessError as error:
         sys.exit(f"{shlex.join(error.cmd)} ended with {error.returncode}:\n{error.output}")
     for text, by in given.replace:
