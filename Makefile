@@ -44,7 +44,7 @@ virtual: dev
 
 again: dev ## run the tests that failed last time, one after another
 	env -u PGSTEAD_LONG_UNTIL -u PGSTEAD_VIRTUAL_UNTIL \
-	$(BIN)/pytest --last-failed --last-failed-no-failures none --timeout 1800 -m 'long or not long'
+	$(BIN)/python scripts/again.py --timeout 1800 -m 'long or not long'
 
 images: dev ## tests that build images, and run servers from container images on virtual machines
 	$(BIN)/pytest -m virtual --timeout 1200 tests/e2e/test_image.py tests/e2e/test_container_images.py
