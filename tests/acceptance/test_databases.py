@@ -117,6 +117,12 @@ def test_a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
     stack_file(stack, ROLES, {"shop": {"extensions": ["pg_trmg"]}})
     said = stack.run("plan", str(stack.file), code=1).stderr
     assert "databases.shop.extensions: there is no extension pg_trmg" in said
+    looked = stack.run("status", str(stack.file))
+    assert "All members are healthy" in looked.stdout
+    assert "there is no extension pg_trmg" in looked.stderr
+    assert stack.run("logs", str(stack.file), "postgres-1").stdout
+    assert stack.run("dsn", str(stack.file)).stdout.startswith("postgresql://")
+    assert "no extension pg_trmg" in stack.run("up", str(stack.file), "--yes", code=1).stderr
 
 
 def test_a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:

@@ -225,6 +225,9 @@ def test_names_that_do_not_exist_are_told_with_those_that_do(stack: Stack) -> No
     said = stack.run("logs", file, "etcd-1", "nothing", code=2).stderr
     assert "etcd-1 has no service nothing" in said
     assert "it has etcd" in said
+    assert (
+        "the log of patroni" in stack.run("logs", file, "postgres-1", "postgresql", code=2).stderr
+    )
     said = stack.run("switchover", file, "--to", "postgres-9", "--yes", code=2).stderr
     assert "there is no member postgres-9" in said
 

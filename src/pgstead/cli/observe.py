@@ -15,7 +15,7 @@ from pgstead.cli.arguments import (
     moment_or_age,
     split_file,
 )
-from pgstead.cli.console import Format, out, print_json, say
+from pgstead.cli.console import Format, out, print_json, say, warn
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -76,6 +76,8 @@ def status(
 
     with telling(), keeping_connections(), open_session(file) as session:
         seen = status_once_whole(session, seconds)
+    if session.lacking:
+        warn([session.lacking.message])
     if form is Format.JSON:
         print_json(status_view.as_json(seen))
     else:

@@ -111,7 +111,7 @@ class NodeStatus:
 
     A standby `streams` while it receives WAL, and `position` is how much it has, in bytes.
     `failsafe` is whether failsafe mode is active; `eligible` whether it may ever lead, and
-    `priority` its `failover_priority`.
+    `priority` its `failover_priority`. A leader's commits are `confirmed_by` these clients.
     """
 
     state: str
@@ -128,6 +128,7 @@ class NodeStatus:
     failsafe: bool = False
     eligible: bool = True
     priority: int = 1
+    confirmed_by: tuple[str, ...] = ()
 
     @property
     def failed(self) -> bool:
@@ -153,6 +154,11 @@ class NodeStatus:
             bool(said.get("failsafe_mode_is_active", False)),
             may_lead and not said.get("watchdog_failed"),
             priority,
+            tuple(
+                str(one.get("application_name"))
+                for one in said.get("replication") or ()
+                if one.get("sync_state") in ("sync", "quorum") and one.get("state") == "streaming"
+            ),
         )
 
 

@@ -225,8 +225,11 @@ def _leads(status: Status, first: str) -> str:
 
 
 def _sentence(text: str) -> str:
+    """With a capital, unless it begins with the name of a file or machine, and a full stop."""
     text = redact(text)
-    return text[:1].upper() + text[1:] + ("" if text.endswith((".", "`")) else ".")
+    if text.partition(" ")[0].isalpha():
+        text = text[:1].upper() + text[1:]
+    return text + ("" if text.endswith((".", "`")) else ".")
 
 
 def problems(facts: Facts) -> tuple[str, ...]:

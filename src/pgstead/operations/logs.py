@@ -139,7 +139,7 @@ def logs(
     machine or service, `StateError` if the stack is not up.
     """
     with open_session(file) as session:
-        session.must_exist()
+        session.look_at_running()
         sources = _sources(session, machine, service)
         alone = len(sources) == 1
         if alone and wanted.since is None and wanted.pattern is None:
@@ -158,9 +158,10 @@ def _sources(session: Session, machine: str | None, service: str | None) -> tupl
     for one in session.machines if machine is None else (session.machine(machine),):
         names = [each.name for each in one.software.services if not each.guest_only]
         if service and service not in names:
-            raise SpecError(
-                f"{one.name} has no service {service}", hint=f"it has {', '.join(names)}"
-            )
+            hint = f"it has {', '.join(names)}"
+            if service.lower().startswith("postgres") and "patroni" in names:
+                hint += "; PostgreSQL writes to the log of patroni"
+            raise SpecError(f"{one.name} has no service {service}", hint=hint)
         for name in [service] if service else names:
             label = one.name if len(names) == 1 else f"{one.name}/{name}"
             found.append(Source(label, name, _Ways(session, one.name)))

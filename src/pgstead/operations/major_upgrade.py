@@ -482,6 +482,7 @@ class Upgrade:
                 message=message,
                 hint=f"`pgstead upgrade {session.file}` goes on from here",
                 tell=tell,
+                summary=f"PostgreSQL {note.old} to {note.new}",
             )
         except PgsteadError as error:
             if self.note.serving:

@@ -72,7 +72,7 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
     `up` is 0 for a server that does not answer; `tell` gets the reason. Raises `ClientError` if
     none does.
     """
-    session.must_exist()
+    session.look_at_running()
     wanted = pages(session)
     login = f"{METRICS_USER}:{session.materials.password(METRICS_PASSWORD)}"
     headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}

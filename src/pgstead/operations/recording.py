@@ -39,7 +39,10 @@ class AppliedJournal:
 
 
 def run_recorded(
-    session: Session, command: str, work: Callable[[AppliedJournal], tuple[str, ...]]
+    session: Session,
+    command: str,
+    work: Callable[[AppliedJournal], tuple[str, ...]],
+    summary: str = "",
 ) -> tuple[str, ...]:
     """Do the work, and record in the history when it began and how it ended."""
     number = session.state.begin_apply(command)
@@ -55,7 +58,7 @@ def run_recorded(
         session.state.end_apply(number, "failed", redact(f"{type(error).__name__}: {error}"))
         raise
     counted = "1 resource" if len(changed) == 1 else f"{len(changed)} resources"
-    session.state.end_apply(number, "done", f"{counted} changed")
+    session.state.end_apply(number, "done", summary or f"{counted} changed")
     return changed
 
 
@@ -69,10 +72,12 @@ def run_steps(
     message: str,
     hint: str,
     tell: Tell = nobody,
+    summary: str = "",
 ) -> None:
     """Take these steps on a resource, and record them; `say` gets each one's title.
 
     On Ctrl-C `tell` is called at once, and `Interrupted` raised with the message and hint.
+    `summary` is what the history says once they are done.
     """
 
     def work(journal: AppliedJournal) -> tuple[str, ...]:
@@ -84,7 +89,9 @@ def run_steps(
             journal.step_ended(number)
         return (resource,)
 
-    stoppable(lambda: run_recorded(session, command, work), message=message, hint=hint, tell=tell)
+    stoppable(
+        lambda: run_recorded(session, command, work, summary), message=message, hint=hint, tell=tell
+    )
 
 
 def left_out(left: Mapping[str, str]) -> NotReady:

@@ -23,7 +23,15 @@ from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.state_reader import read_state
 from pgstead.engine.state_url import url_of
 from pgstead.engine.vault import Vault
-from pgstead.errors import ClientError, PgsteadError, PlatformError, Refused, SpecError, StateError
+from pgstead.errors import (
+    ClientError,
+    MissingSoftware,
+    PgsteadError,
+    PlatformError,
+    Refused,
+    SpecError,
+    StateError,
+)
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former, platforms
 from pgstead.platforms.base import HasHosts
@@ -126,6 +134,8 @@ class Session:
     """Settings that were tried out (`operations.checking`), and why that failed, if it did."""
     stand_ins: StandIns | None = None
     """Placeholders for addresses that only a host or a cloud knows, for `render`."""
+    lacking: MissingSoftware | None = None
+    """Why the file cannot be applied, where the session only looks (`look_at_running`)."""
 
     @cached_property
     def platform(self) -> Platform:
@@ -326,6 +336,8 @@ class Session:
         """What should exist, as resources. Raises `Refused` if an address is no longer free."""
         from pgstead.clusters.resources import annotate, resources_of  # noqa: PLC0415 - start-up time
 
+        if self.lacking is not None:
+            raise self.lacking.with_traceback(None)
         _settle_addresses(self)
         digest = self.materials.digest
         machines = self.platform.resources_of(self.machines, digest)
@@ -453,6 +465,19 @@ class Session:
             raise StateError(
                 f"the stack {self.stack.name} is not up",
                 hint="; ".join(self.unadopted) or f"start it with `pgstead up {self.file}`",
+            )
+
+    def look_at_running(self) -> None:
+        """As `must_exist`; an extension or locale that cannot be had then only prevents plans."""
+        self.must_exist()
+        try:
+            _ = self.blueprint
+        except MissingSoftware as error:
+            if self.held is not None:
+                raise
+            self.lacking = error
+            self.facts = replace(
+                self.facts, lacks_extension=lambda *_: False, lacks_locale=lambda *_: None
             )
 
     @property

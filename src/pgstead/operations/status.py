@@ -80,7 +80,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     or it repeats what an `earlier` look has found out about them. Raises `StateError` if the stack
     never came up.
     """
-    session.must_exist()
+    session.look_at_running()
     groups = group(session.machines, session.materials.server_passwords)
     known = {one.machine: one for one in earlier.members} if earlier else {}
     with ThreadPoolExecutor(3) as pool:
@@ -542,12 +542,21 @@ def alike(
         yield Problem(f"{', '.join(machines)}: {trouble}", f"{machines[0]} {about(trouble)}")
 
 
-def _writes_wait(machines: Iterable[Machine], patroni: ClusterView | None) -> bool:
-    """Whether there is a leader in strict mode, and no standby to confirm what it writes."""
+def _writes_wait(machines: Collection[Machine], patroni: ClusterView | None) -> bool:
+    """Whether there is a leader in strict mode, and nobody to confirm what it writes."""
     if patroni is None or patroni.leader is None:
         return False
     strict = _set(machines, "synchronous_mode") and _set(machines, "synchronous_mode_strict")
-    return strict and not any(one.serves for one in patroni.members if not one.is_leader)
+    if not strict or any(one.serves for one in patroni.members if not one.is_leader):
+        return False
+    # Without a standby, Patroni lets any client confirm, such as a copy that is being made.
+    members = {
+        one.membership.name: one.membership
+        for one in machines
+        if isinstance(one.membership, PatroniMember)
+    }
+    leader = status_of(members[patroni.leader.name]) if patroni.leader.name in members else None
+    return leader is None or all(name in members for name in leader.confirmed_by)
 
 
 def _set(machines: Iterable[Machine], setting: str) -> bool:

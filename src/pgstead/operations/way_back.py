@@ -139,6 +139,7 @@ class _Return(Upgrade):
                 message=f"interrupted: {name} is not back at PostgreSQL {note.old} yet",
                 hint=f"{again} goes on from here",
                 tell=tell,
+                summary=f"PostgreSQL {note.new} back to {note.old}",
             )
         except PgsteadError as error:
             if self.note.kept:

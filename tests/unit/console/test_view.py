@@ -86,6 +86,13 @@ def test_a_healthy_cluster_is_told_in_two_lines() -> None:
     assert head.text == "pg-1 takes writes; one standby follows it."
 
 
+@pytest.mark.parametrize(
+    ("message", "title"), [("shop.yaml:5: wrong", "shop.yaml:5: wrong"), ("it is off", "It is off")]
+)
+def test_a_name_keeps_its_case_in_a_title(message: str, title: str) -> None:
+    assert view.headline(facts(look=Look(1, NOW, error=StateError(message)))).title == title
+
+
 def test_a_leader_whose_writes_wait_takes_none() -> None:
     alone = server("pg-1", "leader", "running"), server("pg-2", state="stopped", healthy=False)
     status = Status("shop", "local", alone, ("pg-2: stopped",), writes_wait=True)

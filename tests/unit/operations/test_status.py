@@ -6,6 +6,7 @@ from typing import cast
 import pytest
 
 from pgstead.cli import status_view
+from pgstead.clients.patroni import ClusterView, NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, Memory
 from pgstead.engine.lock import lock
@@ -149,3 +150,25 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
         assert f"`pgstead etcd restore {file}` finishes it" in etcd
         assert f"`pgstead restore {file}` finishes it" in postgres
         assert f"`pgstead restore {file}` brings it" in data
+
+
+@pytest.mark.parametrize(
+    ("client", "sync_state", "wait"),
+    [
+        ("pg_basebackup", "quorum", False),
+        ("pg_basebackup", "async", True),
+        ("postgres-2", "sync", True),
+    ],
+)
+def test_without_a_standby_writes_wait_unless_a_copy_confirms_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, client: str, sync_state: str, *, wait: bool
+) -> None:
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK.replace("members: 2", "members: 3, synchronous: {strict: true}"))
+    sender = {"application_name": client, "state": "streaming", "sync_state": sync_state}
+    monkeypatch.setattr(module, "status_of", lambda _: NodeStatus.parse({"replication": [sender]}))
+    leader = {"name": "postgres-1", "role": "leader", "state": "running"}
+    with open_session(file) as session:
+        assert (
+            module._writes_wait(session.machines, ClusterView.parse({"members": [leader]})) is wait
+        )
