@@ -60,6 +60,13 @@ def directory_of(software: str) -> str:
     return f"@{{dir:{software}}}"
 
 
+def of_version(text: str, major: str | None) -> str:
+    """`text` with tokens for the folder of that PostgreSQL: a `Reach` may not know the version."""
+    if major is None:
+        return text
+    return text.replace(directory_of("postgresql"), directory_of(f"postgresql:{major}"))
+
+
 def unit_of(service: str) -> str:
     """The systemd unit of a service, on machines with a systemd of their own."""
     return f"{service}.service"

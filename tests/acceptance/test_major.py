@@ -72,6 +72,16 @@ def test_it_changes_nothing(stack: Stack, newer: Path) -> None:
 
 
 @pytest.mark.usefixtures("newer")
+def test_a_repair_of_the_superuser_keeps_the_version(stack: Stack) -> None:
+    before = programs_of(stack, "postgres-1")
+    with psycopg.connect(stack.dsn("--admin"), autocommit=True) as connection:
+        connection.execute("ALTER ROLE postgres PASSWORD 'by hand'")
+    assert stack.up()["changed"]
+    assert programs_of(stack, "postgres-1") == before
+    assert stack.plan() == {}
+
+
+@pytest.mark.usefixtures("newer")
 def test_the_data_tells_where_nothing_is_remembered(stack: Stack) -> None:
     (database,) = (stack.folder / ".pgstead").glob("*.db")
     connection = sqlite3.connect(database)

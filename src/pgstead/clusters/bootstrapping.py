@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from pgstead.clusters import server_log
@@ -17,7 +18,7 @@ from pgstead.clusters.etcd_view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError
-from pgstead.machine import File, Machine, path
+from pgstead.machine import File, Machine, of_version, path
 from pgstead.platforms.base import Platform
 
 BOOTSTRAP = "/bootstrap.yml"
@@ -132,4 +133,4 @@ def _renew(platform: Platform, machine: Machine) -> None:
     file, reach = _file(machine), platform.reach(machine.name)
     data = next(one.path for one in machine.software.directories if one.data)
     reach.run(["/bin/sh", "-c", CLEAR, "clear", path(data), path(file.path)])
-    reach.push(file)
+    reach.push(replace(file, content=of_version(file.content, machine.postgresql)))

@@ -14,7 +14,7 @@ from functools import partial
 from pgstead.clients import scram
 from pgstead.clusters.asking import together
 from pgstead.errors import NotReady, PgsteadError
-from pgstead.machine import File, Machine, directory_of, path
+from pgstead.machine import File, Machine, directory_of, of_version, path
 from pgstead.membership import Role
 from pgstead.platforms.base import Platform
 from pgstead.render import render
@@ -107,7 +107,8 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     data = next(one.path for one in machine.software.directories if one.data)
     lines = (one.path for one in machine.software.files if one.path.endswith("/pg_hba.conf"))
     hba = next(lines, f"{data}/pg_hba.conf")
-    words = ["/bin/sh", path(SCRIPT), path(data), path(hba), directory_of("postgresql")]
+    programs = of_version(directory_of("postgresql"), machine.postgresql)
+    words = ["/bin/sh", path(SCRIPT), path(data), path(hba), programs]
     try:
         reach = platform.reach(machine.name)
         reach.push(script)

@@ -47,7 +47,7 @@ from pgstead.engine.resource import (
     Value,
 )
 from pgstead.errors import ClientError, NotReady
-from pgstead.machine import OnChange
+from pgstead.machine import OnChange, of_version
 from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.waiting import latest, wait
@@ -301,7 +301,8 @@ class PostgresProvider(ClusterProvider):
         for name, machine in machines.items():
             for file in machine.software.files:
                 if file.path.endswith(LOGIN_FILES):
-                    self.platform.reach(name).push(file)
+                    text = of_version(file.content, machine.postgresql)
+                    self.platform.reach(name).push(replace(file, content=text))
         lost_password.regain(self.platform, machines, target.access.superuser)
         for member in target.scope.members.values() if target.scope else ():
             with suppress(ClientError):

@@ -24,6 +24,7 @@ _POSTGRESQL_PROGRAMS = frozenset(
         "psql",
     )
 )
+_OF_VERSION = "/usr/lib/postgresql/{}/bin"
 _FOLDERS = {"chronyd": "/usr/sbin", "haproxy": "/usr/sbin"}
 
 
@@ -101,14 +102,15 @@ def conventional_text(
 def postgresql_folder(machine: Machine) -> str:
     """The folder of PostgreSQL's programs: of the version that it names, or the link."""
     major = machine.postgresql
-    return f"/usr/lib/postgresql/{major}/bin" if major else POSTGRESQL
+    return _OF_VERSION.format(major) if major else POSTGRESQL
 
 
 def _program(kind: str, name: str, postgresql: str) -> str:
     if kind == "dir":
-        if name != "postgresql":
+        software, _, major = name.partition(":")
+        if software != "postgresql":
             raise PlatformError(f"{name!r} has no folder of programs of its own on a machine")
-        return postgresql
+        return _OF_VERSION.format(major) if major else postgresql
     if name in _POSTGRESQL_PROGRAMS:
         return f"{postgresql}/{name}"
     return f"{_FOLDERS[name]}/{name}" if name in _FOLDERS else name

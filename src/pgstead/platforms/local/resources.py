@@ -52,8 +52,10 @@ def translation(places: MachinePlaces, binaries: Binaries, major: str | None = N
     def token(kind: str, name: str) -> str:
         if kind == "path":
             return str(places.of(name))
-        found = binaries.path(name, major) if kind == "bin" else binaries.folder(name, major)
-        return str(found)
+        if kind == "bin":
+            return str(binaries.path(name, major))
+        software, _, named = name.partition(":")
+        return str(binaries.folder(software, named or major))
 
     return lambda text: replace_tokens(text, token)
 
