@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zlib
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,3 +30,22 @@ def code_folder(name: str) -> Path | None:
 def _is_ours(folder: Path) -> bool:
     found = folder.stat()
     return found.st_uid == os.geteuid() and not found.st_mode & 0o022
+
+
+def read_checked(file: Path) -> bytes:
+    """What `write_checked` wrote; empty if the file is missing or damaged."""
+    with suppress(OSError):
+        stored = file.read_bytes()
+        if stored[:4] == _checksum(content := stored[4:]):
+            return content
+    return b""
+
+
+def write_checked(file: Path, content: bytes) -> None:
+    """Write if possible. The checksum also rejects what a full disk or two writers leave."""
+    with suppress(OSError):
+        file.write_bytes(_checksum(content) + content)
+
+
+def _checksum(content: bytes) -> bytes:
+    return zlib.crc32(content).to_bytes(4)

@@ -16,7 +16,7 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pgstead.caches import code_folder
+from pgstead.caches import code_folder, read_checked, write_checked
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -138,22 +138,23 @@ def _environment() -> Environment:
 
 def _compiled() -> BytecodeCache | None:
     """Where compiled templates are kept, if this user has a cache that nobody else can change."""
-    from jinja2 import FileSystemBytecodeCache, __version__  # noqa: PLC0415 - start-up time
+    from jinja2 import BytecodeCache, __version__  # noqa: PLC0415 - start-up time
 
-    class Optional(FileSystemBytecodeCache):
+    class Checked(BytecodeCache):
+        def __init__(self, folder: Path) -> None:
+            # Jinja notices a changed template, but not other options in this file.
+            options = zlib.crc32(Path(__file__).read_bytes())
+            self.prefix = folder / f"{__version__}-{options:x}"
+
         def load_bytecode(self, bucket: Bucket) -> None:
-            with suppress(Exception):  # a damaged file
-                super().load_bytecode(bucket)
+            bucket.bytecode_from_string(read_checked(Path(f"{self.prefix}-{bucket.key}")))
 
         def dump_bytecode(self, bucket: Bucket) -> None:
-            with suppress(OSError):  # a full disk
-                super().dump_bytecode(bucket)
+            write_checked(Path(f"{self.prefix}-{bucket.key}"), bucket.bytecode_to_string())
 
     with suppress(OSError):
         if folder := code_folder("templates"):
-            # Jinja notices a changed template, but not other options in this file.
-            options = zlib.crc32(Path(__file__).read_bytes())
-            return Optional(str(folder), f"{__version__}-{options:x}-%s")
+            return Checked(folder)
     return None
 
 

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import dataclasses
 import marshal
-import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from importlib.util import MAGIC_NUMBER
-from pathlib import Path
 from typing import Any
 
-from pgstead.caches import code_folder
+from pgstead.caches import code_folder, read_checked, write_checked
 
 MOST = 10_000
 """With more methods, most are of former versions of pgstead, and the cache starts again."""
@@ -29,7 +27,10 @@ def kept_dataclasses() -> Iterator[None]:
         yield
         return
     file = folder / MAGIC_NUMBER.hex()
-    known = _read(file)
+    stored = read_checked(file)
+    known: dict[str, bytes] = marshal.loads(stored) if stored else {}  # noqa: S302 - as below
+    if len(known) > MOST:
+        known.clear()
     before = len(known)
 
     def execute(source: str, *names: dict[str, Any]) -> None:
@@ -44,25 +45,4 @@ def kept_dataclasses() -> Iterator[None]:
     finally:
         vars(dataclasses).pop("exec", None)
         if len(known) > before:
-            _write(file, known)
-
-
-def _read(file: Path) -> dict[str, bytes]:
-    with suppress(OSError):
-        stored = file.read_bytes()
-        content = stored[4:]
-        if content and stored[:4] == _checksum(content):  # damaged code can crash Python
-            known: dict[str, bytes] = marshal.loads(content)  # noqa: S302 - as above
-            return known if len(known) < MOST else {}
-    return {}
-
-
-def _write(file: Path, known: dict[str, bytes]) -> None:
-    """In place: the checksum rejects what a full disk or two commands at once leave behind."""
-    content = marshal.dumps(known)
-    with suppress(OSError):
-        file.write_bytes(_checksum(content) + content)
-
-
-def _checksum(content: bytes) -> bytes:
-    return zlib.crc32(content).to_bytes(4)
+            write_checked(file, marshal.dumps(known))

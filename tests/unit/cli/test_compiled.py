@@ -1,11 +1,13 @@
-"""The cache of compiled methods changes nothing but the time."""
+"""The caches of compiled code change nothing but the time."""
 
 import dataclasses
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from jinja2 import DictLoader, Environment
 
+from pgstead import render
 from pgstead.cli import compiled
 
 
@@ -56,3 +58,16 @@ def test_a_folder_that_others_may_change_is_not_used(
     (folder / level).chmod(0o777)
     monkeypatch.setattr(compiled, "marshal", None)
     command()
+
+
+def test_a_damaged_template_is_compiled_again(folder: Path) -> None:
+    def rendered() -> str:
+        loader = DictLoader({"a": "port 5432"})
+        made = Environment(loader=loader, bytecode_cache=render._compiled(), autoescape=True)
+        return made.get_template("a").render()
+
+    rendered()
+    (file,) = folder.with_name("templates").iterdir()
+    assert b"port 5432" in file.read_bytes()
+    file.write_bytes(file.read_bytes().replace(b"port 5432", b"port 5433"))
+    assert rendered() == "port 5432"
