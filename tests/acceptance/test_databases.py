@@ -121,6 +121,7 @@ def test_a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
     assert "All members are healthy" in looked.stdout
     assert "there is no extension pg_trmg" in looked.stderr
     assert stack.run("logs", str(stack.file), "postgres-1").stdout
+    stack.run("start", str(stack.file), "postgres-1")
     assert stack.run("dsn", str(stack.file)).stdout.startswith("postgresql://")
     assert "no extension pg_trmg" in stack.run("up", str(stack.file), "--yes", code=1).stderr
 

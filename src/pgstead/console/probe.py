@@ -98,5 +98,5 @@ class Probe:
 def _addresses(file: Path) -> Sequence[str]:
     """A URI for each host. Raises `PgsteadError` if the stack is not up."""
     with open_session(file) as session:
-        session.look_at_running()
+        session.use_running()
         return connections(session)[Target.PRIMARY].each_host()

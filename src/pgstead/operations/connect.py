@@ -212,7 +212,7 @@ def _chosen(
     session: Session, target: Target, *, admin: bool, role: str | None, database: str | None
 ) -> Connection:
     session.must_be_at_home()
-    session.look_at_running()
+    session.use_running()
     found = connections(session, admin=admin, role=role, database=database)
     if target not in found:
         what, key = _MISSING[target]

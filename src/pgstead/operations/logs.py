@@ -73,7 +73,7 @@ class Wanted:
     def shown(self) -> int:
         """How many lines to show."""
         if self.lines is not None:
-            return self.lines
+            return min(self.lines, 2**31 - 1)  # the most that journalctl takes
         return LINES if self.since is None else MOST
 
     def has(self, line: Line) -> bool:
@@ -139,7 +139,7 @@ def logs(
     machine or service, `StateError` if the stack is not up.
     """
     with open_session(file) as session:
-        session.look_at_running()
+        session.use_running()
         sources = _sources(session, machine, service)
         alone = len(sources) == 1
         if alone and wanted.since is None and wanted.pattern is None:

@@ -72,7 +72,7 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
     `up` is 0 for a server that does not answer; `tell` gets the reason. Raises `ClientError` if
     none does.
     """
-    session.look_at_running()
+    session.use_running()
     wanted = pages(session)
     login = f"{METRICS_USER}:{session.materials.password(METRICS_PASSWORD)}"
     headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
@@ -109,6 +109,8 @@ def scrape_configuration(session: Session) -> str:
 
     Writes the password and the authority's certificate beside the state, since it names them.
     """
+    if session.state.recorded():
+        session.use_running()
     wanted = pages(session)
     folder = session.client_folder.absolute()
     authority, password = folder / "ca.crt", folder / "metrics.password"

@@ -19,7 +19,7 @@ def output(file: Path, name: str | None, *, show_secrets: bool) -> dict[str, Any
     the stack is not up, since it has no addresses and passwords before that.
     """
     with open_session(file) as session:
-        session.look_at_running()
+        session.use_running()
         found = {
             f"{module}.{key}": value
             for module, values in session.blueprint.outputs.items()

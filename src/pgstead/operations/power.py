@@ -28,7 +28,7 @@ def stop(
     On Ctrl-C, `tell` is called at once, and `Interrupted` is raised at the next good moment.
     """
     with open_session(file, command="stop") as session:
-        session.must_exist()
+        session.use_running()
         names = _named(session, machine)
         if not accept(names):
             return ()
@@ -51,7 +51,7 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
     until they are running. Raises `NotReady` if they do not get healthy. For Ctrl-C see `stop`.
     """
     with open_session(file, command="start") as session:
-        session.must_exist()
+        session.use_running()
         if machine is not None:
             session.must_not_rest(machine)
         resting = session.resting

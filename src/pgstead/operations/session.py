@@ -135,7 +135,7 @@ class Session:
     stand_ins: StandIns | None = None
     """Placeholders for addresses that only a host or a cloud knows, for `render`."""
     lacking: MissingSoftware | None = None
-    """Why the file cannot be applied, where the session only looks (`look_at_running`)."""
+    """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
 
     @cached_property
     def platform(self) -> Platform:
@@ -467,14 +467,12 @@ class Session:
                 hint="; ".join(self.unadopted) or f"start it with `pgstead up {self.file}`",
             )
 
-    def look_at_running(self) -> None:
+    def use_running(self) -> None:
         """As `must_exist`; an extension or locale that cannot be had then only prevents plans."""
         self.must_exist()
         try:
             _ = self.blueprint
         except MissingSoftware as error:
-            if self.held is not None:
-                raise
             self.lacking = error
             self.facts = replace(
                 self.facts, lacks_extension=lambda *_: False, lacks_locale=lambda *_: None

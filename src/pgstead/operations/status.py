@@ -80,7 +80,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     or it repeats what an `earlier` look has found out about them. Raises `StateError` if the stack
     never came up.
     """
-    session.look_at_running()
+    session.use_running()
     groups = group(session.machines, session.materials.server_passwords)
     known = {one.machine: one for one in earlier.members} if earlier else {}
     with ThreadPoolExecutor(3) as pool:

@@ -42,7 +42,7 @@ def switchover(
     `Interrupted` raised.
     """
     with open_session(file, command="switchover") as session:
-        session.must_exist()
+        session.use_running()
         members = patroni_members(session)
         view = view_of(members)
         leader = view.leader

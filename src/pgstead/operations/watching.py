@@ -115,12 +115,16 @@ class _Opened:
     at: float = field(default_factory=time.monotonic)
     usable: bool = False
     """Whether a look has succeeded: one that fails ends the session."""
+    changing: Holder | None = None
 
     def __post_init__(self) -> None:
         self.slowly = Slowly(self._look, SELDOM)
 
-    def complete(self) -> None:
-        """Find out what a quick look leaves out, if it is time."""
+    def complete(self, changing: Holder | None) -> None:
+        """Find out what a quick look leaves out, if it is time or a command began or ended."""
+        if changing != self.changing:
+            self.changing = changing
+            self.slowly.soon()
         self.known = self.slowly.latest() or self.known
 
     def _look(self) -> Status | None:
@@ -216,13 +220,14 @@ class Watcher:
             earlier = opened.known
             seen = status(opened.session, conditions=False, earlier=earlier)
             opened.usable = True
-            opened.complete()  # not before: it would delay the first look
+            changing = holder_of(opened.session.state)
+            opened.complete(changing)  # not before: it would delay the first look
             return Look(
                 number,
                 datetime.now(UTC),
                 seen,
                 complete=earlier is not None,
-                changing=holder_of(opened.session.state),
+                changing=changing,
             )
         except PgsteadError as error:
             failed = error

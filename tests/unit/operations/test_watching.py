@@ -28,11 +28,13 @@ class Looks:
 
     def __init__(self) -> None:
         self.sessions: list[Session] = []
+        self.complete = 0
 
     def __call__(
         self, session: Session, *, conditions: bool = True, earlier: Status | None = None
     ) -> Status:
         session.must_exist()
+        self.complete += conditions
         if not conditions:
             self.sessions.append(session)
         full = ("the disk is full",) if conditions else earlier.problems if earlier else ()
@@ -63,6 +65,17 @@ def watcher(file: Path, looks: Looks) -> Iterator[Watcher]:
     made = Watcher(file)
     yield made
     made.close()
+
+
+def test_all_is_looked_at_again_when_a_command_begins_and_ends(
+    watcher: Watcher, looks: Looks, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watching, "SELDOM", 3600.0)
+    watcher.keep_looking()
+    wait(lambda: looks.complete == 1, deadline=SECONDS, what="the first complete look")
+    with open_session(file, command="start"):
+        wait(lambda: looks.complete == 2, deadline=SECONDS, what="the second")
+    wait(lambda: looks.complete == 3, deadline=SECONDS, what="the third")
 
 
 def test_listeners_get_the_same_looks(watcher: Watcher, looks: Looks) -> None:
