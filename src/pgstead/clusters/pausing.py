@@ -74,6 +74,17 @@ def _wait_routed(pooler: _Pooler) -> None:
             wait(routed, deadline=ROUTE_SECONDS, what=what, interval=(0.05, 0.1))
 
 
+def wait_left(balancer: LoadBalancer, leader: str) -> None:
+    """Wait for HAProxy to drop a former leader, which may be a standby before three checks fail."""
+    with suppress(NotReady):
+        wait(
+            lambda: leader not in _primaries(balancer),
+            deadline=ROUTE_SECONDS,
+            what=f"{balancer.name} to stop sending clients to {leader}",
+            interval=(0.05, 0.1),
+        )
+
+
 def _resume(pooler: _Pooler) -> None:
     """By a new connection: the first one may still wait for its answer to PAUSE."""
     with suppress(ClientError), pgbouncer.console(pooler.login) as console:

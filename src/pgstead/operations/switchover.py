@@ -17,9 +17,9 @@ from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
 from pgstead.clusters import slots
 from pgstead.clusters.asking import first_answer
 from pgstead.clusters.groups import PatroniScope, api, group
-from pgstead.clusters.pausing import paused
+from pgstead.clusters.pausing import paused, wait_left
 from pgstead.errors import ClientError, NotReady, SpecError
-from pgstead.membership import PatroniMember
+from pgstead.membership import LoadBalancer, PatroniMember
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
@@ -57,8 +57,10 @@ def switchover(
         named = None if to is None and _may_choose(view) else candidates[0]
         scopes = group(session.machines, session.materials.server_passwords).patroni
         scope = scopes.get(view.scope) or scopes[members[0].scope]
+        found = (one.membership for one in session.machines)
+        balancers = [one for one in found if isinstance(one, LoadBalancer)]
         return stoppable(
-            lambda: _switch(scope, leader.name, named),
+            lambda: _switch(scope, leader.name, named, balancers),
             message=f"interrupted: Patroni may still switch over from {leader.name} to {words}",
             hint=f"`pgstead status {file}` shows who leads",
             tell=tell,
@@ -127,7 +129,9 @@ def _check(view: ClusterView, candidate: str) -> None:
         raise SpecError(f"{candidate} is {member.state} and cannot take over", hint=hint)
 
 
-def _switch(scope: PatroniScope, leader: str, named: str | None) -> SwitchedOver:
+def _switch(
+    scope: PatroniScope, leader: str, named: str | None, balancers: Sequence[LoadBalancer]
+) -> SwitchedOver:
     members = tuple(scope.members.values())
     by_name = {member.name: member for member in members}
 
@@ -149,4 +153,6 @@ def _switch(scope: PatroniScope, leader: str, named: str | None) -> SwitchedOver
         after = wait(successor, deadline=DEADLINE, what=f"{named or 'another member'} to lead")
         seconds = time.monotonic() - began
     slots.after_switchover(scope, leader)
+    for balancer in balancers:
+        wait_left(balancer, leader)
     return SwitchedOver(leader, after, seconds)
