@@ -77,8 +77,11 @@ def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
                 bench = ["pgbench", "-i", "-q", shop.dsn()]
                 subprocess.run(bench, check=True, capture_output=True)
                 eventually(lambda: members(shop).one(before, there) == 1)
+                # Only a standby that Patroni has named may take over.
+                eventually(lambda: shop.roles()[before] in ("quorum standby", "sync standby"))
                 kill(shop, standby)
                 eventually(lambda: shop.roles()[before] == "leader")
+                eventually(lambda: members(shop).up("primary") == {before})
                 order()
                 eventually(arrived)
                 bench = ["pgbench", "-c", "4", "-T", "5", shop.dsn()]
