@@ -144,7 +144,7 @@ def test_certificates_are_renewed_without_a_restart(stack: Stack) -> None:
 @pytest.mark.timeout(400)
 def test_another_authority_takes_over_while_clients_write(stack: Stack) -> None:
     before, leader, old = servers(stack), stack.leader(), authority(stack)
-    document = yaml.safe_load(stack.file.read_text())
+    document = yaml.safe_load(stack.run("expand", str(stack.file)).stdout)
     document["certificate_authorities"][stack.name] = {"generation": 2}
     stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
     with writing(stack.dsn()) as ledger:
