@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import http.client
 import shlex
+import signal
 import socket
 import threading
+import time
 import xmlrpc.client
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
@@ -173,9 +175,22 @@ class Supervisor:
 
     def stop(self, program: str, seconds: float) -> None:
         """Stop a service and wait until it has ended."""
-        self.tell_to_stop(program)
+        began = time.time()
+
+        def stays_down() -> bool:
+            """One that has just died can only be stopped once it is started again."""
+            self.tell_to_stop(program)
+            found = self.programs().get(program)
+            if found is None or found.state in (State.STOPPED, State.FATAL, State.UNKNOWN):
+                return True
+            process = processes.find(found.pid) if found.state is State.STOPPING else None
+            if process and processes.started_at(process) > began - processes.REPLACING_SECONDS:
+                # While it was a copy of the supervisor, that one's handler took the signal.
+                processes.send(process, signal.SIGTERM)
+            return False
+
         # When the time is over, supervisord kills the service, which takes a moment more.
-        wait(lambda: self._is_down(program), deadline=seconds + 10, what=f"{program} to stop")
+        wait(stays_down, deadline=seconds + 10, what=f"{program} to stop")
 
     def remove(self, program: str) -> None:
         """Forget a service that has ended."""
@@ -264,10 +279,6 @@ class Supervisor:
                 hint=f"stop it with `kill -9 {pid}` (the servers keep running), then run the"
                 " command again",
             ) from error
-
-    def _is_down(self, program: str) -> bool | None:
-        found = self.programs().get(program)
-        return True if found is None or found.state not in (*UP, State.STOPPING) else None
 
     def _remove(self, program: str) -> None:
         """Remove it once it is down; one that keeps dying may be up again at any moment."""
