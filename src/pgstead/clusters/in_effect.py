@@ -17,6 +17,10 @@ BY_THE_SERVER = ("0", "-1")
 PATRONI_DECIDES = frozenset({"hot_standby_feedback"})
 """What Patroni turns on, whatever the settings say, where there are permanent logical slots."""
 
+BEFORE_A_STANDBY = ("synchronous_standby_names", "ANY None (*)")
+"""Patroni writes this invalid line in a new cluster, and replaces it once a standby follows
+(`post_bootstrap` in its ha.py). That may take minutes; a missing standby is reported by itself."""
+
 
 @dataclass(frozen=True, slots=True)
 class Difference:
@@ -59,6 +63,8 @@ def refused(seen: Configuration, known: Collection[str]) -> Iterator[str]:
     """
     yield from seen.errors
     for name, line in seen.lines.items():
+        if (name, line.value) == BEFORE_A_STANDBY:
+            continue
         there = seen.parameters.get(name)
         # A value that is given on the command line is not replaced by one in a file.
         passing = there and (there.pending_restart or there.source == "command line")
