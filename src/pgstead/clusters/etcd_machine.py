@@ -11,6 +11,7 @@ from pgstead.clusters import etcd_membership as membership
 from pgstead.clusters import recorded_members
 from pgstead.clusters.deciding import decided, wait_until_decided
 from pgstead.clusters.etcd_membership import Do, Next, View
+from pgstead.clusters.etcd_stopping import guarded
 from pgstead.clusters.etcd_view import Previous, as_root, glance, look, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.recorded_members import RecordedMember
@@ -148,9 +149,11 @@ class EtcdMachines:
 
     def _others(self, member: EtcdMember) -> EtcdCluster:
         """Its cluster without this member."""
-        cluster = self.clusters[member.cluster]
-        own = next(machine for machine, one in cluster.members.items() if one.name == member.name)
-        return cluster.without(own)
+        return self.clusters[member.cluster].without(self._machine(member))
+
+    def _machine(self, member: EtcdMember) -> str:
+        members = self.clusters[member.cluster].members
+        return next(machine for machine, one in members.items() if one.name == member.name)
 
     def _remove(self, others: EtcdCluster, member: int) -> None:
         """Remove a member; right after another change etcd may refuse for a moment.
@@ -247,7 +250,8 @@ class EtcdMachines:
             what=f"stopping etcd member {member.name}",
             hint=HINT,
         )
-        yield from steps
+        for step in steps:
+            yield guarded(self.platform, cluster, self._machine(member), step)
         if not following.reason:
             wait_step = partial(_wait_healthy, cluster, member)
             yield Step(f"wait until {member.name} serves again", wait_step)

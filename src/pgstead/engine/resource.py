@@ -109,11 +109,17 @@ Observed = Present | Unknown | None
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One unit of work: recorded before and after, and safe to run again."""
+    """One unit of work: recorded before and after, and safe to run again.
+
+    `stops` is the service that it stops or restarts, or `EVERY_SERVICE` of its machine.
+    """
 
     title: str
     run: Callable[[], None] = field(repr=False)
+    stops: str | None = None
 
+
+EVERY_SERVICE = "*"
 
 Steps = Iterator[Step]
 

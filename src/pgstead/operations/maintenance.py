@@ -5,9 +5,7 @@ The state notes which hosts are in maintenance, so that other commands leave the
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -16,15 +14,16 @@ from pathlib import Path
 
 from pgstead.clusters import etcd_membership, patroni_steps, patroni_view, rolling
 from pgstead.clusters.deciding import decided
-from pgstead.clusters.etcd_view import glance, look, peer_url
+from pgstead.clusters.etcd_stopping import stop_machine
+from pgstead.clusters.etcd_view import glance, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, layers
 from pgstead.engine.resource import Step, Steps
-from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
+from pgstead.errors import NotReady, PlatformError, Refused, SpecError
 from pgstead.operations.power import started
 from pgstead.operations.recording import run_steps
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.stopping import Tell, nobody
-from pgstead.platforms.base import HasHosts, Platform
+from pgstead.platforms.base import HasHosts
 from pgstead.waiting import wait
 
 BOOT_SECONDS = 1800.0
@@ -198,30 +197,7 @@ def _stop(session: Session, groups: Groups, host: str, machines: tuple[str, ...]
             for name in scope.members.keys() & set(layer):
                 yield from patroni_steps.make_rest(scope, scope.members[name].name)
         for name in layer:
-            etcd = next((one for one in groups.etcd.values() if name in one.members), None)
-            work = partial(session.platform.stop, name)
-            if etcd is not None:
-                work = partial(_stop_etcd, session.platform, etcd, name)
-            yield Step(f"stop {name}", work)
-
-
-def _stop_etcd(platform: Platform, cluster: EtcdCluster, name: str) -> None:
-    """Hand over its leadership, then end it at once.
-
-    While etcd shuts down it gives answers that make Patroni's leader step down (patroni#3118);
-    Patroni only tries another member if there is no answer at all. Nothing is lost: etcd writes to
-    disk what it confirms.
-    """
-    member = cluster.members[name]
-    with suppress(ClientError):
-        view, client = look(cluster), cluster.client().at(member.address, member.client_port)
-        seat = view.seat(peer_url(member)) if view else None
-        if view and seat and client.status().leader == seat.id:
-            client.move_leader(next(one.id for one in view.voters if one.id != seat.id))
-    breaking = platform.breaking()
-    running = [one.identity for one in breaking.processes(name)]
-    breaking.signal(name, running, signal.SIGKILL)
-    platform.stop(name)
+            yield Step(f"stop {name}", partial(stop_machine, session.platform, groups, name))
 
 
 def _note(session: Session, host: str) -> None:

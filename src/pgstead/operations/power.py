@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from pgstead.clusters import slots
+from pgstead.clusters.etcd_stopping import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.session import Session, open_session
@@ -32,13 +34,15 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
-        for scope in group(session.machines, session.materials.server_passwords).patroni.values():
+        groups = group(session.machines, session.materials.server_passwords)
+        for scope in groups.patroni.values():
             if session.platform.kind != "memory" and scope.members.keys() & names:
                 with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
                     for step in slots.keep(scope):
                         step.run()
         order = reversed(_layers(session, names))
-        _stoppable(lambda: _in_order(session.platform.stop, order), names, tell)
+        act = partial(stop_machine, session.platform, groups) if machine else session.platform.stop
+        _stoppable(lambda: _in_order(act, order), names, tell)
         return names
 
 

@@ -238,7 +238,8 @@ class _Upgrade:
         def restart() -> Steps:
             nonlocal begun
             begun = True
-            yield Step(f"restart {service} of {name}", partial(platform.restart, name, service))
+            work = partial(platform.restart, name, service)
+            yield Step(f"restart {service} of {name}", work, stops=service)
             if isinstance(machine.membership, PatroniMember):
                 yield Step(f"wait until {name} is back", partial(self._wait_back, machine))
 

@@ -12,7 +12,12 @@ from pgstead.membership import PatroniMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
-from pgstead.modules.parts.etcd_versions import asks_for_login, loses_promotions, tells_root_alone
+from pgstead.modules.parts.etcd_versions import (
+    asks_for_login,
+    loses_promotions,
+    survives_a_kill,
+    tells_root_alone,
+)
 from pgstead.modules.parts.software import numbers
 from pgstead.spec import from_tree
 
@@ -89,6 +94,7 @@ def test_what_releases_are_known_for() -> None:
     releases = "3.4.41 3.4.42 3.5.0 3.5.1 3.5.19 3.5.20 3.5.28 3.6.8 3.7.0"
     known = {one: numbers(one) for one in releases.split()}
     assert [one for one, n in known.items() if loses_promotions(n)] == ["3.5.1", "3.5.19"]
+    assert [one for one, n in known.items() if not survives_a_kill(n)] == ["3.5.0", "3.5.1"]
     assert [one for one, n in known.items() if asks_for_login(n)] == ["3.4.42", "3.5.28", "3.7.0"]
     assert [one for one, n in known.items() if tells_root_alone(n)] == ["3.4.42", "3.5.28"]
     assert not any(check(()) for check in (loses_promotions, asks_for_login, tells_root_alone))

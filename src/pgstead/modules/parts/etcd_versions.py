@@ -25,6 +25,7 @@ __all__ = [
     "next_minor_cautions",
     "refused_minor",
     "release_of",
+    "survives_a_kill",
     "tells_root_alone",
 ]
 
@@ -205,6 +206,11 @@ def loses_promotions(version: Version) -> bool:
     """Whether a promoted learner would be a learner again once its cluster goes to etcd 3.6."""
     first, last = _LOSE_PROMOTIONS
     return first <= version <= last
+
+
+def survives_a_kill(version: Version) -> bool:
+    """Whether its data stays like the other members' when it is killed (issue 13766)."""
+    return not (3, 5, 0) <= version <= (3, 5, 2)
 
 
 def asks_for_login(version: Version) -> bool:

@@ -31,9 +31,11 @@ class SoftwareUpdate:
         yield Step(f"push {what(todo)} to {name}", partial(self._push, todo, changed))
         for service in todo.reload:
             yield Step(f"reload {service} on {name}", partial(self._reload, service))
-        for service in (*todo.start, *todo.restart):
-            word = "start" if service in todo.start else "restart"
-            yield Step(f"{word} {service} on {name}", partial(self._restart, service))
+        for service in todo.start:
+            yield Step(f"start {service} on {name}", partial(self._restart, service))
+        for service in todo.restart:
+            restart = partial(self._restart, service)
+            yield Step(f"restart {service} on {name}", restart, stops=service)
 
     def push_before_restart(self, changed: Mapping[str, OnChange]) -> None:
         """Push files before a restart reads them; a machine that is off gets them later."""

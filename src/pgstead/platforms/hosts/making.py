@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import File, Machine, OnChange
 from pgstead.platforms.base import KEPT, stamp
@@ -110,7 +110,7 @@ def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
     data_folders = [str(one) for one in place.get("data", ())]
     stop = partial(_stop, way, places)
     remove = partial(_remove, way, places, data_folders, data)
-    yield Step(f"stop {name} on {host}", unless_given_up(stop))
+    yield Step(f"stop {name} on {host}", unless_given_up(stop), stops=EVERY_SERVICE)
     yield Step(f"remove {name} from {host}{_FATES[data]}", unless_given_up(remove))
 
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import libvirt
 
-from pgstead.engine.resource import Resource, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Resource, Step, Steps
 from pgstead.errors import Refused
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.guests import attributes
@@ -40,7 +40,7 @@ class Changing:
                     f"grow the {key.partition(':')[2]} disk of {name}", partial(self._grow, key)
                 )
         if not self.machine.guest.running:
-            yield Step(f"shut {name} down", self._shut_down)
+            yield Step(f"shut {name} down", self._shut_down, stops=EVERY_SERVICE)
             return
         yield from self._started(changed)
 
@@ -52,7 +52,7 @@ class Changing:
             yield Step(
                 f"push files to {name}", partial(self.software.push_before_restart, software)
             )
-            yield Step(f"shut {name} down", self._shut_down)
+            yield Step(f"shut {name} down", self._shut_down, stops=EVERY_SERVICE)
             yield Step(f"start {name}", self._start)
         elif attributes.POWER in changed:
             yield Step(f"start {name}", self._start)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from pgstead.engine.resource import Data, Recorded, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Step, Steps
 from pgstead.errors import NotReady
 from pgstead.platforms.libvirt import data as volumes_of_data
 from pgstead.platforms.libvirt import domains, metadata, volumes
@@ -44,7 +44,7 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
             if where and (use != volumes_of_data.DATA or data is Data.DELETE):
                 volumes.remove(deployment.host(place), *where)
 
-    yield Step(f"stop {name}", stop)
+    yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
     yield Step(f"remove {name}", undefine)
     yield Step(f"delete the volumes of {name}{_fate(deployment, place, data)}", delete_volumes)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from pgstead.engine.resource import Data, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Data, Step, Steps
 from pgstead.errors import CommandFailed
 from pgstead.machine import Command, OnChange
 from pgstead.platforms.local import processes, shared_memory
@@ -63,9 +63,9 @@ def update(
         yield Step(f"reload {name}", partial(services.reload, name))
     for name in todo.restart:
         if running.get(name) == UNSUPERVISED:
-            yield Step(f"take over {name}", partial(_bring_up, services, (name,)))
+            yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
         else:
-            yield Step(f"restart {name}", partial(services.restart, name))
+            yield Step(f"restart {name}", partial(services.restart, name), stops=name)
     yield Step(f"record the settings of {machine.name}", layout.note)
 
 
@@ -86,7 +86,7 @@ def delete(places: Places, services: Services, data: Data) -> Steps:
             remove_machine(places, name, services.card.data if data is Data.KEEP else ())
 
     stop = services.discard if data is Data.DELETE else services.stop_all
-    yield Step(f"stop {name}", stop)
+    yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
     fate = {Data.KEEP: ", but keep its data", Data.ASIDE: f", and move its data to {places.kept}"}
     rest = fate.get(data, "") if services.card.data else ""
     yield Step(f"remove the folder of {name}{rest}", remove)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from pgstead.engine.resource import Resource, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Resource, Step, Steps
 from pgstead.errors import PlatformError, Refused
 from pgstead.machine import Disk, Machine, OnChange
 from pgstead.platforms.guests import attributes
@@ -36,7 +36,7 @@ class Changing:
             if key in changed:
                 yield Step(f"grow the {use} disk of {name}", partial(self._grow, use))
         if not self.machine.guest.running:
-            yield Step(f"shut {name} down", self._stop)
+            yield Step(f"shut {name} down", self._stop, stops=EVERY_SERVICE)
             return
         yield from self._started(changed)
 
@@ -46,7 +46,7 @@ class Changing:
         if resources.FLAVOR in changed:
             push = partial(self.software.push_before_restart, software)
             yield Step(f"push files to {name}", push)
-            yield Step(f"give {name} another flavor", self._resize)
+            yield Step(f"give {name} another flavor", self._resize, stops=EVERY_SERVICE)
             yield Step(f"start {name}", self._start)
         elif attributes.POWER in changed:
             yield Step(f"start {name}", self._start)

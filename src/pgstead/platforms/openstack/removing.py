@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from pgstead.engine.resource import Data, Recorded, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Step, Steps
 from pgstead.errors import NotReady
 from pgstead.platforms.openstack import ports, servers, volumes
 from pgstead.platforms.openstack.deployment import Deployment
@@ -35,7 +35,7 @@ def remove(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
             servers.delete(deployment, server)
 
     rest = partial(_delete_rest, deployment, name, data)
-    yield Step(f"stop {name}", stop)
+    yield Step(f"stop {name}", stop, stops=EVERY_SERVICE)
     yield Step(f"delete the server of {name}", delete_server)
     yield Step(f"delete the ports and volumes of {name}{_fate(deployment, name, data)}", rest)
 

@@ -1,0 +1,62 @@
+"""Stop an etcd member so that Patroni's leader keeps leading.
+
+An etcd that shuts down answers the renewal of a lease with an error, and the leader then stops
+PostgreSQL (patroni#3118). Patroni only tries again if there is no answer at all. So the member is
+killed, which loses nothing: etcd writes to disk what it confirms.
+
+It is not the service's stop signal: a reboot would then skip the handover, and a changed unit
+replaces machines that pgstead cannot log in to.
+"""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+from dataclasses import replace
+
+from pgstead.clusters.etcd_view import look
+from pgstead.clusters.groups import EtcdCluster, Groups
+from pgstead.engine.resource import EVERY_SERVICE, Step
+from pgstead.errors import ClientError, PlatformError
+from pgstead.membership import EtcdMember
+from pgstead.modules.parts.etcd_versions import survives_a_kill
+from pgstead.modules.parts.software import numbers
+from pgstead.platforms.base import Platform
+
+ETCD = "etcd"
+
+
+def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
+    """Stop any one machine while the rest of its stack serves."""
+    member = groups.machines[machine].membership
+    if isinstance(member, EtcdMember):
+        _kill(platform, groups.etcd[member.cluster], machine)
+    platform.stop(machine)
+
+
+def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) -> Step:
+    """The same step; if it stops that machine's etcd, it kills it first."""
+
+    def run() -> None:
+        _kill(platform, cluster, machine)
+        step.run()
+
+    return replace(step, run=run) if step.stops in (ETCD, EVERY_SERVICE) else step
+
+
+def _kill(platform: Platform, cluster: EtcdCluster, machine: str) -> None:
+    """Hand over and kill; a member that cannot be reached is left to the stop that follows."""
+    with suppress(ClientError, PlatformError):
+        breaking = platform.breaking()
+        running = [one.identity for one in breaking.processes(machine) if one.name == ETCD]
+        client = cluster.client().at(*cluster.places[machine])
+        if not running or not survives_a_kill(numbers(client.version())):
+            return
+        with suppress(ClientError):  # the others elect a leader then
+            status = client.status()
+            view = look(cluster) if status.leader == status.member else None
+            for seat in view.voters if view else ():
+                if seat.healthy and seat.id != status.member:
+                    client.move_leader(seat.id)
+                    break
+        breaking.signal(machine, running, signal.SIGKILL)
