@@ -9,8 +9,15 @@ from pathlib import Path
 
 FAILED = Path(".pytest_cache/v/cache/lastfailed")
 
-IN_ORDER = ("tests/acceptance/test_hosts.py", "tests/acceptance/test_databases.py")
-"""Each test there builds on what those before it made, so these files run whole."""
+IN_ORDER = (
+    "tests/acceptance/test_clients.py",
+    "tests/acceptance/test_container_images.py",
+    "tests/acceptance/test_containers.py",
+    "tests/acceptance/test_databases.py",
+    "tests/acceptance/test_etcd_space.py",
+    "tests/acceptance/test_hosts.py",
+)
+"""Tests there build on what those before them made, so these files run whole."""
 
 
 def main() -> int:

@@ -62,6 +62,8 @@ def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-adopt", environment=dict(PASSPHRASE)) as made:
         made.write(CLUSTER)
         made.up()
+        with psycopg.connect(made.dsn()) as connection:
+            connection.execute("CREATE TABLE kept AS SELECT 42 AS answer")
         made.run("state", "export", str(made.file), "--output", str(export(made)))
         try:
             yield made
@@ -74,8 +76,6 @@ def stack(folder: Path) -> Iterator[Stack]:
 def test_a_lost_state_is_rebuilt_while_the_cluster_serves(stack: Stack) -> None:
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     dsn = stack.dsn("--with-password")
-    with psycopg.connect(dsn) as connection:
-        connection.execute("CREATE TABLE kept AS SELECT 42 AS answer")
     with writing(stack.dsn()) as ledger:
         lose(stack)
         rehearsal = adopt(stack, "--export", str(export(stack)), "--dry-run")

@@ -24,8 +24,9 @@ FORGET = "DELETE FROM pgstead_materials WHERE name LIKE 'remembered/postgresql/%
 
 
 @pytest.fixture(scope="module")
-def newer(folder: Path) -> Path:
+def newer(stack: Stack) -> Path:
     """A newer PostgreSQL that can tell its version, where pgstead looks, for everybody to run."""
+    folder = stack.folder  # which is up before there is a newer one
     programs = folder / "home/.cache/pgstead/packages/bin" / f"postgresql-{NEWER}"
     programs.mkdir(parents=True)
     postgres = programs / "postgres"

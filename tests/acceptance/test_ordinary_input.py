@@ -52,6 +52,7 @@ def stack(folder: Path) -> Iterator[Stack]:
 
 @pytest.fixture
 def connection(stack: Stack) -> Iterator[psycopg.Connection[Any]]:
+    stack.up()
     with psycopg.connect(stack.dsn()) as made:
         yield made
 

@@ -136,6 +136,8 @@ def test_two_become_one_which_led_not(alone: Stack) -> None:
 
 
 def test_an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
+    alone.write(ALONE)
+    alone.up()
     with psycopg.connect(alone.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE kept AS SELECT 1 AS id")
     client = members(alone).etcd
@@ -156,6 +158,8 @@ def test_an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
 
 
 def test_the_loss_of_an_only_postgresql_is_refused(alone: Stack) -> None:
+    alone.write(ALONE)
+    alone.up()
     lose(alone, "postgres-1")
     assert alone.plan()["machine.postgres-1"]["action"] == "refuse"
     refused = alone.run("up", str(alone.file), "--yes", code=None)

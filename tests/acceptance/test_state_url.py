@@ -51,11 +51,11 @@ def team(folder: Path) -> Iterator[Team]:
             one.write(state=STATE, **CONTENT)
             two = Stack(folder / "two", one.name, environment=environment)
             two.file.write_text(one.file.read_text())
+            one.up()
             yield Team(one, two, url.split("@")[0].rpartition(":")[2])
 
 
 def test_what_one_user_made_another_one_sees_and_changes(team: Team) -> None:
-    team.one.up()
     assert not list((team.one.folder / ".pgstead").glob("*.db"))
     assert team.two.plan() == {}
     assert team.two.status()["whole"]

@@ -257,6 +257,8 @@ def _with_parameter(up: Lab, parameter: dict[str, str]) -> dict[str, object]:
 
 
 def test_a_disk_never_shrinks(up: Lab) -> None:
+    up.change("single", data_size=2)
+    up.stack.up()
     up.change("single", data_size=1)
     refused = up.stack.run("up", str(up.stack.file), "--yes", code=None)
     up.change("single", data_size=2)
@@ -266,6 +268,8 @@ def test_a_disk_never_shrinks(up: Lab) -> None:
 
 
 def test_a_machine_that_gets_more_memory_keeps_its_data(up: Lab) -> None:
+    make = "CREATE TABLE IF NOT EXISTS kept AS SELECT 17 AS number"
+    up.query("single", "owner", "single", make, "things")
     up.change("single", memory=576)
     assert {one: change["action"] for one, change in up.plan().items()} == {
         "machine.single": "update"
