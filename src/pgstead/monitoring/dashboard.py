@@ -69,7 +69,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Behind the primary, in time",
             "s",
             {"{{instance}}": 'pg_replication_lag_seconds{stack="$stack"}'},
-            "Also grows while nothing is written.",
+            "0 while a standby has replayed all that it has received, also if it receives nothing.",
         ),
         Panel(
             "WAL kept for slots",

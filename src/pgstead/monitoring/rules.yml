@@ -9,10 +9,12 @@ groups:
       # -- writes
       - alert: NoLeader
         # Without any member that answers there is no patroni_primary. If the load balancers are
-        # down, nothing is known, and LoadBalancerDown tells it.
+        # down, nothing is known, and LoadBalancerDown tells it. If only the one is down through
+        # which the leader is asked, the others know that there is a leader.
         expr: |
           (sum by (stack) (patroni_primary) or sum by (stack) (0 * up{job="patroni"})) == 0
           and on (stack) max by (stack) (up{job="haproxy"}) == 1
+          unless on (stack) haproxy_backend_active_servers{proxy="primary"} > 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -62,6 +64,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} does not answer"
           description: "`pgstead up` repairs it. Until then the cluster survives fewer failures."
+      - alert: PostgresMetricsMissing
+        expr: up{job="postgres"} == 0 and on (stack, instance) up{job="patroni"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.stack }} gives no metrics of PostgreSQL, its disks and backups"
+          description: "Alerts about them cannot fire. `pgstead logs {{ $labels.instance }}` says why, and `pgstead up` starts the service again."
       - alert: PostgresDown
         expr: pg_up == 0 or on (stack, instance) patroni_postgres_running == 0
         for: 2m
@@ -129,12 +138,19 @@ groups:
           summary: "{{ $labels.stack }} cannot reach etcd: writes go on, but no failover will happen"
           description: "`pgstead up` starts etcd's members again; see also `pgstead logs --grep etcd`."
       - alert: EtcdWithoutLeader
-        expr: min by (stack) (etcd_server_has_leader) == 0
+        expr: max by (stack) (etcd_server_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "etcd of {{ $labels.stack }} has no leader: no failover will happen"
           description: "More than half of its members must run and reach each other. `pgstead up` starts them."
+      - alert: EtcdMemberCutOff
+        expr: etcd_server_has_leader == 0 and on (stack) etcd_server_has_leader == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.stack }} does not reach etcd's leader"
+          description: "Check its network; `pgstead logs {{ $labels.instance }}` says whom it misses. Until then the cluster survives fewer failures."
       - alert: EtcdAlmostFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
@@ -191,30 +207,43 @@ groups:
           summary: "A certificate of {{ $labels.instance }} of {{ $labels.stack }} ends in {{ $value | humanizeDuration }}"
           description: "`pgstead up` renews it without a restart."
 
-      # -- backups
+      # -- backups: only the leader takes them, and a former one keeps its old numbers
       - alert: BackupFailed
-        expr: max by (stack) (pgstead_backup_failed) == 1
+        expr: |
+          max by (stack) (
+            pgstead_backup_failed and on (stack, instance) pg_replication_is_replica == 0
+          ) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.stack }} failed"
           description: "`pgstead status` says why, and `pgstead backup` takes one now."
       - alert: BackupDamaged
-        expr: min by (stack) (pgstead_backup_check_success) == 0
+        expr: |
+          min by (stack) (
+            pgstead_backup_check_success
+            and on (stack, instance) topk by (stack) (1, pgstead_backup_check_timestamp_seconds)
+          ) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "A backup of {{ $labels.stack }} was restored to check it, and was not good"
           description: "Run `pgstead backup --verify --full`, which takes a new one and checks it."
       - alert: ArchiveLate
-        expr: max by (stack) (pgstead_backup_wal_waiting_seconds) > 600
+        expr: |
+          max by (stack) (
+            pgstead_backup_wal_waiting_seconds and on (stack, instance) pg_replication_is_replica == 0
+          ) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "WAL of {{ $labels.stack }} has waited for the backups' repository for {{ $value | humanizeDuration }}"
           description: "Bring the repository back. Otherwise WAL is dropped in the end, and some moments cannot be restored."
       - alert: ArchiveHole
-        expr: max by (stack) (pgstead_backup_wal_dropped) == 1
+        expr: |
+          max by (stack) (
+            pgstead_backup_wal_dropped and on (stack, instance) pg_replication_is_replica == 0
+          ) == 1
         for: 30m
         labels: {severity: warning}
         annotations:

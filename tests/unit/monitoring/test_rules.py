@@ -40,6 +40,17 @@ def up(job: str, instance: str) -> str:
 
 LB_UP = {up("haproxy", "lb"): "1x999"}
 LEADS = {of("a", "pg_replication_is_replica"): "0x999"}
+CUT_OFF = {of("a", "etcd_server_has_leader"): "0x99", of("b", "etcd_server_has_leader"): "1x99"}
+
+
+def checks(a: int, b: int) -> Series:
+    """What a and b have noted of the backup that each has restored; that of a is the later one."""
+    return {
+        of("a", "pgstead_backup_check_success"): f"{a}x999",
+        of("a", "pgstead_backup_check_timestamp_seconds"): "2000x999",
+        of("b", "pgstead_backup_check_success"): f"{b}x999",
+        of("b", "pgstead_backup_check_timestamp_seconds"): "1000x999",
+    }
 
 
 class Case(NamedTuple):
@@ -111,6 +122,12 @@ CASES = [
         {**OF_A, "job": "etcd"},
         "a of shop does not answer",
     ),
+    Case(
+        "PostgresMetricsMissing",
+        {up("postgres", "a"): "0x99", up("patroni", "a"): "1x99"},
+        {**OF_A, "job": "postgres"},
+        "a of shop gives no metrics of PostgreSQL, its disks and backups",
+    ),
     Case("PostgresDown", {of("a", "pg_up"): "0x99"}, OF_A, "PostgreSQL on a of shop does not run"),
     Case(
         "ConnectionsAlmostUsedUp",
@@ -173,10 +190,11 @@ CASES = [
     ),
     Case(
         "EtcdWithoutLeader",
-        {of("a", "etcd_server_has_leader"): "0x99", of("b", "etcd_server_has_leader"): "1x99"},
+        {of("a", "etcd_server_has_leader"): "0x99", of("b", "etcd_server_has_leader"): "0x99"},
         SHOP,
         "etcd of shop has no leader: no failover will happen",
     ),
+    Case("EtcdMemberCutOff", CUT_OFF, OF_A, "a of shop does not reach etcd's leader"),
     Case(
         "EtcdAlmostFull",
         {
@@ -248,25 +266,25 @@ CASES = [
     ),
     Case(
         "BackupFailed",
-        {of("a", "pgstead_backup_failed"): "1x99"},
+        {**LEADS, of("a", "pgstead_backup_failed"): "1x99"},
         SHOP,
         "The last backup of shop failed",
     ),
     Case(
         "BackupDamaged",
-        {of("a", "pgstead_backup_check_success"): "0x99"},
+        checks(0, 1),
         SHOP,
         "A backup of shop was restored to check it, and was not good",
     ),
     Case(
         "ArchiveLate",
-        {of("a", "pgstead_backup_wal_waiting_seconds"): "1200x99"},
+        {**LEADS, of("a", "pgstead_backup_wal_waiting_seconds"): "1200x99"},
         SHOP,
         "WAL of shop has waited for the backups' repository for 20m 0s",
     ),
     Case(
         "ArchiveHole",
-        {of("a", "pgstead_backup_wal_dropped"): "1x999"},
+        {**LEADS, of("a", "pgstead_backup_wal_dropped"): "1x999"},
         SHOP,
         "WAL of shop was dropped to spare the disk: some moments cannot be restored",
         at="1h",
@@ -325,6 +343,25 @@ BALANCER_DOWN: Series = {
     **{up(job, each): "0x99" for job in ("patroni", "postgres", "etcd") for each in PAIR},
 }
 
+LEADERS_BALANCER_DOWN: Series = {
+    # The leader's metrics come through the load balancer that is down. Another one leads to it.
+    **BALANCER_DOWN,
+    of("lb2", "up", job="haproxy", load_balancer="lb2"): "1x99",
+    of("lb2", "haproxy_backend_active_servers", proxy="primary", load_balancer="lb2"): "1x99",
+    of("c", "up", job="patroni", load_balancer="lb2"): "1x99",
+    of("c", "patroni_primary", load_balancer="lb2"): "0x99",
+}
+
+FORMER_LEADERS_BACKUPS: Series = {
+    # Only the leader takes backups, so b keeps what it noted while it led.
+    **LEADS,
+    **checks(1, 0),
+    of("b", "pg_replication_is_replica"): "1x999",
+    of("b", "pgstead_backup_failed"): "1x999",
+    of("b", "pgstead_backup_wal_dropped"): "1x999",
+    of("b", "pgstead_backup_wal_waiting_seconds"): "1200x999",
+}
+
 
 def described(alert: str, labels: Mapping[str, str]) -> str:
     """What the rule says to do, for these labels."""
@@ -366,23 +403,37 @@ def test_each_alert_fires_and_says_what_to_do(tmp_path: Path) -> None:
     check(tests, tmp_path, "1m")
 
 
-@pytest.mark.parametrize(
-    ("series", "but"),
-    [
-        (SWITCHOVER, None),
-        (FENCED, None),
-        (ROLLING_RESTART, None),
-        (BALANCER_DOWN, "LoadBalancerDown"),
-    ],
-    ids=["switchover", "fenced leader", "rolling restart", "load balancer down"],
-)
-def test_what_is_done_on_purpose_is_no_alert(
-    series: Series, but: str | None, tmp_path: Path
-) -> None:
+def assert_silent(series: Series, folder: Path, but: str | None = None) -> None:
     silent = [
         {"eval_time": f"{seconds}s", "alertname": alert}
         for alert in ALERTS
-        for seconds in range(0, 1200, 15)
+        for seconds in (*range(0, 1200, 15), 2400)
         if alert != but
     ]
-    check([simulated(series, silent)], tmp_path)
+    check([simulated(series, silent)], folder)
+
+
+@pytest.mark.parametrize(
+    "series",
+    [SWITCHOVER, FENCED, ROLLING_RESTART],
+    ids=["switchover", "fenced leader", "rolling restart"],
+)
+def test_what_is_done_on_purpose_is_no_alert(series: Series, tmp_path: Path) -> None:
+    assert_silent(series, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("series", "alert"),
+    [
+        (BALANCER_DOWN, "LoadBalancerDown"),
+        (LEADERS_BALANCER_DOWN, "LoadBalancerDown"),
+        (CUT_OFF, "EtcdMemberCutOff"),
+    ],
+    ids=["the only load balancer", "the leader's load balancer", "a member of etcd"],
+)
+def test_one_failure_is_one_alert(series: Series, alert: str, tmp_path: Path) -> None:
+    assert_silent(series, tmp_path, but=alert)
+
+
+def test_what_a_former_leader_noted_of_backups_is_no_alert(tmp_path: Path) -> None:
+    assert_silent(FORMER_LEADERS_BACKUPS, tmp_path)
