@@ -62,7 +62,8 @@ FAMILIES = (
     Family(
         "pg",
         ("version", "short_version"),
-        "SELECT version(), current_setting('server_version') AS short_version, 1 AS static",
+        "SELECT version(), concat(n / 10000, '.', n % 10000, '.0') AS short_version, 1 AS static"
+        " FROM CAST(current_setting('server_version_num') AS int) AS n",
     ),
     Family(
         "pg_postmaster",
@@ -138,7 +139,10 @@ FAMILIES = (
         " pg_wal_lsn_diff(:written, restart_lsn) AS pg_wal_lsn_diff FROM pg_replication_slots",
     ),
     Family(
-        "pg_wal", (), "SELECT count(*) AS segments, sum(size) AS size_bytes FROM pg_ls_waldir()"
+        "pg_wal",
+        (),
+        "SELECT count(*) AS segments, sum(size) AS size_bytes FROM pg_ls_waldir()"
+        " WHERE name ~ '^[0-9A-F]{24}$'",
     ),
     Family(
         "pg_settings",
