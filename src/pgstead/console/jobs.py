@@ -10,7 +10,6 @@ import fcntl
 import os
 import shlex
 import sys
-import threading
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -67,14 +66,14 @@ class Jobs:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder / FOLDER
-        self._guard = threading.Lock()
 
     def start(self, kind: str, file: Path, *words: str) -> Job:
         """Run `pgstead KIND FILE WORDS` in the background. Raises `Refused` while another runs."""
-        with self._guard:
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with (self._folder / "starting").open("w") as starting:
+            fcntl.flock(starting, fcntl.LOCK_EX)  # other browsers and other consoles wait
             if (last := self.latest()) and last.running:
                 raise Refused(f"`{last.command}` is still running", hint="wait until it has ended")
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._drop_old()
             name = f"{datetime.now(UTC):{_STAMP}}-{kind}"
             log, ends = self._folder / f"{name}.log", self._folder / f"{name}.code"

@@ -2,7 +2,10 @@
 
 import stat
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -55,6 +58,26 @@ def test_a_job_is_seen_by_others_while_it_runs_and_when_it_has_ended(
     log = another.log(done.name)
     assert log
     assert log.startswith("$ pgstead up shop.yaml --yes\n-m pgstead up shop.yaml --yes\n")
+
+
+def test_of_two_jobs_that_are_confirmed_at_once_only_one_starts(
+    tmp_path: Path, command: Path
+) -> None:
+    both = threading.Barrier(2)
+
+    class Meeting(Jobs):
+        def latest(self) -> Job | None:
+            """Let the other one look too, unless it is kept out."""
+            found = super().latest()
+            with suppress(threading.BrokenBarrierError):
+                both.wait(0.5)
+            return found
+
+    with ThreadPoolExecutor(2) as pool:
+        tried = [pool.submit(Meeting(tmp_path).start, kind, Path("a")) for kind in ("up", "backup")]
+    command.write_text("0")
+    ended(Jobs(tmp_path))
+    assert {type(one.exception()) for one in tried} == {type(None), Refused}
 
 
 def test_a_log_is_for_its_owner_alone(tmp_path: Path, command: Path) -> None:
