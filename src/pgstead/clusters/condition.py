@@ -62,6 +62,9 @@ ROUTINE = (
 )
 """How FATAL lines begin that end one session and not the server."""
 
+RECEIVING = ("the primary server", "from WAL stream", "to WAL stream")
+"""What FATAL lines have that end a standby's connection to the leader, while the server runs on."""
+
 
 class Problem(str):
     """What is wrong, in words. `about` stays the same while the figures in them change.
@@ -174,7 +177,10 @@ class Condition:
             words = f"PostgreSQL crashed{often} within {minutes:.0f} minutes: {crashes[-1].text}"
             yield Problem(words, "crash")
         elif ends and not healthy:
-            yield Problem(f"PostgreSQL does not start: {ends[-1].text}", "start")
+            text = ends[-1].text
+            receives = any(words in text for words in RECEIVING)
+            what = "could not follow the leader" if receives else "does not start"
+            yield Problem(f"PostgreSQL {what}: {text}", "start")
 
     def warnings(self) -> Iterator[str]:
         """What will be wrong before long, in words."""

@@ -146,6 +146,13 @@ def test_a_server_that_crashes_again_and_again_is_told_though_it_serves_now() ->
     assert list(Condition(log=(session,)).troubles(healthy=False)) == []
 
 
+def test_a_standby_that_has_lost_its_leader_has_started() -> None:
+    lost = LogLine(NOW, "FATAL", "could not connect to the primary server: Connection refused")
+    assert list(Condition(log=(lost,)).troubles(healthy=False)) == [
+        f"PostgreSQL could not follow the leader: {lost.text}"
+    ]
+
+
 def test_a_machine_that_hangs_is_left_to_itself() -> None:
     for_ever = threading.Event()
     began = time.monotonic()
