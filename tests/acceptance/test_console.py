@@ -89,9 +89,56 @@ def test_a_switchover_shows_to_every_browser(
         each.shows("h1", "Everything works")
         each.shows(".outages", f"{before} → {after}")
     page.shows("#log pre", f"{after} is the new leader")
+    page.shows(".events", "switchover by")
     assert other.ask("document.documentElement.scrollWidth <= innerWidth"), "it fits a phone"
     assert not page.errors
     assert not other.errors
+
+
+PLACES = """
+window.places = new Set();
+const note = () => places.add(
+  [...document.querySelectorAll("main section")].map((one) => one.offsetTop).join());
+note();
+new MutationObserver(note).observe(document.body, {subtree: true, childList: true,
+  characterData: true, attributes: true});
+"""
+"""Notes where the parts of the page begin, after each change."""
+
+
+def test_nothing_jumps_while_servers_fail_and_change_roles(
+    stack: Stack, console: Served, browser: Chromium
+) -> None:
+    pages = [browser.page(width) for width in (1440, 820, 390)]
+    for each in pages:
+        each.open(console.url)
+        each.shows("h1", "Everything works")
+        each.shows("#plan", "Nothing to do")
+        each.shows("#backups", "There are none")
+        each.shows("#writes .legend", "a write")
+        each.ask(PLACES)
+    former = stack.leader()
+    stack.run("switchover", str(stack.file), "--yes")
+    stack.becomes_whole()
+    stack.run("stop", str(stack.file), former, "--yes")
+    for each in pages:
+        each.shows(".problems", f"{former}: stopped")
+    stack.run("start", str(stack.file), former)
+    for each in pages:
+        each.shows("h1", "Everything works")
+        places = each.ask("[...places]")
+        assert len(places) == 1, (each.ask("innerWidth"), places)
+
+
+def test_more_tabs_than_a_browser_has_connections_all_work(
+    console: Served, page: Page, browser: Chromium
+) -> None:
+    for _ in range(8):
+        tab = browser.page(context=page.context)
+        tab.open(console.url)
+        tab.shows("#live", "live")
+    page.call("Page.bringToFront")
+    page.shows("#live", "live")
 
 
 def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:

@@ -72,12 +72,14 @@ class Chromium:
         text, _, self._rest = self._rest.partition(b"\0")
         return dict(json.loads(text))
 
-    def page(self, width: int = 1440, height: int = 900, *, dark: bool = False) -> Page:
-        """A page that shares no cookies with others."""
-        context = self.call("Target.createBrowserContext")["browserContextId"]
+    def page(
+        self, width: int = 1440, height: int = 900, *, dark: bool = False, context: str = ""
+    ) -> Page:
+        """A page that shares no cookies with others; or a tab in front of those of a `context`."""
+        context = context or self.call("Target.createBrowserContext")["browserContextId"]
         target = self.call("Target.createTarget", url="about:blank", browserContextId=context)
         found = self.call("Target.attachToTarget", targetId=target["targetId"], flatten=True)
-        page = self.pages[found["sessionId"]] = Page(self, found["sessionId"])
+        page = self.pages[found["sessionId"]] = Page(self, found["sessionId"], context)
         for domain in ("Page", "Runtime", "Log"):
             page.call(f"{domain}.enable")
         page.resize(width, height)
@@ -99,6 +101,7 @@ class Page:
 
     browser: Chromium
     session: str
+    context: str
     errors: list[str] = field(default_factory=list)
 
     def told(self, event: dict[str, Any]) -> None:

@@ -178,9 +178,18 @@ class Board:
     def _look_back(self) -> tuple[Event, ...] | None:
         try:
             with self._session() as session:
-                found = [*_commands(session), *_sentinels(session), *_leaders(session)]
+                found = [
+                    *_commands(session),
+                    *_sentinels(session, self._opened),
+                    *_leaders(session),
+                ]
         except Exception:  # noqa: BLE001 - as above
             return None
+        # The state's history lacks those that change no resource, such as a switchover.
+        found += [
+            Event(one.since, "command", f"`{one.command}` by {one.user}@{one.host} began")
+            for one in self._record.commands
+        ]
         # Patroni forgets its leaders with an upgrade or a restore.
         known = self._events.known or ()
         found += [one for one in known if one.kind == "leader" and one not in found]
@@ -234,12 +243,13 @@ def _commands(session: Session) -> Iterator[Event]:
         )
 
 
-def _sentinels(session: Session) -> Iterator[Event]:
+def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
+    """What sentinels did and saw; of commands, only those from before the console was `opened`."""
     if session.state.recorded():
         ending = holder = ""
         for one in sentinel.events(session, SHOWN_EVENTS):
             at = datetime.fromisoformat(one.at)
-            if one.text.endswith(HELD) and one.text != holder:
+            if one.text.endswith(HELD) and one.text != holder and at < opened:
                 holder = one.text
                 yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}began")
             # Patroni tells of leaders.

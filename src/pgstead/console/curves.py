@@ -18,6 +18,9 @@ SHORTEST = 60
 PAUSE = 15
 """Seconds without a look after which a line is interrupted."""
 
+PRESENT = 2
+"""Seconds for which a figure is the present one."""
+
 NARROWEST = 3.0
 """A short outage is drawn so wide, to be seen."""
 
@@ -31,7 +34,7 @@ Figure = tuple[int, float]
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A line: its name, its last and highest figure in words, and the pieces of its path."""
+    """A line: its name, its present and highest figure in words, if any, and its path."""
 
     name: str
     last: str
@@ -52,9 +55,11 @@ class Curve:
     outages: tuple[tuple[float, float], ...] = ()
 
 
-def lag(points: Sequence[Point], outages: Iterable[Outage] = ()) -> Curve:
-    """The lag of each standby."""
-    figures: dict[str, list[Figure]] = {}
+def lag(
+    points: Sequence[Point], outages: Iterable[Outage] = (), servers: Iterable[str] = ()
+) -> Curve:
+    """The lag of each standby. All `servers` have a line, so that each keeps its colour."""
+    figures: dict[str, list[Figure]] = {name: [] for name in servers}
     for point in points:
         for name, value in point.lags.items():
             figures.setdefault(name, []).append((point.at, float(value)))
@@ -89,8 +94,8 @@ def _curve(
     lines = (
         Line(
             name,
-            words(found[-1][1]),
-            words(max(value for _, value in found)),
+            words(found[-1][1]) if found and last - found[-1][0] <= PRESENT else "",
+            words(max(value for _, value in found)) if found else "",
             _path(found, last - seconds, seconds, top),
         )
         for name, found in figures.items()

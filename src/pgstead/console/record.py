@@ -1,4 +1,4 @@
-"""What was seen of a stack since the console was opened: lag, and each time writes stood still."""
+"""What was seen of a stack since the console was opened: lag, commands, times without writes."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import reduce
+from itertools import groupby
 
+from pgstead.engine.lock import Holder
 from pgstead.operations.results import Status
 from pgstead.operations.watching import Look
 
-HOUR = 3600
-"""The record holds so many seconds, one point for each."""
+POINTS = 1000
+"""With more points, one for each second, neighbours are joined: no curve shows that many."""
 
 GAP = 10.0
 """Seconds between two looks after which nothing is concluded from them."""
@@ -29,11 +32,20 @@ WRITERS = ("leader", "standalone")
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """One second: the lag of each standby in bytes, and the slowest write in seconds, if known."""
+    """From second `at` on: each standby's most lag in bytes, and the slowest write in seconds."""
 
     at: int
     lags: Mapping[str, int] = field(default_factory=dict)
     latency: float | None = None
+
+    def joined(self, later: Point) -> Point:
+        """One point for both: the highest figures count."""
+        lags = {
+            name: max(self.lags.get(name, 0), later.lags.get(name, 0))
+            for name in {**self.lags, **later.lags}
+        }
+        known = (one for one in (self.latency, later.latency) if one is not None)
+        return Point(self.at, lags, max(known, default=None))
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +90,10 @@ class Record:
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
-        self._points: deque[Point] = deque(maxlen=HOUR)
+        self._points: list[Point] = []
         self._outages: deque[Outage] = deque(maxlen=100)
         self._successions: deque[_Succession] = deque(maxlen=100)
+        self._commands: deque[Holder] = deque(maxlen=100)
         self._last: Look | None = None
         self._leader = ""
         self._measures = False
@@ -92,6 +105,8 @@ class Record:
         with self._guard:
             lags = {one.machine: one.lag for one in look.status.members if one.lag is not None}
             self._add(Point(int(look.at.timestamp()), lags))
+            if look.changing and look.changing not in self._commands:
+                self._commands.append(look.changing)
             now = leader(look.status)
             if now and self._leader and now != self._leader:
                 self._successions.append(_Succession(look.at, (self._leader, now)))
@@ -143,23 +158,27 @@ class Record:
                 self._outages.append(Outage(began, None, True, self._command(self._last), why))
 
     def _add(self, new: Point) -> None:
-        """Add to the second's point: the highest figures count."""
-        if not self._points or self._points[-1].at < new.at:
-            self._points.append(new)
+        if self._points and self._points[-1].at >= new.at:
+            self._points[-1] = self._points[-1].joined(new)
             return
-        last = self._points[-1]
-        lags = {
-            name: max(last.lags.get(name, 0), new.lags.get(name, 0))
-            for name in {**last.lags, **new.lags}
-        }
-        latency = max((one for one in (last.latency, new.latency) if one is not None), default=None)
-        self._points[-1] = Point(last.at, lags, latency)
+        if len(self._points) >= POINTS:
+            # Powers of two, so that each span holds whole spans of the times before.
+            span = 2 ** (2 * (new.at - self._points[0].at) // POINTS).bit_length()
+            groups = groupby(self._points, lambda one: one.at // span)
+            self._points = [reduce(Point.joined, group) for _, group in groups]
+        self._points.append(new)
 
     @property
     def points(self) -> Sequence[Point]:
-        """The last hour, the oldest first."""
+        """Since the console was opened, the oldest first."""
         with self._guard:
             return tuple(self._points)
+
+    @property
+    def commands(self) -> Sequence[Holder]:
+        """Those that were seen to change the stack."""
+        with self._guard:
+            return tuple(self._commands)
 
     @property
     def outages(self) -> Sequence[Outage]:

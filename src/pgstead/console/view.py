@@ -144,17 +144,19 @@ def message(title: str, text: str, onward: str = "") -> str:
 def _known(facts: Facts) -> dict[str, Any]:
     status = facts.look.status if facts.look else None
     plan = facts.plan.plan if facts.plan else None
+    drawn = _picture(facts)
+    servers = [one.machine for one in drawn.servers] if drawn and len(drawn.servers) > 1 else []
     return {
         "facts": facts,
         "status": status,
         "headline": headline(facts),
         "problems": problems(facts),
         "settling": _settling(facts),
-        "picture": _picture(facts) if status else None,
+        "picture": drawn,
         "leader": leader(status) if status else "",
         "changes": changes(plan) if plan else (),
         "costs": costs(plan, leader(status) if status else "") if plan else (),
-        "curves": tuple(one(facts.points, facts.outages) for one in (lag, latency)),
+        "curves": (lag(facts.points, facts.outages, servers), latency(facts.points, facts.outages)),
         "command": lambda kind, *words: command(facts, kind, *words),
     }
 
@@ -195,7 +197,7 @@ def headline(facts: Facts) -> Headline:
         who = look.changing
         since = f"{who.since.astimezone():%H:%M:%S}"
         words = f"By {who.user} on {who.host}, since {since}. {_leads(status, first)}"
-        return Headline("busy", f"`{who.command}` is at work on {status.name}", words)
+        return Headline("busy", f"`{who.command}` is at work", words)
     if status.whole:
         return Headline("good", "Everything works", _leads(status, first))
     if _settling(facts) and first:

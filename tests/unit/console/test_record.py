@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
-from pgstead.console.record import Outage, Point, Record
+from pgstead.console.record import POINTS, Outage, Point, Record
 from pgstead.engine.lock import Holder
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.watching import Look
@@ -82,6 +82,11 @@ def test_a_write_that_takes_long_is_an_outage_too() -> None:
     assert record.outages[0].seconds == pytest.approx(1.5)
 
 
+def test_each_command_is_kept_once() -> None:
+    record = seen(look(0, "a", command="stop"), look(1, "a", command="stop"), look(2, "a"))
+    assert [one.command for one in record.commands] == ["stop"]
+
+
 def test_a_second_keeps_its_highest_figures() -> None:
     record = seen(look(0, "a", lag=5), look(0.4, "a", lag=9), look(0.8, "a", lag=2))
     record.wrote(at(0.1), at(0.15))
@@ -89,6 +94,27 @@ def test_a_second_keeps_its_highest_figures() -> None:
     (point,) = record.points
     assert point.lags == {"b": 9}
     assert point.latency == pytest.approx(0.05)
+
+
+def test_the_curve_goes_back_to_the_start_and_keeps_its_peaks() -> None:
+    seconds = 5 * 3600
+    record = seen(*(look(one, "a", lag=2**24 if one == 7 else one % 3) for one in range(seconds)))
+    assert len(record.points) <= POINTS
+    drawn = lag(record.points)
+    (line,) = drawn.lines
+    assert drawn.seconds == seconds - 1
+    assert (line.most, line.last) == ("16 MB", "2 B")
+    assert line.path.count("M") == 1, "it has no break"
+
+
+def test_a_server_that_does_not_replicate_keeps_its_line_and_has_no_lag() -> None:
+    points = [Point(0, {"c": 5}), Point(30, {"b": 7})]
+    lines = lag(points, servers=("a", "b", "c")).lines
+    assert [(one.name, one.last, one.most) for one in lines] == [
+        ("a", "", ""),
+        ("b", "7 B", "7 B"),
+        ("c", "", "5 B"),
+    ]
 
 
 def test_a_curve_rises_with_its_figures_and_breaks_where_nobody_looked() -> None:

@@ -141,7 +141,7 @@ def test_a_member_that_restarts_during_a_switchover_is_no_failure() -> None:
     stopped = server("pg-2", state="stopped", healthy=False)
     status = Status("shop", "local", (MEMBERS[2], stopped), ("pg-2: stopped",))
     changing = facts(look=Look(1, NOW, status, changing=holder))
-    assert view.headline(changing).title == "`switchover` is at work on shop"
+    assert view.headline(changing).title == "`switchover` is at work"
     assert 'class="machine busy' in view.parts(changing)["picture"]
     settled = facts(look=Look(1, NOW, status), succeeded=NOW - timedelta(seconds=3))
     assert view.headline(settled).tone == "busy"

@@ -2,9 +2,11 @@
 "use strict";
 
 const SILENT = 6000; // the server says something at least every two seconds
+const HIDDEN = 3000; // how often a tab that is not shown asks
 const live = document.getElementById("live");
 let events = null;
 let heard = 0;
+let again = null;
 
 // Makes `old` like `fresh`, and leaves alone what is the same: focus, scrolling and selections stay.
 function morph(old, fresh) {
@@ -47,12 +49,19 @@ function say(state, words) {
 }
 
 function listen() {
+  clearTimeout(again);
+  events?.close();
   events = new EventSource("events");
   heard = Date.now();
   events.onmessage = (message) => {
     heard = Date.now();
     say("live", "live");
     show(JSON.parse(message.data));
+    // A browser opens six connections to a server at most: more tabs would leave none for a click.
+    if (document.hidden) {
+      events.close();
+      again = setTimeout(listen, HIDDEN);
+    }
   };
   events.addEventListener("beat", () => {
     heard = Date.now();
@@ -71,7 +80,7 @@ async function lost() {
   } catch {
     // still away
   }
-  setTimeout(listen, 1000);
+  again = setTimeout(listen, 1000);
 }
 
 setInterval(() => {
@@ -122,4 +131,5 @@ document.addEventListener("click", (event) => {
   if (text !== undefined) copy(button);
 });
 
+document.addEventListener("visibilitychange", listen);
 listen();
