@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import socket
 import ssl
 import subprocess
 import urllib.error
@@ -188,6 +189,8 @@ def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
         (job, name) for job in ("patroni", "postgres") for name in ("postgres-1", "postgres-2")
     ]
     assert up == dict.fromkeys([("haproxy", "load-balancer-1"), ("etcd", "etcd-1"), *members], 1)
+    (version,) = {one.labels["short_version"] for one in found if one.name == "pg_static"}
+    assert version == f"{stack.status()['postgresql'][0]}.0"
     assert len({one.labels["datname"] for one in found if one.name == "pg_database_size_bytes"}) > 1
 
 
@@ -199,6 +202,23 @@ def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
     found = stack.run("logs", str(stack.file), "--since", "1h", "--grep", "leader with the lock")
     assert "postgres-" in found.stdout
     assert "is no time" in stack.run("logs", str(stack.file), "--since", "x", code=2).stderr
+
+
+def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None:
+    """HAProxy itself would go on with its old configuration."""
+    members = stack.status()["members"]
+    place = next(one["address"] for one in members if one["role"] == "load balancer")
+    document = yaml.safe_load(stack.file.read_text())
+    document["cluster"]["load_balancer"]["metrics"] = {"port": 8406}
+    stack.file.write_text(yaml.safe_dump(document))
+    with socket.create_server((place.partition(":")[0], 8406)):
+        said = stack.run("up", str(stack.file), "--yes", code=1).stderr
+    assert "still runs with its former configuration" in said
+    assert "Address already in use" in said
+    assert ":8406" in said
+    stack.run("psql", str(stack.file), "--", "-c", "SELECT 1")
+    stack.up()
+    assert status_of(stack, "/haproxy", "prometheus:PASSWORD") == 200
 
 
 def test_what_runs_out_is_seen_without_a_login(

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from pgstead.clusters import (
+    balancer,
     etcd_machine,
     full_wal,
     patroni_machine,
@@ -75,8 +76,11 @@ class MachineProvider:
         machine = self._machine(resource.address)
         if machine is not None and isinstance(machine.membership, PatroniMember):
             steps = self.patroni.reloaded(machine, changed, steps)
+        reloads = actions(machine.software, changed).reload if machine is not None else ()
+        if balancer.SERVICE in reloads:
+            steps = balancer.reloaded(self.platform, name, steps)
         yield from steps
-        if machine is not None and actions(machine.software, changed).reload:
+        if machine is not None and reloads:
             yield from self._check_files(machine)
 
     def _check_files(self, machine: Machine) -> Steps:

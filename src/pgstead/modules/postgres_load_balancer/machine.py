@@ -74,6 +74,7 @@ TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
+MASTER_SOCKET = f"{RUN}/master.sock"
 STATES = f"{RUN}/servers"
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
@@ -218,7 +219,7 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     USR2 starts a new worker on the same sockets; the old one stops listening and ends with
     its last session (`reload.lua.j2`).
     """
-    socket = f"{path(f'{RUN}/master.sock')},mode,600"
+    socket = f"{path(MASTER_SOCKET)},mode,600"
     words = ("-W", "-db", "-f", path(CONFIGURATION), "-S", socket)
     contained = _in_container(variables, context)
     port = variables.haproxy.port

@@ -1,0 +1,79 @@
+"""Check that HAProxy took up a new configuration: if it cannot, it keeps the old one in silence."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from pgstead.engine.resource import Step, Steps
+from pgstead.errors import NotReady, PgsteadError
+from pgstead.machine import path
+from pgstead.modules.postgres_load_balancer.machine import MASTER_SOCKET
+from pgstead.platforms.base import Platform
+from pgstead.waiting import wait
+
+SERVICE = "haproxy"
+
+SECONDS = 60.0
+"""For a new worker to start. One that finds a port taken tries for some seconds."""
+
+LOG_LINES = 2000
+"""How far back the reason is looked for: the log has a line for each connection."""
+
+# Perl is part of every Debian and Ubuntu; a load balancer needs neither Python nor socat.
+_ASK = (
+    'alarm 10; $s = IO::Socket::UNIX->new($ARGV[0]) or exit 1; print $s "show proc\\n";'
+    " shutdown $s, 1; print <$s>"
+)
+_MASTER = re.compile(r"^(\d+)\s+master\s+(\d+) \[failed: (\d+)\]", re.MULTILINE)
+_GIVES_UP = re.compile(r"Exiting|Fatal errors found|Error\(s\) found")
+
+
+class Master(NamedTuple):
+    """HAProxy's master process: how often it reloaded, and how many of the last times failed."""
+
+    pid: int
+    reloads: int
+    failed: int
+
+
+def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
+    """Steps that reload HAProxy, and then the check; without it where HAProxy cannot be asked."""
+    before = _master(platform, machine)
+    yield from steps
+    if before is not None:
+        title = f"check that HAProxy of {machine} runs with its new files"
+        yield Step(title, partial(_check, platform, machine, before))
+
+
+def _check(platform: Platform, machine: str, before: Master) -> None:
+    def after() -> Master | None:
+        now = _master(platform, machine)
+        return None if now == before else now
+
+    if wait(after, deadline=SECONDS, what=f"HAProxy of {machine} to reload").failed:
+        raise NotReady(
+            f"HAProxy of {machine} still runs with its former configuration: "
+            + (_reason(platform, machine) or f"see `pgstead logs {machine}`"),
+            hint="remove the cause, or change the stack file; then run the same command again",
+        )
+
+
+def _master(platform: Platform, machine: str) -> Master | None:
+    """None if it does not answer, or is older than 2.5, which does not tell of failures."""
+    with suppress(PgsteadError):
+        command = ("perl", "-MIO::Socket::UNIX", "-e", _ASK, path(MASTER_SOCKET))
+        if found := _MASTER.search(platform.reach(machine).run(command).stdout):
+            return Master(*map(int, found.groups()))
+    return None
+
+
+def _reason(platform: Platform, machine: str) -> str:
+    """HAProxy's last alert, other than that it gives up."""
+    with suppress(PgsteadError):
+        lines = platform.reach(machine).logs(SERVICE, lines=LOG_LINES)
+        alerts = [one.partition(") : ")[2] for one in lines if "[ALERT]" in one]
+        return next((one for one in reversed(alerts) if not _GIVES_UP.search(one)), "")
+    return ""
