@@ -265,22 +265,42 @@ def backups(file: Path) -> tuple[Backups | Snapshots, ...]:
 
 def look(session: StackView, target: Target) -> Backups:
     """The backups of one target, as whichever of its machines answers tells of them."""
-    return _look(session, target, lambda machine: call(session, machine, "timelines"))
+    return _look(session, target, _holes)
 
 
 def glance(session: StackView, target: Target) -> Backups:
     """The same, but the archive as a machine listed it some minutes ago: that takes a while."""
-    found = _look(session, target, partial(_last_timelines, session))
-    return look(session, target) if any(one.end is None for one in found.holes) else found
+    return _look(session, target, _noted_holes)
 
 
-def _look(session: StackView, target: Target, timelines: Callable[[str], str]) -> Backups:
+def _holes(session: StackView, machine: str, taken: Sequence[TakenBackup]) -> tuple[Hole, ...]:
+    return holes(taken, parse_timelines(call(session, machine, "timelines")))
+
+
+def _noted_holes(
+    session: StackView, machine: str, taken: Sequence[TakenBackup]
+) -> tuple[Hole, ...]:
+    """By the machine's last listing, unless they may only be due to its age.
+
+    A former leader's lacks the timelines since, so that no earlier backup seems to lead to them.
+    """
+    listed = parse_timelines(session.platform.reach(machine).read(f"{NOTES}/timelines") or "")
+    found = holes(taken, listed)
+    old = not {one.timeline for one in taken} <= {one.number for one in listed}
+    return _holes(session, machine, taken) if any(old or not one.end for one in found) else found
+
+
+def _look(
+    session: StackView,
+    target: Target,
+    find_holes: Callable[[StackView, str, Sequence[TakenBackup]], tuple[Hole, ...]],
+) -> Backups:
     said: list[str] = []
 
     def ask(machine: str) -> Backups | None:
         try:
             taken = parse_backups(call(session, machine, "info"))
-            missing = holes(taken, parse_timelines(timelines(machine)))
+            missing = find_holes(session, machine, taken)
             return replace(_noted(session, target, machine), taken=taken, holes=missing)
         except PgsteadError as error:
             said.append(error.message)
@@ -318,11 +338,6 @@ def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
         )
     etcd = etcd_backup.condition(session, settings)
     return (*sentences, *etcd[0]), (*problems, *etcd[1])
-
-
-def _last_timelines(session: StackView, machine: str) -> str:
-    """What the machine found in the archive when it last looked: listing it takes a while."""
-    return session.platform.reach(machine).read(f"{NOTES}/timelines") or ""
 
 
 def _in_words(found: Backups) -> str:
