@@ -153,10 +153,8 @@ class Board:
                 if not session.is_idle:
                     return None
                 made = plan.make(session)
-                exists = bool(session.state.recorded())
-                # The secrets of a stack that is not up yet are new in each plan.
-                saved = plan.saved(session, made) if exists and not made.refused else None
-                return Planned(made, saved, warnings=session.warnings, exists=exists)
+                saved = None if made.refused else plan.saved(session, made)
+                return Planned(made, saved, warnings=session.warnings)
         except PgsteadError as error:
             return Planned(error=error)
         except Exception as error:  # noqa: BLE001 - the page goes on without
@@ -221,10 +219,8 @@ class Board:
                 raise NotReady(f"{now or 'no server'} leads now, and not {seen}: nothing was done")
             return jobs.start(kind, self.file, "--yes")
         planned = self._plan.latest()
-        if planned is None or planned.fingerprint != seen:
+        if planned is None or planned.saved is None or planned.fingerprint != seen:
             raise NotReady("the plan has changed meanwhile: look at it again; nothing was done")
-        if planned.saved is None:
-            return jobs.start("up", self.file, "--yes")
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         target = self._folder / PLAN_FILE
         plan.write(planned.saved, target)

@@ -21,20 +21,18 @@ from pgstead.operations.watching import Look
 class Planned:
     """What `up` would do, or why that cannot be said.
 
-    `saved` is what keeps `up` from doing anything else. It is None for a plan that is refused, and
-    for a stack that does not exist yet.
+    `saved` is what keeps `up` from doing anything else. It is None for a plan that is refused.
     """
 
     plan: Plan | None = None
     saved: SavedPlan | None = None
     error: PgsteadError | None = None
     warnings: tuple[str, ...] = ()
-    exists: bool = True
 
     @property
     def fingerprint(self) -> str:
         """Tells this plan from another one."""
-        return self.saved.fingerprint if self.saved else "" if self.exists else "new"
+        return self.saved.fingerprint if self.saved else ""
 
 
 @dataclass(frozen=True, slots=True)

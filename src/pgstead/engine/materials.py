@@ -201,6 +201,10 @@ class StoredMaterials:
             kinds = ("authority/", "password/")
             return tuple(sorted(name for name in self._rows.new() if name.startswith(kinds)))
 
+    def has_unsaved_secrets(self) -> bool:
+        """Whether keys or passwords were created since the last save: another run gets others."""
+        return any(not name.startswith(("address/", "remembered/")) for name in self.unsaved())
+
     def unsaved(self) -> Mapping[str, Row]:
         """All rows that were created or changed since the last save."""
         with self._guard:

@@ -206,19 +206,33 @@ def check(session: Session, plan: Plan, saved: SavedPlan) -> None:
 
 
 def fingerprint(session: Session, plan: Plan) -> str:
-    """A digest of everything the plan would do."""
-    changes = [
-        [change.address, change.action, _values(change.resource), _differences(change.differences)]
-        for change in plan.changes
-        if change.action is not Action.NONE
-    ]
-    text = json.dumps([session.stack.name, changes], sort_keys=True, default=str)
+    """A digest of everything the plan would do.
+
+    A plan saves no new password or key, so `up` makes others. For a plan that needs some, the
+    stack file stands for the wanted values, which all follow from it.
+    """
+    changes = [change for change in plan.changes if change.action is not Action.NONE]
+    if session.materials.has_unsaved_secrets():
+        told = [_written(session), *map(_as_found, changes)]
+    else:
+        told = [*map(_as_wanted, changes)]
+    text = json.dumps([session.stack.name, told], sort_keys=True, default=str)
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _values(resource: Any) -> Any:
-    return resource.values if resource else None
+def _as_wanted(change: Change) -> list[Any]:
+    differences = [[each.key, each.before, each.after] for each in change.differences]
+    values = change.resource.values if change.resource else None
+    return [change.address, change.action, values, differences]
 
 
-def _differences(differences: Any) -> Any:
-    return [[each.key, each.before, each.after] for each in differences]
+def _as_found(change: Change) -> list[Any]:
+    return [change.address, change.action, [[each.key, each.before] for each in change.differences]]
+
+
+def _written(session: Session) -> list[Any]:
+    """The stack file; with what it reads from outside, once there is a key to hide secrets with."""
+    written = repr(session.stack.written)
+    if not session.state.recorded():
+        return [written]
+    return [session.materials.digest(repr((written, sorted(session.stack.source.outside.items()))))]

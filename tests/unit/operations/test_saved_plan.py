@@ -1,0 +1,75 @@
+"""A saved plan is applied as long as it is what `up` would do."""
+
+from pathlib import Path
+
+import pytest
+
+from pgstead.errors import Refused
+from pgstead.operations import plan
+from pgstead.operations.session import open_session
+from pgstead.operations.up import up
+from support.asking import ASKING
+
+STACK = """
+name: saved
+platform: {kind: memory}
+cluster:
+  etcd: {members: 1}
+  load_balancer: {members: 1}
+  postgres: {members: 2, parameters: {work_mem: "${env:WORK_MEM}"}}
+"""
+CHANGES = {
+    "a setting": ("parameters: {", "parameters: {jit: false, "),
+    "a password for metrics": ("load_balancer: {", "load_balancer: {metrics: {}, "),
+    "a role": ("members: 2", "members: 2, roles: {ada: {}}"),
+    "a member with its certificates": ("members: 2", "members: 3"),
+}
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("WORK_MEM", "8MB")
+    made = tmp_path / "stack.yaml"
+    made.write_text(STACK)
+    return made
+
+
+def save(file: Path) -> Path:
+    target = file.with_suffix(".plan")
+    with open_session(file) as session:
+        plan.save(session, plan.make(session), target, recreate=())
+    return target
+
+
+def test_the_plan_of_a_new_stack_is_applied_unless_its_file_has_changed(file: Path) -> None:
+    saved = save(file)
+    file.write_text(STACK.replace(*CHANGES["a setting"]))
+    with pytest.raises(Refused, match="out of date"):
+        up(saved, ASKING)
+    file.write_text(STACK)
+    assert "machine.postgres-1" in up(saved, ASKING).changed
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_plan_is_applied_once(file: Path, change: str) -> None:
+    up(file, ASKING)
+    file.write_text(STACK.replace(*CHANGES[change]))
+    saved = save(file)
+    assert up(saved, ASKING).changed
+    with pytest.raises(Refused, match="out of date"):
+        up(saved, ASKING)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_plan_is_refused_if_a_value_from_outside_has_changed(
+    file: Path, change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WORK_MEM", "4MB")
+    up(file, ASKING)
+    file.write_text(STACK.replace(*CHANGES[change]))
+    monkeypatch.setenv("WORK_MEM", "8MB")
+    saved = save(file)
+    monkeypatch.setenv("WORK_MEM", "16MB")
+    with pytest.raises(Refused, match="out of date"):
+        up(saved, ASKING)
