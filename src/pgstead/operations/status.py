@@ -90,6 +90,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         seen = look(_made(session), groups, conditions=conditions, known=known)
     if resting := session.resting:
         seen = _resting(seen, resting)
+    if any(one.state == STOPPED for one in seen.members):
+        seen = _planned(seen, session)
     leads = seen.patroni is None or seen.patroni.leader is not None
     wrong = settings.result() if settings else ()
     if not (conditions or leads):
@@ -110,7 +112,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         sending,
         versions.sentences(programs),
         lasting,
-        _writes_wait(session.machines, seen.patroni),
+        _writes_wait(session.machines, seen.patroni, seen.members),
         upgrade.result() if upgrade else (),
         tuple(sorted(filter(None, runs))),
     )
@@ -256,6 +258,18 @@ def _resting(seen: Seen, machines: Mapping[str, str]) -> Seen:
     )
     others = tuple(one for one in seen.problems if about(one) not in off)
     return replace(seen, members=members, problems=others)
+
+
+def _planned(seen: Seen, session: Session) -> Seen:
+    """What was seen, where machines that `up` has yet to create are not just called stopped."""
+    recorded = session.state.recorded()
+    new = {one.machine for one in seen.members if f"machine.{one.machine}" not in recorded}
+    words = f"not created yet; `pgstead up {session.file}` does that"
+    problems = (
+        Problem(f"{about(one)}: {words}", about(one)) if about(one) in new else one
+        for one in seen.problems
+    )
+    return replace(seen, problems=tuple(problems))
 
 
 def _own(session: Session) -> Iterable[str]:
@@ -542,21 +556,31 @@ def alike(
         yield Problem(f"{', '.join(machines)}: {trouble}", f"{machines[0]} {about(trouble)}")
 
 
-def _writes_wait(machines: Collection[Machine], patroni: ClusterView | None) -> bool:
+def _writes_wait(
+    machines: Collection[Machine], patroni: ClusterView | None, seen: Iterable[MemberStatus]
+) -> bool:
     """Whether there is a leader in strict mode, and nobody to confirm what it writes."""
     if patroni is None or patroni.leader is None:
         return False
     strict = _set(machines, "synchronous_mode") and _set(machines, "synchronous_mode_strict")
     if not strict or any(one.serves for one in patroni.members if not one.is_leader):
         return False
-    # Without a standby, Patroni lets any client confirm, such as a copy that is being made.
+    # Without a standby, Patroni lets any client confirm, such as a copy that is being made. It
+    # also lists a standby as streaming only seconds after that has begun to confirm. The leader,
+    # in turn, goes on listing one that has died.
+    answering = {one.machine for one in seen if one.state not in (SILENT, STOPPED, MAINTENANCE)}
     members = {
         one.membership.name: one.membership
         for one in machines
         if isinstance(one.membership, PatroniMember)
     }
+    gone = {
+        one.membership.name
+        for one in machines
+        if isinstance(one.membership, PatroniMember) and one.name not in answering
+    }
     leader = status_of(members[patroni.leader.name]) if patroni.leader.name in members else None
-    return leader is None or all(name in members for name in leader.confirmed_by)
+    return leader is None or gone.issuperset(leader.confirmed_by)
 
 
 def _set(machines: Iterable[Machine], setting: str) -> bool:

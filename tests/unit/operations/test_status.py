@@ -153,22 +153,42 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
 
 
 @pytest.mark.parametrize(
-    ("client", "sync_state", "wait"),
+    ("client", "sync_state", "standby", "wait"),
     [
-        ("pg_basebackup", "quorum", False),
-        ("pg_basebackup", "async", True),
-        ("postgres-2", "sync", True),
+        ("pg_basebackup", "quorum", module.SILENT, False),
+        ("pg_basebackup", "async", module.SILENT, True),
+        ("postgres-2", "sync", module.SILENT, True),
+        ("postgres-2", "sync", "in archive recovery", False),
+        ("postgres-2", "async", "in archive recovery", True),
     ],
 )
-def test_without_a_standby_writes_wait_unless_a_copy_confirms_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, client: str, sync_state: str, *, wait: bool
+def test_without_a_streaming_standby_writes_wait_unless_another_confirms_them(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    client: str,
+    sync_state: str,
+    standby: str,
+    wait: bool,
 ) -> None:
     file = tmp_path / "stack.yaml"
     file.write_text(STACK.replace("members: 2", "members: 3, synchronous: {strict: true}"))
     sender = {"application_name": client, "state": "streaming", "sync_state": sync_state}
     monkeypatch.setattr(module, "status_of", lambda _: NodeStatus.parse({"replication": [sender]}))
-    leader = {"name": "postgres-1", "role": "leader", "state": "running"}
+    view = ClusterView.parse(
+        {"members": [{"name": "postgres-1", "role": "leader", "state": "running"}]}
+    )
+    members = [MemberStatus("postgres-2", "replica", standby, "", healthy=False)]
     with open_session(file) as session:
-        assert (
-            module._writes_wait(session.machines, ClusterView.parse({"members": [leader]})) is wait
-        )
+        assert module._writes_wait(session.machines, view, members) is wait
+
+
+def test_a_machine_that_is_only_in_the_file_is_told_as_such(told: Status, tmp_path: Path) -> None:
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK.replace("members: 2", "members: 3"))
+    with open_session(file) as session:
+        problems = module.status(session).problems
+    assert problems == (
+        *told.problems,
+        f"postgres-3: not created yet; `pgstead up {file}` does that",
+    )
