@@ -150,20 +150,20 @@ def moment_of(text: str) -> float:
 
 
 _CLOCK = re.compile(r"([01]?\d|2[0-3]):[0-5]\d(:[0-5]\d)?")
-_AGE = re.compile(r"(\d{1,6}) ?(s|m|min|h|d)")
+_AGE = re.compile(r"(\d{1,6}) ?(s|min|m|h|d) ?")
 _SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
 def moment_or_age(text: str) -> float:
-    """As `moment_of`, or a time of today, or how long ago it was: `10m`.
+    """As `moment_of`, or a time of today, or how long ago it was: `10m`, `1h30m`.
 
     Raises `SpecError` for what is still ahead.
     """
     now, text = time.time(), text.strip()
     if _CLOCK.fullmatch(text):
         text = f"{datetime.now().astimezone().date()} {text:0>{5 if text.count(':') == 1 else 8}}"
-    if age := _AGE.fullmatch(text.strip()):
-        return now - int(age[1]) * _SECONDS[age[2]]
+    if text and not _AGE.sub("", text):
+        return now - sum(int(count) * _SECONDS[unit] for count, unit in _AGE.findall(text))
     try:
         moment = moment_of(text)
     except SpecError as error:

@@ -62,7 +62,7 @@ def _line_by_line(looks: Iterator[Look], console: Console, form: Format) -> None
             continue
         said = _document(look) if form is Format.JSON else _text(look, console)
         if said != before:
-            sys.stdout.write(said if isinstance(said, str) else _dated(look, said))
+            sys.stdout.write(_dated(look, said))
             sys.stdout.flush()
             before = said
 
@@ -79,10 +79,12 @@ def _document(look: Look) -> dict[str, Any]:
     return {"error": redact(str(look.error))}
 
 
-def _dated(look: Look, document: dict[str, Any]) -> str:
-    """One document on one line."""
+def _dated(look: Look, said: str | dict[str, Any]) -> str:
+    """A text below its time, or one document on one line."""
+    if isinstance(said, str):
+        return f"{look.at.astimezone():%Y-%m-%d %H:%M:%S}\n{said}"
     at = {"at": look.at.isoformat(timespec="milliseconds")}
-    return json.dumps({**at, **document}, ensure_ascii=False, default=str) + "\n"
+    return json.dumps({**at, **said}, ensure_ascii=False, default=str) + "\n"
 
 
 def _shown(look: Look) -> RenderableType:

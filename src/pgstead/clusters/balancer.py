@@ -28,7 +28,7 @@ _ASK = (
     " shutdown $s, 1; print <$s>"
 )
 _MASTER = re.compile(r"^(\d+)\s+master\s+(\d+) \[failed: (\d+)\]", re.MULTILINE)
-_GIVES_UP = re.compile(r"Exiting|Fatal errors found|Error\(s\) found")
+_NO_REASON = re.compile(r"Exiting|Fatal errors found|Error\(s\) found|no server available")
 
 
 class Master(NamedTuple):
@@ -71,9 +71,9 @@ def _master(platform: Platform, machine: str) -> Master | None:
 
 
 def _reason(platform: Platform, machine: str) -> str:
-    """HAProxy's last alert, other than that it gives up."""
+    """HAProxy's last alert that names a cause."""
     with suppress(PgsteadError):
         lines = platform.reach(machine).logs(SERVICE, lines=LOG_LINES)
         alerts = [one.partition(") : ")[2] for one in lines if "[ALERT]" in one]
-        return next((one for one in reversed(alerts) if not _GIVES_UP.search(one)), "")
+        return next((one for one in reversed(alerts) if not _NO_REASON.search(one)), "")
     return ""

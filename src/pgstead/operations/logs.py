@@ -41,6 +41,9 @@ each login by password, and HAProxy's of each connection."""
 TOKEN = re.compile(r"""(\btoken"?[=:]\s*"?)[^"\s]+""")
 """An etcd login's, which its log has."""
 
+TWICE = re.compile(r"\[WARNING\] +\(\d+\) : (Server|Health check for server) ")
+"""How HAProxy's warnings begin that its next line repeats, with the time."""
+
 SEARCHED, MOST = 10_000, 200_000
 """How many lines of each log are read at most: to search in them, and since a given moment."""
 
@@ -227,7 +230,8 @@ def _push(source: Source, wanted: Wanted, put: Callable[[Line], None], tell: Tel
         try:
             lines = source.reach().logs(source.service, follow=True, lines=wanted.read, since=last)
             for line in stamped(lines, source.name):
-                if wanted.has(line) and (last is None or line.at >= last):
+                new = (last is None or line.at >= last) and not TWICE.match(line.text)
+                if new and wanted.has(line):
                     put(line)
                 last = max(line.at, last or 0.0)
         except PgsteadError as error:

@@ -27,6 +27,9 @@ SECONDS = 15.0
 
 INTERVAL = "15s"
 
+UNANSWERED = (502, 503, 504)
+"""What HAProxy says, with a page of its own, if the server behind it does not answer."""
+
 
 @dataclass(frozen=True, slots=True)
 class Page:
@@ -46,6 +49,11 @@ def pages(session: Session) -> tuple[Page, ...]:
     """
     found = [one.membership for one in session.machines]
     balancers = [one for one in found if isinstance(one, LoadBalancer) and one.metrics_port]
+    if not any(isinstance(one, LoadBalancer) for one in found):
+        raise SpecError(
+            f"the stack {session.stack.name} has no load balancer to serve metrics",
+            hint="metrics are for stacks with `cluster:` and `cluster.load_balancer`",
+        )
     if not balancers:
         raise SpecError(
             f"the stack {session.stack.name} serves no metrics",
@@ -82,6 +90,8 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
         try:
             server = Https(there.address, there.metrics_port or 0, there.operator, SECONDS)
             answer = server.ask("GET", page.path, headers=headers)
+            if answer.status in UNANSWERED:
+                return ClientError(f"it does not answer {there.name}")
             return answer.text if answer.ok else answer.error()
         except ClientError as error:
             return error
@@ -91,7 +101,8 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
     failed = [(page, said) for page, said in answers if isinstance(said, ClientError)]
     if len(failed) == len(wanted):
         words = f"no load balancer serves metrics: {failed[0][1].message}"
-        raise ClientError(words, hint=f"`pgstead up {session.file}` repairs this")
+        hint = f"`pgstead up {session.file}` starts what is stopped, and applies the stack file"
+        raise ClientError(words, hint=hint)
     for page, error in failed:
         tell(f"{page.instance}: no metrics of {page.job}: {error.message}")
     up = "# TYPE up gauge\nup {}\n"

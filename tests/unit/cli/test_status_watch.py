@@ -1,6 +1,7 @@
 """`status --watch` without a terminal: what changes is printed once."""
 
 import json
+import re
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -60,6 +61,7 @@ def test_each_change_is_printed_once(
     text = shown(looks(WELL, WELL, WELL, BAD, BAD, WELL, GONE), Format.TEXT, monkeypatch, capsys)
     assert text.count("All members are healthy.") == 2
     assert text.count("! the disk is full") == 1
+    assert len(re.findall(r"^[\d-]{10} [\d:]{8}$", text, re.MULTILINE)) == 4
     assert text.endswith("error: the stack shop is not up\n")
 
 

@@ -124,7 +124,8 @@ def test_followed_lines_wait_for_earlier_ones() -> None:
 
 def test_a_followed_machine_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "AGAIN", 0.0)
-    ways = itertools.chain([Log("down")], itertools.repeat(Log("2026-12-23T22:44:01Z back")))
+    back = Log("[WARNING]  (7) : Server a is UP", "2026-12-23T22:44:01Z Server a is UP")
+    ways = itertools.chain([Log("down")], itertools.repeat(back))
     told: list[str] = []
     found: list[str] = []
 
@@ -138,7 +139,7 @@ def test_a_followed_machine_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> N
     again = Source("a", "patroni", lambda: cast(Reach, next(ways)))
     with pytest.raises(Enough):
         logs._push(again, Wanted(), put, told.append)
-    assert found == ["back"]
+    assert found == ["Server a is UP"], "and HAProxy's warning is not shown twice"
     assert told == ["a: the host does not answer; trying again every 0 s"]
 
 
