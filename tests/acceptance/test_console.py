@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import IO
 
 import pytest
+import yaml
 
 from pgstead.engine.lock import lock
 from pgstead.operations.session import open_session
@@ -90,6 +91,7 @@ def test_a_switchover_shows_to_every_browser(
         each.shows(".outages", f"{before} → {after}")
     page.shows("#log pre", f"{after} is the new leader")
     page.shows(".events", "switchover by")
+    page.shows(".events", "ended after")
     assert other.ask("document.documentElement.scrollWidth <= innerWidth"), "it fits a phone"
     assert not page.errors
     assert not other.errors
@@ -161,6 +163,39 @@ def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Pag
     page.click("[data-start=up]")
     page.shows(".chip", "up done")
     page.shows("#plan", "Nothing to do")
+
+
+def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
+    stack: Stack, page: Page
+) -> None:
+    document = yaml.safe_load(stack.file.read_text())
+    document["cluster"]["load_balancer"]["metrics"] = {}  # with a password that `up` makes
+    stack.file.write_text(yaml.safe_dump(document))
+    page.shows("#plan", "haproxy.cfg")
+    page.click("[data-ask=ask-up]")
+    asked = page.text("#ask-up p")
+    document["cluster"]["postgres"]["parameters"] = {"work_mem": "9MB"}
+    stack.file.write_text(yaml.safe_dump(document))
+    page.shows("#plan", "work_mem")
+    page.click("[data-start=up]")
+    page.shows("#ask-up .answer", "the plan has changed")
+    page.click("#ask-up [data-close]")
+    page.click("[data-ask=ask-up]")
+    assert page.text("#ask-up p") != asked
+    assert not page.text("#ask-up .answer")
+    page.click("[data-start=up]")
+    page.shows("#log pre", "haproxy")
+    page.shows(".chip", "up done")
+    page.shows("#plan", "Nothing to do")
+    good = stack.file.read_text()
+    stack.file.write_text(f"{good}clustre: {{}}\n")
+    try:
+        page.shows("#plan", "clustre")
+        page.shows("h1", "The stack file has a mistake")
+        assert page.text(LEADER)
+    finally:
+        stack.file.write_text(good)
+    page.shows("h1", "Everything works")
 
 
 def test_a_stack_that_is_down_and_a_console_that_is_gone(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,6 +16,7 @@ from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job, Jobs
 from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
+from pgstead.engine.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
 from pgstead.operations import backup, drill_reports, plan, sentinel
@@ -107,7 +108,7 @@ class Board:
             points=self._record.points,
             outages=self._record.outages,
             succeeded=self._record.succeeded,
-            plan=self._plan.known,
+            plan=Planned(error=look.mistake) if look and look.mistake else self._plan.known,
             archive=self._archive.known,
             events=self._events.known or (),
             drills=drill_reports.kept(self._folder) if self._folder else (),
@@ -177,17 +178,12 @@ class Board:
         try:
             with self._session() as session:
                 found = [
-                    *_commands(session),
+                    *_commands(session, self._record.commands),
                     *_sentinels(session, self._opened),
                     *_leaders(session),
                 ]
         except Exception:  # noqa: BLE001 - as above
             return None
-        # The state's history lacks those that change no resource, such as a switchover.
-        found += [
-            Event(one.since, "command", f"`{one.command}` by {one.user}@{one.host} began")
-            for one in self._record.commands
-        ]
         # Patroni forgets its leaders with an upgrade or a restore.
         known = self._events.known or ()
         found += [one for one in known if one.kind == "leader" and one not in found]
@@ -231,8 +227,16 @@ class Board:
         return drill_reports.page(self._folder, name) if self._folder else None
 
 
-def _commands(session: Session) -> Iterator[Event]:
-    for one in session.state.history(SHOWN_EVENTS):
+def _commands(session: Session, seen: Mapping[Holder, datetime | None]) -> Iterator[Event]:
+    """The state's history, and the `seen` commands that it lacks, such as a switchover."""
+    history = session.state.history(SHOWN_EVENTS)
+    for who, ended in seen.items():
+        until = ended or datetime.now(UTC)
+        if not any(who.since <= one.started <= until for one in history):
+            how = f"ended after {(until - who.since).total_seconds():.0f} s" if ended else "running"
+            words = f"`{who.command}` by {who.user}@{who.host}, {how}"
+            yield Event(ended or who.since, "command", words)
+    for one in history:
         told = f": {one.summary}" if one.summary else ""
         yield Event(
             one.ended or one.started, "command", f"`{one.command}` by {one.by}, {one.outcome}{told}"

@@ -93,10 +93,11 @@ class Record:
         self._points: list[Point] = []
         self._outages: deque[Outage] = deque(maxlen=100)
         self._successions: deque[_Succession] = deque(maxlen=100)
-        self._commands: deque[Holder] = deque(maxlen=100)
+        self._commands: dict[Holder, datetime | None] = {}
         self._last: Look | None = None
         self._leader = ""
         self._measures = False
+        self._worked = False  # a cluster that is being made has no outage
 
     def notice(self, look: Look) -> None:
         """Take a look into the record."""
@@ -105,14 +106,18 @@ class Record:
         with self._guard:
             lags = {one.machine: one.lag for one in look.status.members if one.lag is not None}
             self._add(Point(int(look.at.timestamp()), lags))
-            if look.changing and look.changing not in self._commands:
-                self._commands.append(look.changing)
+            if self._last and self._last.changing:
+                self._commands[self._last.changing] = look.at
+            if look.changing:
+                self._commands[look.changing] = None
             now = leader(look.status)
             if now and self._leader and now != self._leader:
                 self._successions.append(_Succession(look.at, (self._leader, now)))
             self._leader = now or self._leader
+            works = takes_writes(look.status)
+            self._worked |= works
             if not self._measures:
-                self._conclude(look, works=takes_writes(look.status))
+                self._conclude(look, works=works)
             self._last = look
 
     def _conclude(self, look: Look, *, works: bool) -> None:
@@ -125,7 +130,7 @@ class Record:
         middle = self._last.at + (look.at - self._last.at) / 2
         if works and lasting:
             self._outages[-1] = replace(lasting, seconds=(middle - lasting.began).total_seconds())
-        elif not works and not lasting and self._leader:
+        elif not works and not lasting and self._worked:
             self._outages.append(Outage(middle, during=self._command(look)))
 
     def _lasting(self) -> Outage | None:
@@ -154,7 +159,7 @@ class Record:
             self._measures = True
             if lasting := self._lasting():
                 self._outages[-1] = replace(lasting, why=why)
-            elif self._leader:  # else the cluster has never worked since the console was opened
+            elif self._worked:
                 self._outages.append(Outage(began, None, True, self._command(self._last), why))
 
     def _add(self, new: Point) -> None:
@@ -175,10 +180,10 @@ class Record:
             return tuple(self._points)
 
     @property
-    def commands(self) -> Sequence[Holder]:
-        """Those that were seen to change the stack."""
+    def commands(self) -> Mapping[Holder, datetime | None]:
+        """Those that were seen to change the stack, and when each ended, if it has."""
         with self._guard:
-            return tuple(self._commands)
+            return dict(self._commands)
 
     @property
     def outages(self) -> Sequence[Outage]:

@@ -111,7 +111,7 @@ class Changed:
     effect: str
     reasons: tuple[str, ...]
     lines: tuple[tuple[str, bool], ...]
-    """What differs, and whether somebody changed it by hand."""
+    """What differs, and whether somebody changed it by hand; that comes first."""
 
 
 def parts(facts: Facts) -> dict[str, str]:
@@ -176,9 +176,10 @@ def _settling(facts: Facts) -> bool:
         return False
     if look.changing:
         return True
-    ends = (facts.succeeded, facts.job.ended if facts.job else None)
+    job = facts.job if facts.job and facts.job.kind != "backup" else None
+    ends = (facts.succeeded, job.ended if job and job.code == 0 else None)
     lately = any(one is not None and look.at - one < SETTLING for one in ends)
-    running = facts.job is not None and facts.job.running
+    running = job is not None and job.running
     return (running or lately) and not look.status.lasting
 
 
@@ -350,7 +351,7 @@ def changes(plan: Plan) -> tuple[Changed, ...]:
             tuple(map(redact, change.reasons)),
             tuple(
                 (redact(plan_words.in_words(one)), one.drift)
-                for one in plan_words.differences(change)
+                for one in sorted(plan_words.differences(change), key=lambda one: not one.drift)
             ),
         )
         for change in plan.changes
@@ -364,11 +365,7 @@ def _action(change: Change) -> str:
 
 def costs(plan: Plan, first: str) -> tuple[str, ...]:
     """What applying a plan means for those who use the database."""
-    disturbed = [
-        one
-        for one in plan.pending
-        if one.exclusive or one.effect in (OnChange.RESTART, OnChange.REPLACE)
-    ]
+    disturbed = [one for one in plan.pending if _interrupts(one)]
     told = []
     if any(one.address == f"{MACHINE}.{first}" or one.kind != MACHINE for one in disturbed):
         told.append(
@@ -382,6 +379,12 @@ def costs(plan: Plan, first: str) -> tuple[str, ...]:
         names = ", ".join(one.address.partition(".")[2] for one in gone)
         told.append(f"Removes {names}; data is kept.")
     return tuple(told) or ("No downtime.",)
+
+
+def _interrupts(change: Change) -> bool:
+    """Whether it disturbs a server; starting one that is stopped does not."""
+    effects = {effect for key, effect in change.changed.items() if not key.startswith(RUNNING)}
+    return change.exclusive or not effects.isdisjoint((OnChange.RESTART, OnChange.REPLACE))
 
 
 # -- for the templates

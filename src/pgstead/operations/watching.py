@@ -10,13 +10,13 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Generic, TypeVar
 
 from pgstead.engine.lock import Holder, holder_of
-from pgstead.errors import PgsteadError
+from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import status
@@ -48,6 +48,7 @@ class Look:
 
     There is either a `status` or an `error`. `complete` tells that the status also has what takes
     longer to find out: disks, backups, settings. `changing` is the command that works on the stack.
+    `mistake` is what is wrong with the stack file: the status is then by the file as it was before.
     """
 
     number: int
@@ -56,6 +57,7 @@ class Look:
     error: PgsteadError | None = None
     complete: bool = False
     changing: Holder | None = None
+    mistake: SpecError | None = None
 
 
 class Slowly(Generic[T]):
@@ -116,6 +118,7 @@ class _Opened:
     usable: bool = False
     """Whether a look has succeeded: one that fails ends the session."""
     changing: Holder | None = None
+    mistake: SpecError | None = None
 
     def __post_init__(self) -> None:
         self.slowly = Slowly(self._look, SELDOM)
@@ -220,6 +223,9 @@ class Watcher:
             earlier = opened.known
             seen = status(opened.session, conditions=False, earlier=earlier)
             opened.usable = True
+            if opened.mistake:
+                words = f"the stack file has a mistake; {opened.mistake.message}"
+                seen = replace(seen, problems=(*seen.problems, words))
             changing = holder_of(opened.session.state)
             opened.complete(changing)  # not before: it would delay the first look
             return Look(
@@ -228,6 +234,7 @@ class Watcher:
                 seen,
                 complete=earlier is not None,
                 changing=changing,
+                mistake=opened.mistake,
             )
         except PgsteadError as error:
             failed = error
@@ -237,20 +244,31 @@ class Watcher:
         return Look(number, datetime.now(UTC), error=failed)
 
     def _open(self) -> _Opened:
-        """The session; another one once the stack file or the state's materials have changed."""
-        file, known = _stamp(self.file), None
-        if self._opened is not None:
-            state = self._opened.session.state
-            young = time.monotonic() - self._opened.at < OLDEST
-            if young and self._opened.made_from == (file, state.version()):
-                return self._opened
-            known = self._opened.known
-            self._close_session()
-        with ExitStack() as closing:
-            session = closing.enter_context(open_session(self.file))
-            made_from = file, session.state.version()
-            self._opened = _Opened(session, made_from, closing.pop_all(), known)
-        return self._opened
+        """The session; another one once the stack file or the state's materials have changed.
+
+        A mistake in the file does not end the one that is open: the stack runs on regardless.
+        """
+        file, before = _stamp(self.file), self._opened
+        if before is not None:
+            young = time.monotonic() - before.at < OLDEST
+            if young and before.made_from == (file, before.session.state.version()):
+                return before
+        known = before.known if before else None
+        try:
+            with ExitStack() as closing:
+                session = closing.enter_context(open_session(self.file))
+                made_from = file, session.state.version()
+                session.use_running()
+                opened = _Opened(session, made_from, closing.pop_all(), known)
+        except SpecError as error:
+            if before is None:
+                raise
+            before.made_from = file, before.session.state.version()
+            before.mistake, before.at = error, time.monotonic()
+            return before
+        self._close_session()
+        self._opened = opened
+        return opened
 
     def _close_session(self) -> None:
         if self._opened is not None:

@@ -82,9 +82,12 @@ def test_a_write_that_takes_long_is_an_outage_too() -> None:
     assert record.outages[0].seconds == pytest.approx(1.5)
 
 
-def test_each_command_is_kept_once() -> None:
-    record = seen(look(0, "a", command="stop"), look(1, "a", command="stop"), look(2, "a"))
-    assert [one.command for one in record.commands] == ["stop"]
+def test_a_command_is_kept_with_its_end() -> None:
+    record = seen(look(0, "a", command="stop"), look(1, "a", command="stop"))
+    assert [*record.commands.values()] == [None]
+    record.notice(look(2, "a"))
+    record.notice(look(3, "a"))
+    assert {who.command: end for who, end in record.commands.items()} == {"stop": at(2)}
 
 
 def test_a_second_keeps_its_highest_figures() -> None:

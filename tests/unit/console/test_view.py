@@ -147,6 +147,8 @@ def test_a_member_that_restarts_during_a_switchover_is_no_failure() -> None:
     assert view.headline(settled).tone == "busy"
     late = facts(look=Look(1, NOW, status), succeeded=NOW - timedelta(minutes=3))
     assert view.headline(late).tone == "bad"
+    failed = Job("1-up", "pgstead up", NOW, 1, seconds=0.0)
+    assert view.headline(facts(look=Look(1, NOW, status), job=failed)).tone == "bad"
     overdue = replace(status, lasting=("the last backup failed",))
     assert view.headline(replace(settled, look=Look(1, NOW, overdue))).tone == "bad"
 
@@ -188,6 +190,9 @@ def test_what_a_plan_costs() -> None:
     restart = Plan((replace(drifted("pg-1").changes[0], exclusive=True),))
     assert "writes stop for about 2 s" in view.costs(restart, "pg-1")[0]
     assert view.costs(restart, "pg-2") == ("Restarts pg-1, one at a time. Writes go on.",)
+    down = Difference("running:patroni", "patroni", "stopped", "running", OnChange.RESTART)
+    start = Plan((Change("machine.pg-2", Action.UPDATE, (), (down,)),))
+    assert view.costs(start, "pg-1") == ("No downtime.",)
     gone = Plan((Change("machine.pg-3", Action.DELETE),))
     assert view.costs(gone, "pg-1") == ("Removes pg-3; data is kept.",)
 

@@ -139,6 +139,30 @@ def test_a_changed_stack_file_is_read(watcher: Watcher, file: Path) -> None:
     assert look.error.message == "the stack another is not up"
 
 
+@pytest.mark.parametrize(
+    "mistake", ["bad: [", "clustre: {}", "modules: {a: {source: etcd-server, x: 1}}"]
+)
+def test_a_mistake_in_the_file_does_not_hide_the_stack(
+    watcher: Watcher, file: Path, mistake: str
+) -> None:
+    def once(*, mistaken: bool) -> Status:
+        def found() -> Status | None:
+            look = watcher.after(0, SECONDS)
+            assert look
+            assert look.status
+            return look.status if bool(look.mistake) is mistaken else None
+
+        return wait(found, deadline=SECONDS, what="the file to be read")
+
+    members = once(mistaken=False).members
+    file.write_text(STACK + mistake)
+    seen = once(mistaken=True)
+    assert seen.members == members
+    assert seen.problems[-1].startswith(f"the stack file has a mistake; {file}:")
+    file.write_text(STACK)
+    assert not any("mistake" in one for one in once(mistaken=False).problems)
+
+
 def test_a_changed_state_opens_another_session(watcher: Watcher, looks: Looks, file: Path) -> None:
     assert watcher.after(0, SECONDS)
     with open_session(file, command="up") as session:

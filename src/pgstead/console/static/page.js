@@ -7,6 +7,7 @@ const live = document.getElementById("live");
 let events = null;
 let heard = 0;
 let again = null;
+const latest = {}; // the HTML of each part
 
 // Makes `old` like `fresh`, and leaves alone what is the same: focus, scrolling and selections stay.
 function morph(old, fresh) {
@@ -34,6 +35,7 @@ function children(old, fresh) {
 }
 
 function show(parts) {
+  Object.assign(latest, parts);
   for (const [id, html] of Object.entries(parts)) {
     const fresh = document.createElement("template");
     fresh.innerHTML = html;
@@ -87,6 +89,14 @@ setInterval(() => {
   if (events.readyState !== EventSource.CLOSED && Date.now() - heard > SILENT) lost();
 }, 1000);
 
+// A question may have missed changes while it was open the last time.
+function ask(id) {
+  show(latest);
+  const dialog = document.getElementById(id);
+  dialog?.querySelector(".answer")?.replaceChildren();
+  dialog?.showModal();
+}
+
 async function start(button) {
   const dialog = button.closest("dialog");
   const answer = dialog.querySelector(".answer");
@@ -102,7 +112,8 @@ async function start(button) {
     if (done.ok) {
       dialog.close();
       show(said);
-      document.getElementById("log").showModal();
+      document.querySelector("[data-ask=log]").focus(); // it returns there when the log is closed
+      ask("log");
     } else answer.textContent = said.error;
   } catch {
     answer.textContent = "The console does not answer. Look at the cluster before you try again.";
@@ -124,8 +135,8 @@ document.addEventListener("click", (event) => {
   const button = event.target.closest("button");
   if (event.target.nodeName === "DIALOG") event.target.close(); // beside its content
   if (!button) return;
-  const { ask, start: kind, copy: text, close } = button.dataset;
-  if (ask !== undefined) document.getElementById(ask).showModal();
+  const { ask: id, start: kind, copy: text, close } = button.dataset;
+  if (id !== undefined) ask(id);
   if (close !== undefined) button.closest("dialog").close();
   if (kind !== undefined) start(button);
   if (text !== undefined) copy(button);
