@@ -61,7 +61,7 @@ bench: dev ## measure how fast pgstead is; also writes build/bench.json
 drill: dev ## measure outages with different failover timings; also writes a page for each to build/
 	$(BIN)/python bench/drill.py --rounds $(ROUNDS)
 
-picture: dev ## draw the README's pictures of the console and of a terminal, from real runs
+picture: dev ## draw the docs' pictures of the console and of terminals, from real runs
 	$(BIN)/python scripts/picture.py --console
 	$(BIN)/python scripts/picture.py
 

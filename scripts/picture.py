@@ -3,7 +3,7 @@
     picture.py [options] [--] 'pgstead up stack.yaml --yes' 'pgstead status stack.yaml'
 
 Each command runs under a pseudo-terminal, so that it shows what a person would see. With --console
-it starts a cluster and takes pictures of its page in the browser: docs/console.png and others.
+it starts a cluster and takes the pictures of docs/console.md and docs/monitoring.md.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import struct
 import subprocess
 import sys
@@ -74,20 +75,28 @@ class Screen:
             self.lines[self.row] = ""
 
 
-def run(command: str, *, folder: Path, width: int) -> str:
-    """What the command writes to a terminal of that width; raises CalledProcessError."""
+def run(command: str, *, folder: Path, width: int, until: str = "") -> str:
+    """What a shell's command writes to a terminal of that width; raises CalledProcessError.
+
+    It gets Ctrl-C once it has written `until`.
+    """
     ours, theirs = os.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 50, width, 0, 0))
     search = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     without = ("NO_COLOR", "CI", "COLUMNS")
     environment = {key: value for key, value in os.environ.items() if key not in without}
     environment |= {"PATH": search, "TERM": "xterm-256color", "COLORTERM": "truecolor"}
-    argv = shlex.split(command)
+    argv = ["bash", "-o", "pipefail", "-c", command]
     with subprocess.Popen(
         argv, stdin=theirs, stdout=theirs, stderr=theirs, cwd=folder, env=environment
     ) as process:
         os.close(theirs)
-        written = b"".join(_read(ours))
+        written = b""
+        for chunk in _read(ours):
+            written += chunk
+            if until and until.encode() in written:
+                process.send_signal(signal.SIGINT)
+                until = ""
     os.close(ours)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, argv, output=written.decode())
@@ -107,12 +116,12 @@ def _read(terminal: int) -> Iterator[bytes]:
         yield chunk
 
 
-def session(commands: list[str], *, folder: Path, width: int) -> list[str]:
+def session(commands: list[str], *, folder: Path, width: int, until: str = "") -> list[str]:
     """The lines of a terminal in which those commands were typed, one after another."""
     lines: list[str] = []
     for command in commands:
         screen = Screen()
-        screen.feed(run(command, folder=folder, width=width))
+        screen.feed(run(command, folder=folder, width=width, until=until))
         lines += [f"\x1b[1;32m$\x1b[0m {command}", *screen.lines]
     while lines and not lines[-1].strip():
         lines.pop()
@@ -149,23 +158,26 @@ platform: {kind: local}
 cluster:
   postgres: {members: 3, synchronous: {strict: true, node_count: 1}}
   etcd: {members: 3}
-  load_balancer: {members: 1}
+  load_balancer: {members: 1, metrics: {}}
 backup: {}
 """
 BY_HAND = "ALTER SYSTEM SET work_mem = '64MB'"
 
 PAGES = {
-    "console.png": (1280, 1110, False),
-    "console-dark.png": (1280, 1110, True),
+    "console.png": (1280, 1370, False),
+    "console-dark.png": (1280, 1370, True),
     "console-phone.png": (390, 844, False),
 }
 """The pictures of the console: width, height, and whether it is dark."""
+
+WIDE = 120
+"""Columns of the terminal in which the cluster is watched."""
 
 
 def draw_console(folder: Path) -> None:
     """Take pictures of a cluster in the console: after a drill, a switchover and a change by hand.
 
-    The cluster is made for this, and removed at the end.
+    Then some of it in a terminal. The cluster is made for this, and removed at the end.
     """
     with tempfile.TemporaryDirectory() as name:
         file = Path(name, "shop.yaml")
@@ -182,6 +194,7 @@ def draw_console(folder: Path) -> None:
                     _take_pictures(url, file, folder)
                 finally:
                     console.terminate()
+            _draw_monitoring(file, folder)
         finally:
             _pgstead("destroy", file, "--yes", "--delete-data", "--delete-backups")
 
@@ -218,6 +231,18 @@ def _take_pictures(url: str, stack: Path, folder: Path) -> None:
             page.ask("document.activeElement.blur(), scrollTo(0, 0)")
             page.picture(folder / name)
             print(folder / name)
+
+
+def _draw_monitoring(stack: Path, folder: Path) -> None:
+    def write(name: str, command: str, until: str = "") -> None:
+        lines = session([command], folder=stack.parent, width=WIDE, until=until)
+        (folder / name).write_text(draw(lines, title="pgstead", width=WIDE), encoding="utf-8")
+        print(folder / name)
+
+    write("metrics.svg", "pgstead metrics | grep -E '^(up|patroni_primary|pg_wal_size_bytes)\\{'")
+    write("logs.svg", "pgstead logs --grep 'Demoting|promoted self|Server primary/' -n 4")
+    _pgstead("stop", stack, "etcd-3", "--yes")
+    write("watch.svg", "pgstead status --watch", until="backups of")
 
 
 def main() -> None:

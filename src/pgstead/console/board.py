@@ -251,7 +251,7 @@ def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
             at = datetime.fromisoformat(one.at)
             if one.text.endswith(HELD) and one.text != holder and at < opened:
                 holder = one.text
-                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}began")
+                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}was at work")
             # Patroni tells of leaders.
             if one.kind is not Kind.SEEN or not one.text.endswith((LEADS, HELD)):
                 yield Event(at, "sentinel", one.text)

@@ -53,6 +53,14 @@ def test_a_command_that_fails_makes_no_picture(picture: Any, tmp_path: Path) -> 
     assert failed.value.output == "1\r\n"
 
 
+def test_a_command_that_goes_on_is_ended_as_by_ctrl_c(picture: Any, tmp_path: Path) -> None:
+    command = "trap 'echo over; exit 0' INT; echo ready; while :; do sleep 0.05; done"
+    assert picture.session([command], folder=tmp_path, width=80, until="ready")[1:] == [
+        "ready",
+        "over",
+    ]
+
+
 def test_the_picture_shows_the_lines(picture: Any) -> None:
     drawn = picture.draw(["\x1b[1;32m$\x1b[0m pgstead status"], title="a title", width=40)
     assert drawn.startswith("<svg")
