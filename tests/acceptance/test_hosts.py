@@ -145,9 +145,12 @@ def test_what_somebody_changed_is_put_back(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
     host.run("sh", "-c", f"echo '# mine' >> {stack_folder}/load-balancer-2/etc/haproxy/haproxy.cfg")
     host.run("systemctl", "stop", f"pgstead_{stack.name}_load-balancer-2_haproxy")
+    running = f"{stack_folder}/load-balancer-3/etc/haproxy/haproxy.cfg"
+    lab.hosts["db3"].run("sh", "-c", f"echo '# mine' >> {running}")
     changes = stack.plan()
-    assert set(changes) == {"machine.load-balancer-2"}
-    stack.up()
+    assert set(changes) == {"machine.load-balancer-2", "machine.load-balancer-3"}
+    said = stack.run("up", str(stack.file), "--yes").stderr
+    assert "check that HAProxy of load-balancer-3 runs with its new files" in said
     assert stack.plan() == {}
     stack.becomes_whole()
 

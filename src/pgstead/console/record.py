@@ -11,6 +11,7 @@ from functools import reduce
 from itertools import groupby
 
 from pgstead.engine.lock import Holder
+from pgstead.errors import StateError
 from pgstead.operations.results import Status
 from pgstead.operations.watching import Look
 
@@ -79,9 +80,12 @@ def leader(status: Status) -> str:
 
 
 def takes_writes(status: Status) -> bool:
-    """Whether a leader confirms writes, and a load balancer leads to it."""
+    """Whether a leader confirms writes, and a load balancer leads to it.
+
+    For a moment, HAProxy may also count a former leader or a new member: writes go on meanwhile.
+    """
     balancers = [one for one in status.members if one.role == BALANCER]
-    reached = not balancers or any(one.healthy for one in balancers)
+    reached = not balancers or any(one.healthy or one.primaries > 1 for one in balancers)
     return bool(leader(status)) and not status.writes_wait and reached
 
 
@@ -101,6 +105,8 @@ class Record:
 
     def notice(self, look: Look) -> None:
         """Take a look into the record."""
+        if isinstance(look.error, StateError):
+            self._begin_anew()
         if look.status is None:
             return
         with self._guard:
@@ -119,6 +125,13 @@ class Record:
             if not self._measures:
                 self._conclude(look, works=works)
             self._last = look
+
+    def _begin_anew(self) -> None:
+        """The stack is not up: a cluster that is made now does not continue the former one."""
+        with self._guard:
+            if self._lasting():
+                self._outages.pop()
+            self._leader, self._worked = "", False
 
     def _conclude(self, look: Look, *, works: bool) -> None:
         """Without a measurement, an outage begins and ends in the middle between two looks."""

@@ -297,6 +297,8 @@ def _card(
     tone: Tone = "good" if member.healthy else "busy" if settling else "bad"
     serves = member.healthy and member.role in POSTGRES
     state = STATES.get(member.state, member.state) if serves else member.state
+    if member.primaries > 1:
+        state = "checks which server leads"
     if leads and status.writes_wait:
         state = "leads, but writes wait"
     return Card(
@@ -382,7 +384,9 @@ def costs(plan: Plan, first: str) -> tuple[str, ...]:
 
 
 def _interrupts(change: Change) -> bool:
-    """Whether it disturbs a server; starting one that is stopped does not."""
+    """Whether it disturbs a server; creating one, or starting one that is stopped, does not."""
+    if change.action is Action.CREATE:
+        return False
     effects = {effect for key, effect in change.changed.items() if not key.startswith(RUNNING)}
     return change.exclusive or not effects.isdisjoint((OnChange.RESTART, OnChange.REPLACE))
 
@@ -438,7 +442,7 @@ def cause(outage: Outage) -> str:
         told.append(" → ".join(outage.leaders))
     if not told and outage.why and outage.seconds is None:
         told.append(redact(outage.why))
-    return ", ".join(told) or "the leader stayed"
+    return ", ".join(told) or "no other server took over"
 
 
 @cache

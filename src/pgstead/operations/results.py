@@ -17,6 +17,7 @@ class MemberStatus:
     `role` is one of leader, sync standby, quorum standby, replica, etcd leader, etcd follower,
     learner, load balancer, standalone. `lag` is in bytes. `reason` explains the state, if there is
     more to say. `condition` is None if the machine holds no data, or did not answer in time.
+    `primaries` is the number of servers to which a load balancer sends writes, if it tells.
     """
 
     machine: str
@@ -30,6 +31,7 @@ class MemberStatus:
     healthy: bool = True
     reason: str = ""
     condition: Condition | None = None
+    primaries: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -457,7 +457,7 @@ def _patroni(
 
 
 def _balancer(machine: Machine, member: LoadBalancer, expires: datetime | None) -> MemberStatus:
-    state, healthy = "running", True
+    state, healthy, up = "running", True, 0
     if member.statistics_port:
         try:
             servers = HaproxyClient(
@@ -482,6 +482,7 @@ def _balancer(machine: Machine, member: LoadBalancer, expires: datetime | None) 
         address,
         certificate_expires=expires,
         healthy=healthy,
+        primaries=up,
     )
 
 
@@ -570,16 +571,11 @@ def _writes_wait(
     # in turn, goes on listing one that has died.
     answering = {one.machine for one in seen if one.state not in (SILENT, STOPPED, MAINTENANCE)}
     members = {
-        one.membership.name: one.membership
-        for one in machines
-        if isinstance(one.membership, PatroniMember)
+        one.name: one.membership for one in machines if isinstance(one.membership, PatroniMember)
     }
-    gone = {
-        one.membership.name
-        for one in machines
-        if isinstance(one.membership, PatroniMember) and one.name not in answering
-    }
-    leader = status_of(members[patroni.leader.name]) if patroni.leader.name in members else None
+    gone = {one.name for machine, one in members.items() if machine not in answering}
+    leads = next((one for one in members.values() if one.name == patroni.leader.name), None)
+    leader = status_of(leads) if leads else None
     return leader is None or gone.issuperset(leader.confirmed_by)
 
 

@@ -250,7 +250,8 @@ class Watcher:
         """
         file, before = _stamp(self.file), self._opened
         if before is not None:
-            young = time.monotonic() - before.at < OLDEST
+            # A mistake may also be in another file that the stack file names.
+            young = time.monotonic() - before.at < (AFTER_ERROR if before.mistake else OLDEST)
             if young and before.made_from == (file, before.session.state.version()):
                 return before
         known = before.known if before else None

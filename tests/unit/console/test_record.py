@@ -7,6 +7,7 @@ import pytest
 from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
 from pgstead.console.record import POINTS, Outage, Point, Record
 from pgstead.engine.lock import Holder
+from pgstead.errors import StateError
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.watching import Look
 
@@ -52,6 +53,13 @@ def test_a_cluster_that_is_being_made_has_no_outage() -> None:
     record.cannot_write(at(1), "connection refused")
     record.notice(look(2, "a"))
     assert not record.outages
+
+
+def test_a_cluster_that_is_destroyed_and_made_again_has_no_outage() -> None:
+    gone = Look(1, at(2), error=StateError("the stack shop is not up"))
+    record = seen(look(0, "a"), look(1, ""), gone, look(3, ""), look(4, "b"))
+    assert not record.outages
+    assert not record.succeeded
 
 
 def test_nothing_is_concluded_from_looks_far_apart() -> None:

@@ -101,6 +101,13 @@ def test_a_leader_whose_writes_wait_takes_none() -> None:
     assert view.picture(status).servers[0].state == "leads, but writes wait"
 
 
+def test_a_load_balancer_that_still_counts_the_former_leader_stops_no_writes() -> None:
+    balancer = replace(MEMBERS[0], state="2 servers take writes", healthy=False, primaries=2)
+    assert takes_writes(Status("shop", "local", (balancer, *MEMBERS[1:])))
+    assert "2 servers" not in text(facts(balancer, *MEMBERS[1:]), "picture")
+    assert not takes_writes(Status("shop", "local", (replace(balancer, primaries=0), *MEMBERS[1:])))
+
+
 def test_machines_keep_their_places_whoever_leads() -> None:
     after = (server("pg-1"), server("pg-2", "leader", "running"))
     before, later = (
@@ -193,6 +200,8 @@ def test_what_a_plan_costs() -> None:
     down = Difference("running:patroni", "patroni", "stopped", "running", OnChange.RESTART)
     start = Plan((Change("machine.pg-2", Action.UPDATE, (), (down,)),))
     assert view.costs(start, "pg-1") == ("No downtime.",)
+    new = Plan((Change("machine.pg-3", Action.CREATE, exclusive=True),))
+    assert view.costs(new, "pg-1") == ("No downtime.",)
     gone = Plan((Change("machine.pg-3", Action.DELETE),))
     assert view.costs(gone, "pg-1") == ("Removes pg-3; data is kept.",)
 
@@ -240,7 +249,7 @@ def test_each_time_without_writes_is_told_with_its_cause() -> None:
     told = text(facts(outages=outages, drills=drills), "writes")
     assert "ongoing connection refused" in told
     assert "1.7 s switchover, pg-1 → pg-2" in told
-    assert "about 3.2 s the leader stayed" in told
+    assert "about 3.2 s no other server took over" in told
     assert "1.0 s leader-dead" in told
 
 
