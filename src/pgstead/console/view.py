@@ -19,7 +19,6 @@ from pgstead.console.facts import Facts
 from pgstead.console.record import BALANCER, WRITERS, Outage, leader
 from pgstead.engine import plan_words
 from pgstead.engine.plan import ETCD, MACHINE, RUNNING, Action, Change, Plan
-from pgstead.machine import OnChange
 from pgstead.operations.backup import Backups
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.redaction import redact
@@ -367,7 +366,8 @@ def _action(change: Change) -> str:
 
 def costs(plan: Plan, first: str) -> tuple[str, ...]:
     """What applying a plan means for those who use the database."""
-    disturbed = [one for one in plan.pending if _interrupts(one)]
+    # A new member joins alone, too, but restarts nothing.
+    disturbed = [one for one in plan.pending if one.exclusive and one.action is not Action.CREATE]
     told = []
     if any(one.address == f"{MACHINE}.{first}" or one.kind != MACHINE for one in disturbed):
         told.append(
@@ -381,14 +381,6 @@ def costs(plan: Plan, first: str) -> tuple[str, ...]:
         names = ", ".join(one.address.partition(".")[2] for one in gone)
         told.append(f"Removes {names}; data is kept.")
     return tuple(told) or ("No downtime.",)
-
-
-def _interrupts(change: Change) -> bool:
-    """Whether it disturbs a server; creating one, or starting one that is stopped, does not."""
-    if change.action is Action.CREATE:
-        return False
-    effects = {effect for key, effect in change.changed.items() if not key.startswith(RUNNING)}
-    return change.exclusive or not effects.isdisjoint((OnChange.RESTART, OnChange.REPLACE))
 
 
 # -- for the templates

@@ -230,9 +230,9 @@ def _as_found(change: Change) -> list[Any]:
     return [change.address, change.action, [[each.key, each.before] for each in change.differences]]
 
 
-def _written(session: Session) -> list[Any]:
+def _written(session: Session) -> str:
     """The stack file; with what it reads from outside, once there is a key to hide secrets with."""
     written = repr(session.stack.written)
     if not session.state.recorded():
-        return [written]
-    return [session.materials.digest(repr((written, sorted(session.stack.source.outside.items()))))]
+        return written
+    return session.materials.digest(repr((written, sorted(session.stack.source.outside.items()))))
