@@ -24,12 +24,12 @@ from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import PatroniClient
 from pgstead.clients.postgres import Login, PostgresClient, WrongPassword, connect
 from pgstead.clusters import resources
-from pgstead.clusters.etcd import EtcdProvider
+from pgstead.clusters.etcd.users import EtcdProvider
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.clusters.health import health
 from pgstead.clusters.machines import MachineProvider
-from pgstead.clusters.patroni import PatroniProvider
-from pgstead.clusters.postgres import PostgresProvider, find_primary, targets
+from pgstead.clusters.patroni.config import PatroniProvider
+from pgstead.clusters.postgres.provider import PostgresProvider, find_primary, targets
 from pgstead.engine.resource import (
     Data,
     Present,

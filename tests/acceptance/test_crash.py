@@ -11,7 +11,7 @@ import psutil
 import psycopg
 import pytest
 
-from pgstead.clusters.etcd_membership import promotion_refused
+from pgstead.clusters.etcd.membership import promotion_refused
 from pgstead.modules.parts.etcd_versions import release_of
 from pgstead.platforms.local.supervisor import SCRIPT
 from pgstead.run import run

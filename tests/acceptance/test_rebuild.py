@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from pgstead.clusters import rebuilding_steps
 from pgstead.clusters.groups import group
+from pgstead.clusters.patroni import rebuild_steps
 from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
 from support.stack import Stack, stack_in
@@ -92,8 +92,8 @@ def interrupted(stack: Stack, machine: str) -> None:
     """Stop after the first step, as if pgstead was killed: a rerun keeps the same folder."""
     with session_of(stack) as session:
         (scope,) = group(session.machines).patroni.values()
-        found = rebuilding_steps.examine(session.platform, scope, machine, named=True)
-        next(rebuilding_steps.steps(session.platform, scope, found)).run()
+        found = rebuild_steps.examine(session.platform, scope, machine, named=True)
+        next(rebuild_steps.steps(session.platform, scope, found)).run()
     assert len(kept(stack)) == 1
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.caches import cache_folder
-from pgstead.clusters.trial import Settings, try_out
+from pgstead.clusters.postgres.trial import Settings, try_out
 from pgstead.errors import SpecError
 from pgstead.machine import replace_tokens
 from pgstead.operations import plan

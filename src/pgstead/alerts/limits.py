@@ -19,8 +19,8 @@ from pgstead.clients.http import Https
 from pgstead.clients.tls import client_context
 from pgstead.clusters.condition import Disk, Problem, in_time, in_words
 from pgstead.clusters.groups import group
-from pgstead.clusters.postgres_problems import UNREAD
-from pgstead.clusters.slots import is_subscribers
+from pgstead.clusters.patroni.slots import is_subscribers
+from pgstead.clusters.postgres.problems import UNREAD
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, TlsClient

@@ -120,7 +120,7 @@ def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
 def _show(found: Backups, console: Console) -> None:
     from rich.table import Table  # noqa: PLC0415 - start-up time
 
-    from pgstead.clusters.recovery import shown, window  # noqa: PLC0415
+    from pgstead.clusters.backups.timelines import shown, window  # noqa: PLC0415
 
     console.print(f"{found.target}:", style="bold")
     if not found.taken:
@@ -145,7 +145,7 @@ def _show(found: Backups, console: Console) -> None:
 
 
 def _show_verified(found: Backups, console: Console) -> None:
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
 
     if found.verified is None:
         console.print("  no backup was tried out yet", style="yellow")
@@ -240,7 +240,7 @@ def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored
 
 
 def _show_plan(planned: Restoring, *, keeps: bool) -> None:
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
 
     left = "" if planned.timeline == "latest" else ", which an earlier restore has left"
     if since := planned.moment or planned.point_made:
@@ -290,7 +290,7 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
 
 
 def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> tuple[Restored, ...]:
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
     from pgstead.operations import restore_elsewhere  # noqa: PLC0415
 
     if not given:

@@ -95,7 +95,7 @@ def restore(
     a goal it finishes a restore that was interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
     from pgstead.operations.etcd_restore import Wanted  # noqa: PLC0415
     from pgstead.operations.etcd_restore import restore as run  # noqa: PLC0415
 
@@ -151,7 +151,7 @@ def show_snapshots(found: Snapshots, console: Console) -> None:
     """A cluster's snapshots, for people."""
     from rich.table import Table  # noqa: PLC0415 - start-up time
 
-    from pgstead.clusters.recovery import shown  # noqa: PLC0415
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
 
     console.print(f"{found.target} (etcd):", style="bold")
     if found.taken:

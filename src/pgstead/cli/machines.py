@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from rich.console import Console
 
-    from pgstead.clusters.way_back import Following
+    from pgstead.clusters.upgrades.fallback import Following
     from pgstead.operations.major_upgrade import Checked, Upgraded
     from pgstead.platforms.finding import Finding
 

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from pgstead.clients.etcd import OUT_OF_SPACE
-from pgstead.clusters import etcd_view, patroni_view
+from pgstead.clusters.etcd import view as etcd_view
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.machine import Machine
 
 

@@ -5,18 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from pgstead.clusters import (
-    balancer,
-    etcd_machine,
-    full_wal,
-    patroni_machine,
-    postgres,
-    recorded_members,
-)
-from pgstead.clusters.deciding import wait_until_decided
+from pgstead.clusters import balancer, recorded_members
+from pgstead.clusters.backups import full_wal
+from pgstead.clusters.decisions import wait_until_decided
+from pgstead.clusters.etcd import member as etcd_member
 from pgstead.clusters.groups import Groups, Previous, group, never
 from pgstead.clusters.health import of_groups
-from pgstead.clusters.rolling import Do, Next
+from pgstead.clusters.patroni import member as patroni_member
+from pgstead.clusters.patroni.rolling_restart import Do, Next
+from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.plan import RUNNING
 from pgstead.engine.resource import Data, Observed, Recorded, Resource, Step, Steps
 from pgstead.machine import Machine, OnChange
@@ -47,8 +44,8 @@ class MachineProvider:
         self.platform, self.digest, self.recorded = platform, digest, recorded
         self.previous = previous
         self.groups: Groups = group(machines, previous)
-        self.etcd = etcd_machine.EtcdMachines(platform, self.groups, recorded, previous)
-        self.patroni = patroni_machine.PatroniMachines(platform, self.groups, recorded, previous)
+        self.etcd = etcd_member.EtcdMachines(platform, self.groups, recorded, previous)
+        self.patroni = patroni_member.PatroniMachines(platform, self.groups, recorded, previous)
 
     def observe(self, targets: Mapping[str, Resource | Recorded]) -> Mapping[str, Observed]:
         """What the platform sees."""

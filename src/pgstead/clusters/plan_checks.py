@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from pgstead.clusters import slots
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_membership import growth_refused
-from pgstead.clusters.etcd_view import look
+from pgstead.clusters.etcd.membership import growth_refused
+from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, status_of
-from pgstead.clusters.postgres_content import locale_key
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.postgres.content import locale_key
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import Refused
+from pgstead.parallel import together
 
 RUNNING = "running"
 

@@ -6,8 +6,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
 
-from pgstead.clusters import etcd, extensions, patroni, postgres, postgres_content, recorded_members
+from pgstead.clusters import recorded_members
+from pgstead.clusters.etcd import users as etcd_users
 from pgstead.clusters.groups import Groups, group
+from pgstead.clusters.patroni import config as patroni_config
+from pgstead.clusters.postgres import content, extensions
+from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.resource import Recorded, Resource
 from pgstead.machine import Machine
 from pgstead.membership import POOLER, AlertSender, EtcdMember, Watcher
@@ -23,8 +27,8 @@ def resources_of(machines: Iterable[Machine], digest: Digest) -> tuple[Resource,
     waits for both, where databases should have some.
     """
     groups = group(machines)
-    found = [etcd.resource_of(cluster, digest) for cluster in groups.etcd.values()]
-    found += [patroni.resource_of(scope) for scope in groups.patroni.values()]
+    found = [etcd_users.resource_of(cluster, digest) for cluster in groups.etcd.values()]
+    found += [patroni_config.resource_of(scope) for scope in groups.patroni.values()]
     servers = postgres.targets(groups).values()
     found += [postgres.resource_of(target, digest) for target in servers]
     found += [extensions.resource_of(target) for target in servers]
@@ -115,11 +119,7 @@ def left_behind(machines: Iterable[Machine], recorded: Mapping[str, Recorded]) -
         }
         for key, value in known.values.items() if known else ():
             kind, _, name = key.partition(":")
-            if (
-                kind not in names
-                or name in (*OWN_ROLES, POOLER)
-                or value == postgres_content.DROPPED
-            ):
+            if kind not in names or name in (*OWN_ROLES, POOLER) or value == content.DROPPED:
                 continue
             if name not in names[kind]:
                 what, where = _DECLARED[kind]
@@ -141,10 +141,10 @@ def passwords(machines: Iterable[Machine]) -> dict[str, str]:
     groups = group(machines)
     found: dict[str, str] = {}
     for cluster in groups.etcd.values():
-        for key, password in etcd.passwords(cluster).items():
+        for key, password in etcd_users.passwords(cluster).items():
             found[f"{cluster.address}/{key}"] = password
     for target in postgres.targets(groups).values():
         for role in target.access.roles:
-            key = postgres_content.password_key(role.name)
+            key = content.password_key(role.name)
             found[f"{target.address}/{key}"] = role.password
     return found

@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
 
+from pgstead.clusters.backups.timelines import window
 from pgstead.clusters.condition import about, in_words
-from pgstead.clusters.recovery import window
 from pgstead.console.curves import lag, latency
 from pgstead.console.facts import Facts
 from pgstead.console.record import BALANCER, WRITERS, Outage, leader

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pgstead.clients.patroni import ClusterView
-from pgstead.clusters import patroni_view
-from pgstead.clusters.etcd_view import roles
+from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from pgstead.clusters import access
 from pgstead.clusters.groups import group
-from pgstead.clusters.postgres import connected, find_primary, targets
+from pgstead.clusters.postgres import hba
+from pgstead.clusters.postgres.provider import connected, find_primary, targets
 from pgstead.errors import NotReady, SpecError
 from pgstead.operations.session import open_session
 
@@ -50,8 +50,8 @@ def decide(file: Path, role: str, address: str, database: str | None) -> Decisio
         owned = (one.name for one in target.access.databases if one.owner == role)
         wanted = database or next(owned, role)
         with connected(target, primary, previous) as server:
-            attempt = access.Attempt(role, wanted, address, server.groups(role))
-            line = access.decisive(server.access_lines(), attempt)
+            attempt = hba.Attempt(role, wanted, address, server.groups(role))
+            line = hba.decisive(server.access_lines(), attempt)
     allowed = line is not None and line.method != "reject"
     return Decision(
         primary,

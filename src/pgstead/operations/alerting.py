@@ -22,9 +22,11 @@ from pgstead.alerts import limits, service
 from pgstead.alerts.limits import Filling
 from pgstead.alerts.news import LEADER
 from pgstead.alerts.telling import Teller, Turn, log
-from pgstead.clusters import postgres, postgres_problems, way_back
 from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
+from pgstead.clusters.postgres import problems as postgres_problems
+from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.upgrades import fallback
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.modules.parts import upgrades
 from pgstead.operations.alerts import notes_of, recipient
@@ -123,7 +125,7 @@ def _ways_back(view: StackView, groups: Groups) -> Iterator[str]:
     for scope in groups.patroni.values():
         services = groups.machines[next(iter(scope.members))].software.services
         if any(one.name == upgrades.SERVICE for one in services):
-            seen = way_back.look(view.platform, scope.members)
+            seen = fallback.look(view.platform, scope.members)
             if seen and seen.ended:
                 yield Problem(str(seen), f"{scope.name} way back")
 

@@ -10,7 +10,7 @@ from pgstead.alerts import service
 from pgstead.alerts.news import Kind, Message
 from pgstead.alerts.sending import Recipient, send
 from pgstead.alerts.telling import Notes
-from pgstead.clusters.recovery import shown
+from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.session import open_session
 

@@ -12,12 +12,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from pgstead.clients.postgres import Login, connect
-from pgstead.clusters import patroni_view
-from pgstead.clusters.asking import together
-from pgstead.clusters.condition import Problem
-from pgstead.clusters.full_wal import has_backups
-from pgstead.clusters.groups import EtcdCluster, PatroniScope, group
-from pgstead.clusters.recovery import (
+from pgstead.clusters.backups.full_wal import has_backups
+from pgstead.clusters.backups.timelines import (
     Hole,
     TakenBackup,
     holes,
@@ -27,6 +23,9 @@ from pgstead.clusters.recovery import (
     shown,
     window,
 )
+from pgstead.clusters.condition import Problem
+from pgstead.clusters.groups import EtcdCluster, PatroniScope, group
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady, PgsteadError, SpecError
 from pgstead.machine import path
 from pgstead.membership import StandaloneServer
@@ -35,6 +34,7 @@ from pgstead.operations import etcd_backup
 from pgstead.operations.etcd_backup import Snapshots
 from pgstead.operations.session import Session, StackView, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
+from pgstead.parallel import together
 from pgstead.platforms.local.files import write_file
 from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup, seconds

@@ -14,18 +14,18 @@ from functools import partial
 from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
-from pgstead.clusters.asking import together
 from pgstead.engine.plan import MACHINE, PACKAGE, SETUP, Action
 from pgstead.errors import PlatformError, SpecError
 from pgstead.modules.parts.extensions import KNOWN
 from pgstead.modules.server_settings import ServerSettings, Written, problems
+from pgstead.parallel import together
 from pgstead.render import conf_string
 from pgstead.spec.nearest import did_you_mean
 from pgstead.spec.parameters.checks import RENAMED
 from pgstead.spec.parameters.known import RESTART_PARAMETERS, every_parameter
 
 if TYPE_CHECKING:
-    from pgstead.clusters.trial import Complaint, Settings
+    from pgstead.clusters.postgres.trial import Complaint, Settings
     from pgstead.engine.plan import Change, Plan
     from pgstead.operations.session import Session
     from pgstead.reach.base import Reach
@@ -106,7 +106,7 @@ class _Trial:
 
 
 def _trial(session: Session, server: ServerSettings, changes: dict[str, Change]) -> _Trial | None:
-    from pgstead.clusters.trial import programs  # noqa: PLC0415 - seldom
+    from pgstead.clusters.postgres.trial import programs  # noqa: PLC0415 - seldom
 
     machine = changes.get(f"{MACHINE}.{server.machine}")
     server = _without_coming(server, machine)
@@ -188,7 +188,7 @@ def _parameters(change: Change) -> set[str]:
 
 def _settings(server: ServerSettings, changed: frozenset[str]) -> Settings | None:
     """What to try; None if the table of parameters has already checked everything."""
-    from pgstead.clusters.trial import Settings  # noqa: PLC0415 - seldom
+    from pgstead.clusters.postgres.trial import Settings  # noqa: PLC0415 - seldom
 
     asked = {name for name in changed if name not in NUMBERS or name in RESTART_PARAMETERS}
     if not asked:
@@ -219,7 +219,7 @@ def _tried(line: object) -> str:
 
 
 def _asked(session: Session, trial: _Trial) -> list[tuple[TreePath, str]]:
-    from pgstead.clusters.trial import try_out  # noqa: PLC0415 - seldom
+    from pgstead.clusters.postgres.trial import try_out  # noqa: PLC0415 - seldom
 
     try:
         found = try_out(trial.way(), trial.folder, trial.settings)

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from pgstead.clusters.postgres import KIND as POSTGRES
-from pgstead.clusters.postgres_content import HOME, password_key
+from pgstead.clusters.postgres.content import HOME, password_key
+from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.connection import Connection, Endpoint, Target
 from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-from pgstead.clusters import postgres
-from pgstead.clusters.asking import together
 from pgstead.clusters.groups import group
+from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.plan import EXTENSIONS, MACHINE, PACKAGE, SETUP, Action, Change, Plan
 from pgstead.errors import ClientError, MissingSoftware, PlatformError, SpecError
 from pgstead.membership import PostgresAccess
 from pgstead.modules.parts.extensions import KNOWN, package_of
 from pgstead.modules.server_settings import ServerSettings
 from pgstead.operations.session import Session
+from pgstead.parallel import together
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.nearest import did_you_mean

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import Problem
-from pgstead.clusters.etcd_view import roles
+from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import EtcdCluster, Previous, group, never
-from pgstead.clusters.recovery import shown
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import path
 from pgstead.modules.etcd_server.backup import SCRIPT, SERVICE

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from pgstead.clusters.etcd_defrag import Holder, free_space, observe
+from pgstead.clusters.etcd.defrag import Holder, free_space, observe
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.errors import SpecError
 from pgstead.operations.session import Session, open_session

@@ -16,10 +16,9 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clients.etcd import EtcdClient, alarms, disarm
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import as_root, peer_url, roles, serving
+from pgstead.clusters.backups.timelines import shown
+from pgstead.clusters.etcd.view import as_root, peer_url, roles, serving
 from pgstead.clusters.groups import EtcdCluster, group
-from pgstead.clusters.recovery import shown
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
 from pgstead.modules.etcd_server.backup import SERVICE
@@ -31,6 +30,7 @@ from pgstead.operations.restore import forget
 from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
+from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.local.files import write_file
 from pgstead.waiting import wait, waiting_for

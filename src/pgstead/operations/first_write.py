@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from pgstead.clusters.postgres import KIND as POSTGRES
+from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.connection import Connection
 from pgstead.engine.apply import Progress
 from pgstead.engine.plan import Action, Change

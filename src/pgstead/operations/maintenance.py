@@ -12,11 +12,14 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
-from pgstead.clusters import etcd_membership, patroni_steps, patroni_view, rolling
-from pgstead.clusters.deciding import decided
-from pgstead.clusters.etcd_stopping import stop_machine
-from pgstead.clusters.etcd_view import glance, peer_url
+from pgstead.clusters.decisions import decided
+from pgstead.clusters.etcd import membership
+from pgstead.clusters.etcd.stop import stop_machine
+from pgstead.clusters.etcd.view import glance, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, layers
+from pgstead.clusters.patroni import rolling_restart
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PlatformError, Refused, SpecError
 from pgstead.operations.power import started
@@ -138,7 +141,7 @@ def _run(
 
 # -- whether the others can do without it
 
-Decide = Callable[[], rolling.Next | etcd_membership.Next]
+Decide = Callable[[], rolling_restart.Next | membership.Next]
 
 
 def _decisions(groups: Groups, machines: tuple[str, ...]) -> dict[str, Decide]:
@@ -159,12 +162,12 @@ def _decisions(groups: Groups, machines: tuple[str, ...]) -> dict[str, Decide]:
     }
 
 
-def _etcd(cluster: EtcdCluster, name: str) -> etcd_membership.Next:
-    return etcd_membership.rest(glance(cluster), peer_url(cluster.members[name]))
+def _etcd(cluster: EtcdCluster, name: str) -> membership.Next:
+    return membership.rest(glance(cluster), peer_url(cluster.members[name]))
 
 
-def _patroni(scope: PatroniScope, name: str) -> rolling.Next:
-    return rolling.rest(patroni_view.look(scope), scope.members[name].name)
+def _patroni(scope: PatroniScope, name: str) -> rolling_restart.Next:
+    return rolling_restart.rest(patroni_view.look(scope), scope.members[name].name)
 
 
 def _check(groups: Groups, machines: tuple[str, ...]) -> None:

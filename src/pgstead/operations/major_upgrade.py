@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clusters import patroni_steps, patroni_view, settings, slots, way_back
-from pgstead.clusters.asking import together
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.condition import in_words
-from pgstead.clusters.full_wal import has_backups
 from pgstead.clusters.groups import PatroniScope
-from pgstead.clusters.way_back import Following, WayBack
+from pgstead.clusters.patroni import settings, slots
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.upgrades import fallback
+from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
@@ -56,6 +58,7 @@ from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
 from pgstead.operations.stored_state import store
+from pgstead.parallel import together
 from pgstead.platforms.local.files import write_file
 from pgstead.waiting import latest, wait, waiting_for
 
@@ -132,7 +135,7 @@ class Upgraded:
     old: str
     new: str
     seconds: float | None
-    way_back: str = ""
+    fallback: str = ""
 
 
 def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
@@ -277,7 +280,7 @@ class Upgrade:
     def checked(self) -> Checked:
         """Prepare the upgrade, and see whether it would work."""
         self.find_leader("be upgraded")
-        if seen := way_back.look(self.session.platform, self.everyone):
+        if seen := fallback.look(self.session.platform, self.everyone):
             raise Refused(
                 f"{self.target.name} still keeps PostgreSQL {seen.way.old} of the last upgrade",
                 hint="`pgstead upgrade --finish` removes it",
@@ -745,7 +748,7 @@ class Upgrade:
     def _following(self) -> Following | None:
         """The way back, once the old version has caught up, or has had the time to."""
         return latest(
-            lambda: way_back.look(self.session.platform, self.everyone),
+            lambda: fallback.look(self.session.platform, self.everyone),
             lambda seen: not seen or bool(seen.ended) or (seen.is_open and seen.behind < NEAR),
             deadline=CATCHES_UP,
             interval=(0.5, 2.0),

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pgstead.clusters import way_back
+from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
@@ -86,7 +86,7 @@ def _check_way_back(session: Session, plan: Plan) -> None:
         and key in change.recorded.values
         and not (change.resource and key in change.resource.attributes)
     ]
-    if losing and _has_servers(session) and (seen := way_back.look(session.platform, losing)):
+    if losing and _has_servers(session) and (seen := fallback.look(session.platform, losing)):
         raise Refused(
             f"PostgreSQL {seen.way.old} is still kept as a way back, which needs all members and"
             " `upgrade.fallback` in the stack file",

@@ -8,9 +8,9 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from pgstead.clusters import slots
-from pgstead.clusters.etcd_stopping import stop_machine
+from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
+from pgstead.clusters.patroni import slots
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from pgstead.clusters import rebuilding_steps
 from pgstead.clusters.groups import PatroniScope, group
-from pgstead.clusters.rebuilding import Do
+from pgstead.clusters.patroni import rebuild_steps
+from pgstead.clusters.patroni.rebuild import Do
 from pgstead.errors import Refused, SpecError
 from pgstead.operations.recording import run_steps
 from pgstead.operations.session import Session, open_session
@@ -53,7 +53,7 @@ def rebuild(
         session.must_exist()
         session.must_not_rest(machine)
         scope = _scope(session, machine)
-        found = rebuilding_steps.examine(session.platform, scope, machine, named=True)
+        found = rebuild_steps.examine(session.platform, scope, machine, named=True)
         verdict, member = found.verdict, found.member.name
         if verdict.do is Do.REFUSE:
             raise Refused(
@@ -68,7 +68,7 @@ def rebuild(
             session,
             "rebuild",
             scope.address,
-            rebuilding_steps.steps(session.platform, scope, found, kept.append),
+            rebuild_steps.steps(session.platform, scope, found, kept.append),
             say=say,
             message=f"interrupted: {member} may still be copied from {found.leader}",
             hint=f"run `pgstead rebuild {file} {machine}` again to continue",

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead.certificates import read, signed_by
 from pgstead.clusters.groups import group
-from pgstead.clusters.postgres import targets
+from pgstead.clusters.postgres.provider import targets
 from pgstead.clusters.resources import passwords
 from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import MACHINE

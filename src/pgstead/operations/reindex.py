@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from pgstead.clusters import collations
 from pgstead.clusters.groups import group
-from pgstead.clusters.postgres import targets
+from pgstead.clusters.postgres import collations
+from pgstead.clusters.postgres.provider import targets
 from pgstead.operations.session import open_session
 
 

@@ -19,14 +19,15 @@ from pathlib import Path
 
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clusters import condition, patroni_view, postgres
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import as_root
+from pgstead.clusters import condition
+from pgstead.clusters.backups.timelines import choose, parse_backups, parse_timelines, shown
+from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, group, status_of
-from pgstead.clusters.lost_password import literal
-from pgstead.clusters.postgres_content import converge
-from pgstead.clusters.rebuilding_steps import wait_copied
-from pgstead.clusters.recovery import choose, parse_backups, parse_timelines, shown
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.rebuild_steps import wait_copied
+from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.postgres.content import converge
+from pgstead.clusters.postgres.lost_password import literal
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import File
@@ -38,6 +39,7 @@ from pgstead.operations.recording import run_steps
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
+from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.local.files import write_file
 from pgstead.spec.nearest import suggestion

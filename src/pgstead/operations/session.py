@@ -510,7 +510,7 @@ class Session:
 
 def _without_servers(found: Mapping[str, Observed], away: Iterable[str]) -> Mapping[str, Observed]:
     """Expect no answer from a server whose machine is known to be away."""
-    from pgstead.clusters.postgres_content import ANY, guc_key  # noqa: PLC0415 - seldom
+    from pgstead.clusters.postgres.content import ANY, guc_key  # noqa: PLC0415 - seldom
 
     silent = {guc_key(address.removeprefix("machine."), ANY) for address in away}
     return {
@@ -528,12 +528,12 @@ def in_maintenance(file: Path, host: str) -> Refused:
 
 
 def _providers(session: Session) -> Mapping[str, Provider]:
-    from pgstead.clusters.etcd import EtcdProvider  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.extensions import ExtensionsProvider  # noqa: PLC0415
+    from pgstead.clusters.etcd.users import EtcdProvider  # noqa: PLC0415 - start-up time
     from pgstead.clusters.groups import group  # noqa: PLC0415
     from pgstead.clusters.machines import MachineProvider  # noqa: PLC0415
-    from pgstead.clusters.patroni import PatroniProvider  # noqa: PLC0415
-    from pgstead.clusters.postgres import PostgresProvider  # noqa: PLC0415
+    from pgstead.clusters.patroni.config import PatroniProvider  # noqa: PLC0415
+    from pgstead.clusters.postgres.extensions import ExtensionsProvider  # noqa: PLC0415
+    from pgstead.clusters.postgres.provider import PostgresProvider  # noqa: PLC0415
 
     platform, digest = session.platform, session.materials.digest
     machines, recorded = session.machines, session.state.recorded()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from pgstead.clusters.full_wal import has_backups
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.engine.plan import MACHINE, Action, Plan
 from pgstead.errors import MissingSoftware, PgsteadError
 from pgstead.machine import binary

@@ -19,11 +19,13 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import condition, postgres, postgres_problems, versions
-from pgstead.clusters.asking import together
+from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Problem, about
-from pgstead.clusters.etcd_view import roles
+from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
+from pgstead.clusters.postgres import problems as postgres_problems
+from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.upgrades import versions
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import (
@@ -39,6 +41,7 @@ from pgstead.operations import sentinel
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, StackView, Wanted
 from pgstead.operations.switchover import view_of
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import latest, wait
 
@@ -166,9 +169,9 @@ def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
         return ("`pgstead upgrade` is at work: queries may be slow until it has made statistics",)
     if session.platform.kind == "memory" or not any(one.fallback for one in session.machines):
         return ()
-    from pgstead.clusters import way_back  # noqa: PLC0415 - only for stacks that want one
+    from pgstead.clusters.upgrades import fallback  # noqa: PLC0415 - only for stacks that want one
 
-    found = (way_back.look(session.platform, one.members) for one in groups.patroni.values())
+    found = (fallback.look(session.platform, one.members) for one in groups.patroni.values())
     return tuple(str(one) for one in found if one)
 
 

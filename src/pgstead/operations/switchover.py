@@ -1,7 +1,7 @@
 """Make a standby the new leader.
 
 Patroni normally chooses the standby itself: if one is named, the others sleep for 2 s before they
-follow it (`clusters.rolling`). So one is named only if the user asks for it, or if Patroni would
+follow it (`clusters.patroni.rolling_restart`). So one is named only if the user asks for it, or if Patroni would
 refuse otherwise.
 """
 
@@ -14,15 +14,15 @@ from pathlib import Path
 
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
-from pgstead.clusters import slots
-from pgstead.clusters.asking import first_answer
 from pgstead.clusters.groups import PatroniScope, api, group
-from pgstead.clusters.pausing import paused, wait_left
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.pooler.pause import paused, wait_left
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.membership import LoadBalancer, PatroniMember
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.stopping import Tell, nobody, stoppable
+from pgstead.parallel import first_answer
 from pgstead.waiting import wait, waiting_for
 
 DEADLINE = 60.0

@@ -8,9 +8,9 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from pgstead.clusters import patroni_steps
 from pgstead.clusters.groups import PatroniScope, group
-from pgstead.clusters.rebuilding import BY_NAME
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni.rebuild import BY_NAME
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
 from pgstead.engine.apply import Run, apply, refresh, refusal

@@ -9,12 +9,14 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
 
-from pgstead.clusters import condition, patroni_steps, upgrading, versions
-from pgstead.clusters.deciding import decided
+from pgstead.clusters import condition
+from pgstead.clusters.decisions import decided
 from pgstead.clusters.groups import Groups, group, those_made
 from pgstead.clusters.machines import MachineProvider
-from pgstead.clusters.upgrading import Do, Kind, Next, Server
-from pgstead.clusters.versions import HAPROXY, PATRONI, Program
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.upgrades import order, versions
+from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
+from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, Program
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
@@ -205,7 +207,7 @@ class _Upgrade:
         status = {
             one.machine: one for one in look(self.session, self.groups, conditions=False).members
         }
-        return upgrading.following(
+        return order.following(
             [
                 Server(
                     name,

@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from pgstead.clusters import patroni_steps, patroni_view, way_back
-from pgstead.clusters.asking import together
-from pgstead.clusters.full_wal import has_backups
-from pgstead.clusters.way_back import Following, WayBack
+from pgstead.clusters.backups.full_wal import has_backups
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.upgrades import fallback
+from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.engine.resource import Step
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
 from pgstead.operations import backup
@@ -37,6 +38,7 @@ from pgstead.operations.restore import follow
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stopping import Tell, nobody
+from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import waiting_for
 
@@ -102,7 +104,7 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
 
 def _found(session: Session, say: Callable[[str], None]) -> tuple[_Return, Following]:
     for target in backup.every_server(session):
-        if target.scope and (seen := way_back.look(session.platform, target.machines)):
+        if target.scope and (seen := fallback.look(session.platform, target.machines)):
             way = seen.way
             note = Upgrading(
                 target.scope.address, way.old, way.new, way.source, way=way, returning=True

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.clients.etcd import KeyValue
-from pgstead.clusters.settings import text_of
+from pgstead.clusters.patroni.settings import text_of
 from pgstead.errors import ClientError
 from pgstead.sentinel.observation import PATRONIS_LAG, Dcs, LeaderKey, Lease, Mode, Sync
 

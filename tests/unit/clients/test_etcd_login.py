@@ -9,7 +9,7 @@ import pytest
 
 from pgstead.clients.etcd import EtcdClient, EtcdError, Token
 from pgstead.clients.http import Answer, Https
-from pgstead.clusters.etcd_view import RootDenied, glance, look
+from pgstead.clusters.etcd.view import RootDenied, glance, look
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.membership import EtcdAccess, EtcdMember, TlsClient
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.clients.postgres import AccessLine
-from pgstead.clusters.access import Attempt, decisive
+from pgstead.clusters.postgres.hba import Attempt, decisive
 from pgstead.modules.base import Facts
 from pgstead.modules.parts.hba import hba_lines
 from pgstead.spec import parse

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from pgstead.clusters import bootstrapping
+from pgstead.clusters.patroni import bootstrap
 from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
 
@@ -25,7 +25,7 @@ def cleared(folder: Path, *files: str, age: float = 0) -> set[str]:
     for name in ("PG_VERSION", *files):
         (data / name).touch()
         os.utime(data / name, (2000 - age, 2000 - age))
-    words = ["/bin/sh", "-c", bootstrapping.CLEAR, "clear", str(data), str(settings)]
+    words = ["/bin/sh", "-c", bootstrap.CLEAR, "clear", str(data), str(settings)]
     subprocess.run(words, check=True)
     return {path.name for path in data.iterdir()}
 
@@ -58,10 +58,10 @@ class Logs:
 
 
 def test_only_a_start_that_fails_now_ends_the_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bootstrapping, "LOOKS", 0.0)
+    monkeypatch.setattr(bootstrap, "LOOKS", 0.0)
     logs = Logs()
     logs.lines = [FATAL, GIVEN_UP.format(1)]  # before the file was corrected
-    attempts = bootstrapping.Attempts(cast(Platform, logs), ["pg-1"])
+    attempts = bootstrap.Attempts(cast(Platform, logs), ["pg-1"])
     attempts.check()
     attempts.check()
     logs.lines += [FATAL, GIVEN_UP.format(9)]

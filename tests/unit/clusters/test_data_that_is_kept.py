@@ -7,10 +7,10 @@ from typing import cast
 
 import pytest
 
-from pgstead.clusters.etcd_machine import EtcdMachines
-from pgstead.clusters.etcd_membership import Seat, View
+from pgstead.clusters.etcd.member import EtcdMachines
+from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import group
-from pgstead.clusters.patroni_machine import PatroniMachines
+from pgstead.clusters.patroni.member import PatroniMachines
 from pgstead.engine.resource import Recorded
 from pgstead.errors import PlatformError
 from pgstead.machine import Directory, Machine, Software

@@ -4,8 +4,8 @@ from collections.abc import Generator, Iterator
 
 import pytest
 
-from pgstead.clusters import deciding
-from pgstead.clusters.rolling import Do, Next
+from pgstead.clusters import decisions as deciding
+from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.engine.resource import Step
 from pgstead.errors import NotReady, Refused
 

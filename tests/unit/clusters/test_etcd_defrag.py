@@ -7,8 +7,8 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from pgstead.clients.etcd import Alarm, EtcdClient
-from pgstead.clusters import etcd_defrag
-from pgstead.clusters.etcd_defrag import Do, Holder, next_member, order
+from pgstead.clusters.etcd import defrag
+from pgstead.clusters.etcd.defrag import Do, Holder, next_member, order
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.errors import NotReady
 from pgstead.membership import EtcdMember, TlsClient
@@ -93,13 +93,13 @@ def etcd(monkeypatch: pytest.MonkeyPatch) -> FakeEtcd:
     def client(_cluster: EtcdCluster, _previous: object, *, endpoints: object = ()) -> EtcdClient:
         return EtcdClient(list(endpoints), TLS)  # type: ignore[call-overload]
 
-    monkeypatch.setattr(etcd_defrag, "as_root", client)
-    monkeypatch.setattr(etcd_defrag, "observe", fake.observe)
-    monkeypatch.setattr(etcd_defrag, "compact", fake.compact)
-    monkeypatch.setattr(etcd_defrag, "defragment", fake.defragment)
-    monkeypatch.setattr(etcd_defrag, "alarms", fake.raised)
-    monkeypatch.setattr(etcd_defrag, "disarm", fake.disarm)
-    monkeypatch.setattr(etcd_defrag, "SETTLED_SECONDS", 0.4)
+    monkeypatch.setattr(defrag, "as_root", client)
+    monkeypatch.setattr(defrag, "observe", fake.observe)
+    monkeypatch.setattr(defrag, "compact", fake.compact)
+    monkeypatch.setattr(defrag, "defragment", fake.defragment)
+    monkeypatch.setattr(defrag, "alarms", fake.raised)
+    monkeypatch.setattr(defrag, "disarm", fake.disarm)
+    monkeypatch.setattr(defrag, "SETTLED_SECONDS", 0.4)
     return fake
 
 
@@ -115,7 +115,7 @@ ALL = [
 def run(steps: int | None = None) -> list[str]:
     """The titles of so many steps, done one after another."""
     titles = []
-    for at, step in enumerate(etcd_defrag.free_space(CLUSTER, lambda _key: ())):
+    for at, step in enumerate(defrag.free_space(CLUSTER, lambda _key: ())):
         if at == steps:
             break
         step.run()
@@ -152,14 +152,14 @@ def test_history_is_dropped_once_no_use_goes_down_any_more(
             seen.append(uses[min(len(seen), len(uses) - 1)])
         return tuple(replace(one, used=seen[-1] if seen else 100) for one in THREE)
 
-    monkeypatch.setattr(etcd_defrag, "observe", observe)
-    monkeypatch.setattr(etcd_defrag, "SETTLED_SECONDS", 5.0)
-    next(etcd_defrag.free_space(CLUSTER, lambda _key: ())).run()
+    monkeypatch.setattr(defrag, "observe", observe)
+    monkeypatch.setattr(defrag, "SETTLED_SECONDS", 5.0)
+    next(defrag.free_space(CLUSTER, lambda _key: ())).run()
     assert len(seen) == looks
 
 
 def test_a_member_that_goes_away_meanwhile_stops_it(etcd: FakeEtcd) -> None:
-    steps = etcd_defrag.free_space(CLUSTER, lambda _key: ())
+    steps = defrag.free_space(CLUSTER, lambda _key: ())
     next(steps).run()
     first = next(steps)
     etcd.away.add("etcd-3")
@@ -170,7 +170,7 @@ def test_a_member_that_goes_away_meanwhile_stops_it(etcd: FakeEtcd) -> None:
 
 def test_a_member_that_is_away_is_waited_for_before_anything(etcd: FakeEtcd) -> None:
     etcd.away.add("etcd-2")
-    first = next(etcd_defrag.free_space(CLUSTER, lambda _key: ()))
+    first = next(defrag.free_space(CLUSTER, lambda _key: ()))
     assert first.title == "wait for etcd cluster main: not healthy: etcd-2"
     etcd.away.clear()
     first.run()

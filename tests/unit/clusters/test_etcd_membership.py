@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.clusters import etcd_membership as membership
-from pgstead.clusters.etcd_membership import Do, Next, Seat, View, quorum
+from pgstead.clusters.etcd import membership
+from pgstead.clusters.etcd.membership import Do, Next, Seat, View, quorum
 
 ME = "https://me:2380"
 

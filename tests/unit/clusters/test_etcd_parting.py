@@ -7,9 +7,10 @@ from typing import cast
 
 import pytest
 
-from pgstead.clusters import etcd_machine, recorded_members
-from pgstead.clusters.etcd_machine import EtcdMachines
-from pgstead.clusters.etcd_membership import Seat, View
+from pgstead.clusters import recorded_members
+from pgstead.clusters.etcd import member as etcd_member
+from pgstead.clusters.etcd.member import EtcdMachines
+from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.engine.resource import Recorded
 from pgstead.errors import Refused
@@ -56,7 +57,7 @@ def titles(
         assert "etcd-2" not in others.members, "it may be gone already"
         return View(seen)
 
-    monkeypatch.setattr(etcd_machine, "look", look)
+    monkeypatch.setattr(etcd_member, "look", look)
     platform = cast("Platform", FakePlatform(data))
     known = EtcdMachines(platform, group(machines), {}, lambda _: ())
     recorded = Recorded("machine.etcd-2", "machine", {}, place=place)

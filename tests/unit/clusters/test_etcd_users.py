@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.clusters import etcd
+from pgstead.clusters.etcd import users as etcd_users
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.membership import (
     OPERATOR,
@@ -75,10 +75,10 @@ def converge(world: FakeEtcd, access: EtcdAccess, monkeypatch: pytest.MonkeyPatc
         world.password = world.passwords.get(name)
         return world
 
-    monkeypatch.setattr(etcd, "as_root", as_root)
+    monkeypatch.setattr(etcd_users, "as_root", as_root)
     monkeypatch.setattr(EtcdCluster, "client", lambda _self: world)
     world.calls = []
-    etcd.converge(cluster(access), access, lambda _: ())
+    etcd_users.converge(cluster(access), access, lambda _: ())
     return world.calls
 
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field, replace
 from typing import cast
 
-from pgstead.clusters.patroni_steps import flush
+from pgstead.clusters.patroni.steps import flush
 from pgstead.machine import path
 from pgstead.membership import PatroniMember, PostgresAccess, Role, TlsClient
 from pgstead.platforms.base import Platform

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.clusters import etcd_view
-from pgstead.clusters.etcd_membership import Seat, View
+from pgstead.clusters.etcd import view as etcd_view
+from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.health import of_groups
 from pgstead.membership import EtcdMember, TlsClient

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from pgstead.clients.postgres import Configuration, Line, Parameter
-from pgstead.clusters import in_effect
-from pgstead.clusters import postgres_content as content
+from pgstead.clusters.postgres import content
+from pgstead.clusters.postgres import parameters as in_effect
 
 MEMORY = Parameter("4096", "4MB", "integer", "kB")
 BLOCKS = Parameter("32768", "256MB", "integer", "8kB")

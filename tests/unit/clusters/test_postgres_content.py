@@ -9,7 +9,7 @@ import pytest
 
 from pgstead.clients import scram
 from pgstead.clients.postgres import DatabaseSeen, RoleSeen
-from pgstead.clusters import postgres_content as content
+from pgstead.clusters.postgres import content
 from pgstead.membership import Database, PostgresAccess, Role
 
 ACCESS = PostgresAccess(

@@ -9,16 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.clusters import rebuilding_steps
-from pgstead.clusters.rebuilding import (
-    Do,
-    Standby,
-    Timelines,
-    damage_in,
-    decide,
-    holds_more,
-)
-from pgstead.clusters.rebuilding_steps import Data
+from pgstead.clusters.patroni import rebuild_steps
+from pgstead.clusters.patroni.rebuild import Do, Standby, Timelines, damage_in, decide, holds_more
+from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.errors import PlatformError
 from pgstead.platforms.base import KEPT
 from pgstead.reach.base import Finished
@@ -198,5 +191,5 @@ def test_a_server_that_runs_keeps_its_folder(data: Data) -> None:
 
 def test_a_timelines_history() -> None:
     history = "1\t0/3000060\tno recovery target specified\n\n2\t1/A0\tbefore\n"
-    left = dict(rebuilding_steps._left(history))
+    left = dict(rebuild_steps._left(history))
     assert left == {1: 0x3000060, 2: 2**32 + 0xA0}

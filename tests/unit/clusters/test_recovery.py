@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pgstead.clusters.recovery import (
+from pgstead.clusters.backups.timelines import (
     Archived,
     Hole,
     TakenBackup,

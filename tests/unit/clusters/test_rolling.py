@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.clusters import rolling
-from pgstead.clusters.rolling import Do, Next, Node, View
+from pgstead.clusters.patroni import rolling_restart
+from pgstead.clusters.patroni.rolling_restart import Do, Next, Node, View
 
 
 def standby(name: str, **changes: Any) -> Node:
@@ -26,7 +26,7 @@ def view(*nodes: Node, **changes: Any) -> View:
 
 class TestRoll:
     def test_nothing_pending(self) -> None:
-        assert rolling.roll(view(LEADER, standby("b"))).do is Do.DONE
+        assert rolling_restart.roll(view(LEADER, standby("b"))).do is Do.DONE
 
     def test_standbys_first_the_asynchronous_before_all(self) -> None:
         nodes = (
@@ -34,58 +34,62 @@ class TestRoll:
             standby("b", pending=True),
             standby("c", pending=True, synchronous=False),
         )
-        assert rolling.roll(view(*nodes)) == Next(Do.RESTART, "", "c")
+        assert rolling_restart.roll(view(*nodes)) == Next(Do.RESTART, "", "c")
 
     def test_leader_last_by_switchover(self) -> None:
         nodes = replace(LEADER, pending=True), standby("b"), standby("c")
-        assert rolling.roll(view(*nodes)) == Next(Do.SWITCHOVER, "", "a", "")
+        assert rolling_restart.roll(view(*nodes)) == Next(Do.SWITCHOVER, "", "a", "")
 
     def test_lowered_on_the_primary_first(self) -> None:
         nodes = replace(LEADER, pending=True, lowering=True), standby("b", pending=True)
-        following = rolling.roll(view(*nodes))
+        following = rolling_restart.roll(view(*nodes))
         assert (following.do, following.member) == (Do.RESTART, "a")
 
     def test_a_single_server_restarts_in_place(self) -> None:
-        assert rolling.roll(view(replace(LEADER, pending=True))).do is Do.RESTART
+        assert rolling_restart.roll(view(replace(LEADER, pending=True))).do is Do.RESTART
 
     def test_waits_while_another_is_down(self) -> None:
         nodes = LEADER, standby("b", pending=True), standby("c", serving=False)
-        following = rolling.roll(view(*nodes))
+        following = rolling_restart.roll(view(*nodes))
         assert (following.do, following.reason) == (Do.WAIT, "not serving: c")
 
     def test_restarts_the_one_that_is_down_for_it(self) -> None:
         nodes = LEADER, standby("b"), standby("c", serving=False, pending=True)
-        assert rolling.roll(view(*nodes)) == Next(Do.RESTART, "", "c")
+        assert rolling_restart.roll(view(*nodes)) == Next(Do.RESTART, "", "c")
 
     def test_never_while_paused(self) -> None:
-        assert rolling.roll(view(LEADER, standby("b", pending=True), paused=True)).do is Do.REFUSE
+        assert (
+            rolling_restart.roll(view(LEADER, standby("b", pending=True), paused=True)).do
+            is Do.REFUSE
+        )
 
 
 class TestDisturb:
     def test_leader_hands_over_before(self) -> None:
         seen = view(LEADER, standby("b", synchronous=False), standby("c"))
-        assert rolling.disturb(seen, "a") == Next(Do.SWITCHOVER, "", "a", "")
+        assert rolling_restart.disturb(seen, "a") == Next(Do.SWITCHOVER, "", "a", "")
 
     def test_leader_whose_patroni_alone_is_started_anew_goes_on_leading(self) -> None:
         nodes = LEADER, standby("b"), standby("c")
-        assert rolling.disturb(view(*nodes), "a", keeps_leading=True) == Next(Do.GO)
+        assert rolling_restart.disturb(view(*nodes), "a", keeps_leading=True) == Next(Do.GO)
         down = LEADER, standby("b"), standby("c", serving=False)
-        assert rolling.disturb(view(*down), "a", keeps_leading=True).do is Do.WAIT
+        assert rolling_restart.disturb(view(*down), "a", keeps_leading=True).do is Do.WAIT
 
     def test_not_to_one_that_may_not_lead(self) -> None:
         seen = view(LEADER, standby("b", eligible=False))
-        assert rolling.disturb(seen, "a").do is Do.WAIT
+        assert rolling_restart.disturb(seen, "a").do is Do.WAIT
 
     def test_down_already(self) -> None:
-        assert rolling.disturb(view(LEADER, standby("b", serving=False)), "b").do is Do.GO
-        assert rolling.disturb(None, "b").do is Do.GO
+        assert rolling_restart.disturb(view(LEADER, standby("b", serving=False)), "b").do is Do.GO
+        assert rolling_restart.disturb(None, "b").do is Do.GO
 
     def test_alone(self) -> None:
-        assert rolling.disturb(view(LEADER), "a").do is Do.GO
+        assert rolling_restart.disturb(view(LEADER), "a").do is Do.GO
 
     def test_waits_for_the_others(self) -> None:
         assert (
-            rolling.disturb(view(replace(LEADER, serving=False), standby("b")), "b").do is Do.WAIT
+            rolling_restart.disturb(view(replace(LEADER, serving=False), standby("b")), "b").do
+            is Do.WAIT
         )
 
 
@@ -102,13 +106,13 @@ class TestDisturb:
 def test_one_is_named_only_where_not_all_who_could_win_are_as_good(
     others: tuple[Node, ...], chosen: str
 ) -> None:
-    following = rolling.disturb(view(LEADER, *others), "a")
+    following = rolling_restart.disturb(view(LEADER, *others), "a")
     assert following == Next(Do.SWITCHOVER, "", "a", chosen)
 
 
 def test_the_role_is_not_left_to_one_that_goes_too() -> None:
     seen = view(LEADER, *map(standby, "bcd"), expected=frozenset("cd"))
-    assert rolling.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
+    assert rolling_restart.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
 
 
 class TestRest:
@@ -116,53 +120,53 @@ class TestRest:
 
     def test_a_standby_while_another_one_stays(self) -> None:
         nodes = LEADER, standby("b"), standby("c")
-        assert rolling.rest(view(*nodes), "b").do is Do.GO
+        assert rolling_restart.rest(view(*nodes), "b").do is Do.GO
 
     def test_a_leader_hands_over_first(self) -> None:
         nodes = LEADER, standby("b"), standby("c")
-        assert rolling.rest(view(*nodes), "a") == Next(Do.SWITCHOVER, "", "a", "")
+        assert rolling_restart.rest(view(*nodes), "a") == Next(Do.SWITCHOVER, "", "a", "")
 
     def test_never_the_last_synchronous_standby(self) -> None:
         nodes = LEADER, standby("b")
-        assert rolling.rest(view(*nodes), "b").do is Do.REFUSE
-        assert rolling.rest(view(*nodes), "a").do is Do.REFUSE
-        assert rolling.rest(view(*nodes, synchronous=False), "b").do is Do.GO
+        assert rolling_restart.rest(view(*nodes), "b").do is Do.REFUSE
+        assert rolling_restart.rest(view(*nodes), "a").do is Do.REFUSE
+        assert rolling_restart.rest(view(*nodes, synchronous=False), "b").do is Do.GO
 
     def test_never_the_only_member(self) -> None:
-        assert rolling.rest(view(LEADER), "a").do is Do.REFUSE
+        assert rolling_restart.rest(view(LEADER), "a").do is Do.REFUSE
 
     def test_waits_for_the_others(self) -> None:
         nodes = LEADER, standby("b"), standby("c", serving=False)
-        assert rolling.rest(view(*nodes), "b").do is Do.WAIT
+        assert rolling_restart.rest(view(*nodes), "b").do is Do.WAIT
 
     def test_what_is_stopped_already_may_stay_so(self) -> None:
         nodes = LEADER, standby("b", serving=False)
-        assert rolling.rest(view(*nodes), "b").do is Do.GO
-        assert rolling.rest(None, "b").do is Do.GO
+        assert rolling_restart.rest(view(*nodes), "b").do is Do.GO
+        assert rolling_restart.rest(None, "b").do is Do.GO
 
 
 class TestRemove:
     def test_standby_of_three(self) -> None:
-        assert rolling.remove(view(LEADER, standby("b"), standby("c")), "c").do is Do.GO
+        assert rolling_restart.remove(view(LEADER, standby("b"), standby("c")), "c").do is Do.GO
 
     def test_leader_hands_over_to_one_that_stays(self) -> None:
         nodes = LEADER, standby("b"), standby("c"), standby("d")
         seen = replace(view(*nodes), expected=frozenset({"c", "d"}))
-        assert rolling.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
+        assert rolling_restart.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
 
     def test_last_synchronous_standby_stays(self) -> None:
-        assert rolling.remove(view(LEADER, standby("b")), "b").do is Do.REFUSE
-        assert rolling.remove(view(LEADER, standby("b")), "a").do is Do.REFUSE
+        assert rolling_restart.remove(view(LEADER, standby("b")), "b").do is Do.REFUSE
+        assert rolling_restart.remove(view(LEADER, standby("b")), "a").do is Do.REFUSE
 
     def test_but_goes_where_commits_need_none(self) -> None:
-        assert rolling.remove(view(LEADER, standby("b"), strict=False), "b").do is Do.GO
+        assert rolling_restart.remove(view(LEADER, standby("b"), strict=False), "b").do is Do.GO
 
     def test_waits_for_another_standby(self) -> None:
         seen = view(LEADER, standby("b"), standby("c", serving=False))
-        assert rolling.remove(seen, "b").do is Do.WAIT
+        assert rolling_restart.remove(seen, "b").do is Do.WAIT
 
     def test_gone_already(self) -> None:
-        assert rolling.remove(view(LEADER, standby("b")), "x").do is Do.GO
+        assert rolling_restart.remove(view(LEADER, standby("b")), "x").do is Do.GO
 
 
 @dataclass
@@ -214,7 +218,7 @@ def test_rolling_disturbs_one_at_a_time_and_ends(*, pending: list[bool], lowerin
     }
     world = World(nodes)
     for _ in range(3 * len(nodes) + 1):
-        following = rolling.roll(world.view())
+        following = rolling_restart.roll(world.view())
         if following.do is Do.DONE:
             break
         assert following.do in (Do.RESTART, Do.SWITCHOVER), following.reason
@@ -238,7 +242,10 @@ def views(draw: st.DrawFn) -> View:
 @given(views(), st.integers(0, 4))
 def test_no_decision_ever_takes_a_second_member_or_the_last_standby(seen: View, which: int) -> None:
     name = f"n{which % len(seen.nodes)}"
-    for following, member in ((rolling.roll(seen), None), (rolling.disturb(seen, name), name)):
+    for following, member in (
+        (rolling_restart.roll(seen), None),
+        (rolling_restart.disturb(seen, name), name),
+    ):
         moved = member if following.do is Do.GO else following.member
         node = seen.node(moved or "")
         if following.do in (Do.GO, Do.RESTART, Do.SWITCHOVER) and node and node.serving:
@@ -252,7 +259,7 @@ def test_no_decision_ever_takes_a_second_member_or_the_last_standby(seen: View, 
             assert all(n.serving for n in chosen)
             assert following.candidate or not any(n.pending for n in could)
     gone = seen.node(name)
-    if rolling.remove(seen, name).do is Do.GO and gone and seen.strict:
+    if rolling_restart.remove(seen, name).do is Do.GO and gone and seen.strict:
         left = [n for n in seen.nodes if n.name != name and n.serving and not n.leader]
         assert left
         assert not gone.leader
@@ -263,22 +270,22 @@ class TestDoesNotComeBack:
 
     def test_it_ends_the_change_before_anybody_else_is_disturbed(self) -> None:
         seen = view(replace(LEADER, pending=True), standby("b", pending=True), self.DOWN)
-        assert rolling.roll(seen, {"c"}) == Next(Do.UNDO, "it does not start", "c")
+        assert rolling_restart.roll(seen, {"c"}) == Next(Do.UNDO, "it does not start", "c")
 
     def test_after_an_interruption_it_is_started_once_more(self) -> None:
         """The stack file may have been corrected meanwhile."""
         seen = view(LEADER, standby("b", pending=True), self.DOWN, changing=True)
-        assert rolling.roll(seen) == Next(Do.RESTART, "it does not run", "c")
+        assert rolling_restart.roll(seen) == Next(Do.RESTART, "it does not run", "c")
 
     def test_one_that_has_gone_silent_is_waited_for(self) -> None:
         seen = view(LEADER, standby("b"), expected=frozenset("abc"))
-        assert rolling.roll(seen).do is Do.DONE
-        assert rolling.roll(seen, {"c"}) == Next(Do.WAIT, "not serving: c")
+        assert rolling_restart.roll(seen).do is Do.DONE
+        assert rolling_restart.roll(seen, {"c"}) == Next(Do.WAIT, "not serving: c")
 
     def test_where_nothing_was_changed_it_is_not_the_settings(self) -> None:
-        assert rolling.roll(view(LEADER, standby("b"), self.DOWN)).do is Do.DONE
+        assert rolling_restart.roll(view(LEADER, standby("b"), self.DOWN)).do is Do.DONE
         pending = view(LEADER, standby("b", pending=True), self.DOWN)
-        assert rolling.roll(pending) == Next(Do.WAIT, "not serving: c")
+        assert rolling_restart.roll(pending) == Next(Do.WAIT, "not serving: c")
 
 
 @dataclass
@@ -322,10 +329,10 @@ class Changing:
             self.value, self.former = "new", "old"
             yield
         tried: list[str] = []
-        while (following := rolling.roll(self.view(), tried)).do is not Do.DONE:
+        while (following := rolling_restart.roll(self.view(), tried)).do is not Do.DONE:
             assert following.do in (Do.RESTART, Do.SWITCHOVER, Do.UNDO), following
             if not all(self.runs.values()):
-                assert rolling.roll(self.view(trying=True), tried).do is Do.WAIT
+                assert rolling_restart.roll(self.view(trying=True), tried).do is Do.WAIT
             if following.do is Do.UNDO:
                 self.value, self.former = "old", None
                 yield

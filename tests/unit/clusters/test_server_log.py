@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.clusters import server_log
+from pgstead.clusters.postgres import server_log
 
 STAMP = "2026-03-04 05:06:07.089 UTC [17]"
 

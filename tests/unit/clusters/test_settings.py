@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.clusters import settings
+from pgstead.clusters.patroni import settings
 from pgstead.machine import OnChange
 
 NOW: dict[str, Any] = {

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from pgstead.clients.postgres import LogicalSlot
-from pgstead.clusters import settings, slots
+from pgstead.clusters.patroni import settings, slots
 from pgstead.membership import PostgresAccess, Slot
 
 CDC = LogicalSlot("cdc", "shop", active=True, retained=0)

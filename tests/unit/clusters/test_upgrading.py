@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from pgstead.clusters.upgrading import Do, Kind, Next, Server, following
+from pgstead.clusters.upgrades.order import Do, Kind, Next, Server, following
 
 
 def server(machine: str, kind: Kind = Kind.POSTGRESQL, *, leader: bool = False) -> Server:

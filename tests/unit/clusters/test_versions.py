@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.clusters.versions import Program, is_newer, sentences
+from pgstead.clusters.upgrades.versions import Program, is_newer, sentences
 from pgstead.platforms.guests.packages import PackageVersions, parse
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
+from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.condition import Problem
-from pgstead.clusters.recovery import Hole, TakenBackup
 from pgstead.console import view
 from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job

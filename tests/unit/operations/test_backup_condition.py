@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from pgstead.clusters.recovery import TakenBackup
+from pgstead.clusters.backups.timelines import TakenBackup
 from pgstead.operations import backup
 from pgstead.operations.backup import Backups, Verified, _wrong
 from pgstead.spec.backup import Backup

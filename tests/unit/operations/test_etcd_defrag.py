@@ -10,7 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from pgstead.cli.app import app
-from pgstead.clusters.etcd_defrag import Holder
+from pgstead.clusters.etcd.defrag import Holder
 from pgstead.engine.resource import Step
 from pgstead.errors import NotReady, SpecError, StateError
 from pgstead.operations import etcd_defrag

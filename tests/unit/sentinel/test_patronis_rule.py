@@ -196,7 +196,7 @@ def test_where_nobody_confirms_nobody_takes_over_although_there_is_no_limit(mode
 
 
 def test_before_the_leader_noted_anything_the_limit_is_all_there_is() -> None:
-    """So it is lifted only once commits wait for a standby (`clusters.settings.phases`)."""
+    """So it is lifted only once commits wait for a standby (`clusters.patroni.settings.phases`)."""
     new = {**LED, "voters": [], "synced": "", "told": 5000}
     assert elected({**new, "most_lag": 5}) == set()
     assert elected({**new, "most_lag": NO_LAG_LIMIT, "mode": Mode.SYNCHRONOUS}) == {"b", "c"}

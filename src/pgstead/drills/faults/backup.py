@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass, replace
 
-from pgstead.clusters.full_wal import has_backups
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.striking import Struck, ending, strike
 from pgstead.errors import NotReady

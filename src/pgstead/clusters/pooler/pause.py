@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from pgstead.clients import pgbouncer
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.postgres import Login
-from pgstead.clusters.asking import together
 from pgstead.clusters.groups import PatroniScope
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import POOLER, LoadBalancer
+from pgstead.parallel import together
 from pgstead.waiting import wait
 
 DRAIN_SECONDS = 2.0

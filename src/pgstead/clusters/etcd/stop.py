@@ -14,7 +14,7 @@ import signal
 from contextlib import suppress
 from dataclasses import replace
 
-from pgstead.clusters.etcd_view import look
+from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.engine.resource import EVERY_SERVICE, Step
 from pgstead.errors import ClientError, PlatformError

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from pgstead.clusters.rolling import PAUSED
+from pgstead.clusters.patroni.rolling_restart import PAUSED
 
 BY_NAME = "pgstead rebuild"
 """The command for a standby that `up` leaves to the user."""

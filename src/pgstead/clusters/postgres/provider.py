@@ -20,21 +20,15 @@ from pgstead.clients.postgres import (
     connect_with_any,
     prepare,
 )
-from pgstead.clusters import (
-    in_effect,
-    lost_password,
-    patroni_steps,
-    patroni_view,
-    pooler,
-    server_log,
-    settings,
-    slots,
-)
-from pgstead.clusters import postgres_content as content
-from pgstead.clusters.asking import together
-from pgstead.clusters.bootstrapping import Attempts
-from pgstead.clusters.etcd_view import Previous
+from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups, PatroniScope, api, those_made
+from pgstead.clusters.patroni import settings, slots
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.bootstrap import Attempts
+from pgstead.clusters.pooler import auth as pooler_auth
+from pgstead.clusters.postgres import content, lost_password, server_log
+from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Observed,
@@ -49,6 +43,7 @@ from pgstead.engine.resource import (
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange, of_version
 from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
+from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.waiting import latest, wait
 
@@ -238,7 +233,9 @@ class PostgresProvider(ClusterProvider):
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)
                 if machine == primary and target.access.pooled:
-                    held[content.POOLED] = self._pooled(target, machine, pooler.databases(server))
+                    held[content.POOLED] = self._pooled(
+                        target, machine, pooler_auth.databases(server)
+                    )
         except ClientError as error:
             return error
         return Looked(held, configuration, notes)
@@ -248,7 +245,7 @@ class PostgresProvider(ClusterProvider):
         lacking: list[str] = []
         for name in databases:
             with connected(target, machine, self.previous, database=name) as server:
-                if not pooler.is_ready(server):
+                if not pooler_auth.is_ready(server):
                     lacking.append(name)
         return f"missing or changed in {', '.join(lacking)}" if lacking else content.READY
 
@@ -324,13 +321,17 @@ class PostgresProvider(ClusterProvider):
                 if slot.drop and target.scope is None:
                     server.drop_slot(slot.name)
             content.converge(server, target.access)
-            pooled = (pooler.TEMPLATE, *pooler.databases(server)) if target.access.pooled else ()
+            pooled = (
+                (pooler_auth.TEMPLATE, *pooler_auth.databases(server))
+                if target.access.pooled
+                else ()
+            )
         for name in pooled:
             here = connected(target, primary, self.previous, CHANGE_SECONDS, database=name)
             with here as server:
                 if alone:
                     server.commit_locally()
-                pooler.make_ready(server)
+                pooler_auth.make_ready(server)
 
     def _reset(self, machine: str) -> None:
         target = next(t for t in self.targets.values() if machine in t.servers)

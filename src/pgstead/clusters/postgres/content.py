@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import partial
 
 from pgstead.clients.postgres import Configuration, PostgresClient, RoleSeen, matching
-from pgstead.clusters import in_effect
+from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.engine.resource import Attribute, Value
 from pgstead.machine import OnChange
 from pgstead.membership import Database, PostgresAccess, Role

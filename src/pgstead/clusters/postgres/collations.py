@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters.etcd_view import Previous
-from pgstead.clusters.postgres import Target, changing, connected, find_primary
+from pgstead.clusters.etcd.view import Previous
+from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary
 
 FIRST = 150_000
 """The first version that knows which version of the rules a database was made with."""

@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from pgstead.clusters import server_log
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import Previous, as_root
+from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError
 from pgstead.machine import File, Machine, of_version, path
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 
 BOOTSTRAP = "/bootstrap.yml"

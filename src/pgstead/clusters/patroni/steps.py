@@ -9,16 +9,18 @@ from functools import partial
 from typing import Any
 
 from pgstead.clients.patroni import NodeStatus, PatroniClient
-from pgstead.clusters import patroni_view, rolling, server_log, settings, slots
-from pgstead.clusters.asking import together
-from pgstead.clusters.bootstrapping import Attempts
-from pgstead.clusters.deciding import decided, wait_until_decided
+from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
-from pgstead.clusters.pausing import paused
+from pgstead.clusters.patroni import rolling_restart, settings, slots
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.bootstrap import Attempts
+from pgstead.clusters.pooler.pause import paused
+from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path
 from pgstead.membership import PatroniMember
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
@@ -43,21 +45,21 @@ parameter of its primary starts with the old value, and needs another restart.""
 HINT = "see `pgstead status` and the members' logs; run the command again to continue"
 
 
-def ready(scope: PatroniScope) -> rolling.Next:
+def ready(scope: PatroniScope) -> rolling_restart.Next:
     """Whether every member serves and, where commits wait for a standby, one is named.
 
     While a cluster is bootstrapped any standby may acknowledge, even a base backup.
     """
     view = patroni_view.look(scope)
     if view is None:
-        return rolling.Next(rolling.Do.WAIT, "no member answers")
+        return rolling_restart.Next(rolling_restart.Do.WAIT, "no member answers")
     trouble = view.trouble()
     if trouble:
-        return rolling.Next(rolling.Do.WAIT, trouble)
+        return rolling_restart.Next(rolling_restart.Do.WAIT, trouble)
     named = any(node.synchronous and node.serving for node in view.nodes)
     if view.synchronous and len(view.expected) > 1 and not named:
-        return rolling.Next(rolling.Do.WAIT, "no synchronous standby is named yet")
-    return rolling.Next(rolling.Do.DONE)
+        return rolling_restart.Next(rolling_restart.Do.WAIT, "no synchronous standby is named yet")
+    return rolling_restart.Next(rolling_restart.Do.DONE)
 
 
 def wait_ready(
@@ -72,9 +74,9 @@ def wait_ready(
     Raises `NotReady` at once where PostgreSQL does not start with its settings.
     """
 
-    def decide() -> rolling.Next:
+    def decide() -> rolling_restart.Next:
         following = ready(scope)
-        if following.do is rolling.Do.WAIT:
+        if following.do is rolling_restart.Do.WAIT:
             attempts.check()
         return following
 
@@ -133,12 +135,14 @@ def wait_serving(
 ) -> None:
     """Return once that member leads or streams; for `words` see `deciding.wait_until_decided`."""
 
-    def decide() -> rolling.Next:
+    def decide() -> rolling_restart.Next:
         view = patroni_view.look(scope)
         node = view.node(name) if view else None
         if node and node.serving:
-            return rolling.Next(rolling.Do.DONE)
-        return rolling.Next(rolling.Do.WAIT, "it does not stream yet" if view else "no answer")
+            return rolling_restart.Next(rolling_restart.Do.DONE)
+        return rolling_restart.Next(
+            rolling_restart.Do.WAIT, "it does not stream yet" if view else "no answer"
+        )
 
     what = f"{name} of Patroni cluster {scope.name}"
     wait_until_decided(decide, what=what, deadline=deadline, words=words)
@@ -231,12 +235,14 @@ def _api(scope: PatroniScope, name: str) -> PatroniClient:
 def _wait_back(scope: PatroniScope, name: str) -> None:
     """Return once a restarted member serves, or has failed to start."""
 
-    def decide() -> rolling.Next:
+    def decide() -> rolling_restart.Next:
         view = patroni_view.look(scope)
         node = view.node(name) if view else None
         if node and (node.serving or node.failed):
-            return rolling.Next(rolling.Do.DONE)
-        return rolling.Next(rolling.Do.WAIT, "it does not stream yet" if view else "no answer")
+            return rolling_restart.Next(rolling_restart.Do.DONE)
+        return rolling_restart.Next(
+            rolling_restart.Do.WAIT, "it does not stream yet" if view else "no answer"
+        )
 
     wait_until_decided(
         decide, what=f"{name} of Patroni cluster {scope.name}", deadline=BOOTSTRAP_SECONDS
@@ -255,9 +261,9 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
     while True:
         decide = partial(_roll, scope, joining, done)
         following = yield from decided(decide, what=what, hint=HINT)
-        if following.do is rolling.Do.DONE:
+        if following.do is rolling_restart.Do.DONE:
             return
-        if following.do is rolling.Do.UNDO:
+        if following.do is rolling_restart.Do.UNDO:
             yield from _undo(platform, scope, following.member)
         done[following.member] = done.get(following.member, 0) + 1
         if done[following.member] > ATTEMPTS:
@@ -268,12 +274,14 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
         yield _step(scope, following)
 
 
-def _roll(scope: PatroniScope, joining: frozenset[str], tried: Collection[str]) -> rolling.Next:
+def _roll(
+    scope: PatroniScope, joining: frozenset[str], tried: Collection[str]
+) -> rolling_restart.Next:
     view = patroni_view.look(scope)
     if view is None:
-        return rolling.Next(rolling.Do.WAIT, "no member answers")
+        return rolling_restart.Next(rolling_restart.Do.WAIT, "no member answers")
     absent = joining - {node.name for node in view.nodes if node.serving}
-    return rolling.roll(replace(view, expected=view.expected - absent), tried)
+    return rolling_restart.roll(replace(view, expected=view.expected - absent), tried)
 
 
 def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
@@ -302,8 +310,8 @@ def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
     )
 
 
-def _step(scope: PatroniScope, following: rolling.Next) -> Step:
-    if following.do is rolling.Do.SWITCHOVER:
+def _step(scope: PatroniScope, following: rolling_restart.Next) -> Step:
+    if following.do is rolling_restart.Do.SWITCHOVER:
         return Step(
             f"switch over from {following.member} to {following.candidate or 'another member'}",
             partial(switch_over, scope, following.member, following.candidate),
@@ -318,8 +326,8 @@ def _step(scope: PatroniScope, following: rolling.Next) -> Step:
 def make_way(scope: PatroniScope, name: str, *, keeps_leading: bool = False) -> Steps:
     """Steps until that member may be stopped for a moment; see `rolling.disturb`."""
 
-    def decide() -> rolling.Next:
-        return rolling.disturb(patroni_view.look(scope), name, keeps_leading=keeps_leading)
+    def decide() -> rolling_restart.Next:
+        return rolling_restart.disturb(patroni_view.look(scope), name, keeps_leading=keeps_leading)
 
     yield from _until_go(scope, f"stopping {name}", decide)
 
@@ -327,7 +335,7 @@ def make_way(scope: PatroniScope, name: str, *, keeps_leading: bool = False) -> 
 def make_rest(scope: PatroniScope, name: str) -> Steps:
     """Steps until that member may be stopped for as long as it takes; see `rolling.rest`."""
     yield from _until_go(
-        scope, f"stopping {name}", lambda: rolling.rest(patroni_view.look(scope), name)
+        scope, f"stopping {name}", lambda: rolling_restart.rest(patroni_view.look(scope), name)
     )
 
 
@@ -338,15 +346,17 @@ def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
     yield from _until_go(
         everyone,
         f"removing {leaving.name}",
-        lambda: rolling.remove(patroni_view.look(everyone, expected=expected), leaving.name),
+        lambda: rolling_restart.remove(
+            patroni_view.look(everyone, expected=expected), leaving.name
+        ),
     )
 
 
-def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling.Next]) -> Steps:
+def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling_restart.Next]) -> Steps:
     yield from slots.keep(scope)
     while True:
         following = yield from decided(decide, what=what, hint=HINT)
-        if following.do is rolling.Do.GO:
+        if following.do is rolling_restart.Do.GO:
             return
         yield _step(scope, following)
 

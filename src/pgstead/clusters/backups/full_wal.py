@@ -10,14 +10,15 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.clients.patroni import NodeStatus
-from pgstead.clusters import condition, patroni_steps
-from pgstead.clusters.asking import together
+from pgstead.clusters import condition
 from pgstead.clusters.groups import PatroniScope
-from pgstead.clusters.rebuilding_steps import serves_well
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni.rebuild_steps import serves_well
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.modules.parts.pgbackrest import SCRIPT, SERVICE
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 
 LONGEST = 24 * 3600.0

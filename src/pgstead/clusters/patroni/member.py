@@ -8,11 +8,14 @@ from datetime import datetime
 from functools import partial
 
 from pgstead.clients.postgres import Login, connect
-from pgstead.clusters import condition, lost_password, patroni_steps, patroni_view
-from pgstead.clusters.etcd_view import Previous, as_root
+from pgstead.clusters import condition
+from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope, api
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL
+from pgstead.clusters.postgres import lost_password
 from pgstead.clusters.recorded_members import RecordedMember
-from pgstead.clusters.settings import NO_SLOTS_TTL, SLOTS_TTL
 from pgstead.engine.lost import has_served
 from pgstead.engine.resource import Recorded, Resource, Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError, Refused

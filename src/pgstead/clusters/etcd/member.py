@@ -7,12 +7,12 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.clients.etcd import EtcdError
-from pgstead.clusters import etcd_membership as membership
 from pgstead.clusters import recorded_members
-from pgstead.clusters.deciding import decided, wait_until_decided
-from pgstead.clusters.etcd_membership import Do, Next, View
-from pgstead.clusters.etcd_stopping import guarded
-from pgstead.clusters.etcd_view import Previous, as_root, glance, look, peer_url
+from pgstead.clusters.decisions import decided, wait_until_decided
+from pgstead.clusters.etcd import membership
+from pgstead.clusters.etcd.membership import Do, Next, View
+from pgstead.clusters.etcd.stop import guarded
+from pgstead.clusters.etcd.view import Previous, as_root, glance, look, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.engine.lost import has_served

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from functools import partial
 
 from pgstead.clients import scram
-from pgstead.clusters.asking import together
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import File, Machine, directory_of, of_version, path
 from pgstead.membership import Role
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.render import render
 
@@ -94,7 +94,7 @@ def let_patroni_in(platform: Platform, machine: Machine, role: Role) -> None:
 def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     """Run `sql` as the owner of the data until the server answers "done"; gives what went wrong."""
     text = render(
-        "pgstead.clusters",
+        "pgstead.clusters.postgres",
         "regain.j2",
         word=shlex.quote,
         name=role.name,

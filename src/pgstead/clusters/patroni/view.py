@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus
-from pgstead.clusters import settings
-from pgstead.clusters.asking import first_answer, together
 from pgstead.clusters.groups import PatroniScope, api
-from pgstead.clusters.rolling import Node, View
+from pgstead.clusters.patroni import settings
+from pgstead.clusters.patroni.rolling_restart import Node, View
 from pgstead.errors import ClientError
 from pgstead.membership import PatroniMember
+from pgstead.parallel import first_answer, together
 from pgstead.spec.parameters.known import may_need_restart
 
 

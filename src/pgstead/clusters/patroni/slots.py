@@ -15,14 +15,15 @@ from functools import partial
 from typing import Any
 
 from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
-from pgstead.clusters import patroni_view, settings
-from pgstead.clusters.asking import together
 from pgstead.clusters.groups import PatroniScope, patch_config
-from pgstead.clusters.postgres_content import DROPPED, password_key
+from pgstead.clusters.patroni import settings
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.postgres.content import DROPPED, password_key
 from pgstead.engine.resource import Attribute, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
 from pgstead.membership import OWN_SLOTS, PatroniMember, PostgresAccess
+from pgstead.parallel import together
 from pgstead.waiting import wait
 
 REFUSED = "slots_in_the_way"

@@ -8,12 +8,12 @@ from urllib.parse import urlsplit
 
 from pgstead.clients.etcd import WRONG_PASSWORD, EtcdClient, EtcdError, Health, Member
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_membership import Seat, View
+from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, Previous, user_key
 from pgstead.errors import ClientError
 from pgstead.membership import EtcdMember
 from pgstead.modules.parts.software import numbers
+from pgstead.parallel import together
 
 __all__ = [
     "Previous",

@@ -14,12 +14,12 @@ from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, alarms, compact, defragment, disarm
 from pgstead.clients.etcd_answers import NO_SPACE
-from pgstead.clusters.asking import together
-from pgstead.clusters.deciding import decided, wait_until_decided
-from pgstead.clusters.etcd_view import Previous, as_root
+from pgstead.clusters.decisions import decided, wait_until_decided
+from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
+from pgstead.parallel import together
 from pgstead.waiting import wait
 
 SETTLED_SECONDS = 60.0

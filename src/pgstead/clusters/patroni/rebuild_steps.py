@@ -12,9 +12,11 @@ import yaml
 
 from pgstead.clients.patroni import LEADER, NodeStatus
 from pgstead.clients.postgres import Login, connect
-from pgstead.clusters import condition, patroni_view
+from pgstead.clusters import condition
+from pgstead.clusters.backups.timelines import position
 from pgstead.clusters.groups import PatroniScope, api, status_of
-from pgstead.clusters.rebuilding import (
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.rebuild import (
     BY_NAME,
     Do,
     Standby,
@@ -24,7 +26,6 @@ from pgstead.clusters.rebuilding import (
     decide,
     holds_more,
 )
-from pgstead.clusters.recovery import position
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember

@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters import slots
-from pgstead.clusters.etcd_view import Previous
+from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups
-from pgstead.clusters.postgres import Target, changing, connected, find_primary, targets
-from pgstead.clusters.postgres_content import listed
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.postgres.content import listed
+from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary, targets
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Attribute,

@@ -12,12 +12,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.clusters.asking import together
+from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import in_words
-from pgstead.clusters.recovery import shown
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call
 from pgstead.modules.parts.upgrades import SERVICE
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 
 

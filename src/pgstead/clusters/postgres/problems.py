@@ -10,13 +10,18 @@ from functools import partial
 from typing import NamedTuple
 
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
-from pgstead.clusters import collations, slots
-from pgstead.clusters import postgres_content as content
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import Previous
-from pgstead.clusters.postgres import Target, connected, earlier_passwords, given_parameters
+from pgstead.clusters.etcd.view import Previous
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.postgres import collations, content
+from pgstead.clusters.postgres.provider import (
+    Target,
+    connected,
+    earlier_passwords,
+    given_parameters,
+)
 from pgstead.errors import ClientError
 from pgstead.membership import OWN_SLOTS
+from pgstead.parallel import together
 
 UNREAD = 1 << 30
 """Bytes of WAL that may be kept for a subscriber that is away before somebody should know."""

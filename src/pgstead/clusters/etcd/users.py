@@ -8,8 +8,7 @@ from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, Permission
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import Previous, RootDenied, as_root, serving, user_key
+from pgstead.clusters.etcd.view import Previous, RootDenied, as_root, serving, user_key
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
@@ -33,6 +32,7 @@ from pgstead.membership import (
     TlsClient,
     administrator,
 )
+from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.reach.base import Reach
 from pgstead.waiting import wait

@@ -9,21 +9,15 @@ from functools import partial
 from typing import Any
 
 from pgstead.clients.patroni import NodeStatus
-from pgstead.clusters import (
-    bootstrapping,
-    condition,
-    full_wal,
-    in_effect,
-    patroni_steps,
-    patroni_view,
-    postgres,
-    rebuilding_steps,
-    settings,
-    slots,
-)
-from pgstead.clusters.asking import together
-from pgstead.clusters.etcd_view import Previous
+from pgstead.clusters import condition
+from pgstead.clusters.backups import full_wal
+from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups, PatroniScope, api, status_of, those_made
+from pgstead.clusters.patroni import bootstrap, rebuild_steps, settings, slots
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.postgres import parameters as in_effect
+from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Attribute,
@@ -37,6 +31,7 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
+from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.spec.parameters.known import RESTART_PARAMETERS
 from pgstead.waiting import wait
@@ -109,9 +104,7 @@ class PatroniProvider(ClusterProvider):
         waits = ", ".join(_waiting_for_restart(scope, answers)) or (
             UNFINISHED if settings.FORMER in config else NONE
         )
-        damaged, left = rebuilding_steps.words(
-            rebuilding_steps.damaged(self.platform, scope, answers)
-        )
+        damaged, left = rebuild_steps.words(rebuild_steps.damaged(self.platform, scope, answers))
         full = full_wal.found(self.platform, self.groups.machines, scope, answers)
         names = ", ".join(scope.members[machine].name for machine in full)
         state = {RESTARTS: waits, DAMAGED: damaged or NONE, FULL: names or NONE}
@@ -131,15 +124,13 @@ class PatroniProvider(ClusterProvider):
         """Wait until the cluster is complete, then make sure its data and settings are safe."""
         scope = self.scopes[resource.address]
         if recorded is not None:
-            yield from bootstrapping.correct_settings(
-                self.platform, self.groups, scope, self.previous
-            )
+            yield from bootstrap.correct_settings(self.platform, self.groups, scope, self.previous)
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
             partial(
                 patroni_steps.wait_ready,
                 scope,
-                attempts=bootstrapping.Attempts(self.platform, scope.members),
+                attempts=bootstrap.Attempts(self.platform, scope.members),
                 words=partial(condition.last_words, self.platform, scope.members),
             ),
         )
@@ -151,9 +142,7 @@ class PatroniProvider(ClusterProvider):
     def _wait_slots(self, scope: PatroniScope) -> None:
         """Patroni restarts the standbys for them, which should be over when `up` ends."""
         slots.wait_made(scope, 2 * _rounds(scope))
-        patroni_steps.wait_ready(
-            scope, attempts=bootstrapping.Attempts(self.platform, scope.members)
-        )
+        patroni_steps.wait_ready(scope, attempts=bootstrap.Attempts(self.platform, scope.members))
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Patch what differs, then restart the members that need it.
@@ -167,7 +156,7 @@ class PatroniProvider(ClusterProvider):
             leader = scope.machine_of(patroni_view.leader(scope) or "")
             yield from full_wal.steps(self.platform, scope, full, leader=leader)
         if DAMAGED in changed:
-            yield from rebuilding_steps.mend(self.platform, scope)
+            yield from rebuild_steps.mend(self.platform, scope)
         there = those_made(scope.members, self.recorded)
         joining = frozenset(m.name for name, m in scope.members.items() if name not in there)
         yield from self.converge(scope, joining=joining)

@@ -1,0 +1,1 @@
+"""An etcd cluster: its members, its users, and its disk space."""

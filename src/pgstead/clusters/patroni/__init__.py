@@ -1,0 +1,1 @@
+"""A Patroni cluster: its members, its dynamic configuration, restarts, rebuilds and slots."""

@@ -1,0 +1,1 @@
+"""Inside PostgreSQL: roles, databases, extensions, parameters and pg_hba.conf."""

@@ -1,0 +1,1 @@
+"""Upgrades of a cluster: versions, the order of its members, and the fallback."""
