@@ -30,15 +30,7 @@ from pgstead.clusters.health import health
 from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni.config import PatroniProvider
 from pgstead.clusters.postgres.provider import PostgresProvider, find_primary, targets
-from pgstead.engine.resource import (
-    Data,
-    Present,
-    Provider,
-    Recorded,
-    Resource,
-    Steps,
-    Unknown,
-)
+from pgstead.engine.resource import Data, Present, Provider, Recorded, Resource, Steps, Unknown
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import Machine, OnChange
 from pgstead.membership import TlsClient

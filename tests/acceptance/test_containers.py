@@ -23,7 +23,7 @@ import libvirt
 from pgstead.clusters.groups import api, group
 from pgstead.drills.cluster import DrilledCluster, look
 from pgstead.drills.faults import ALL
-from pgstead.operations import sentinel
+from pgstead.operations import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
 from support import containers
 from support.ledger import Ledger, writing
@@ -338,7 +338,7 @@ def test_a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
 def happened(stack: Stack) -> list[str]:
     """What the sentinel saw, decided and did."""
     with session_of(stack) as session:
-        return [one.text for one in sentinel.events(session, 1000)]
+        return [one.text for one in sentinel_events.events(session, 1000)]
 
 
 def servers(cluster: DrilledCluster) -> set[str]:

@@ -19,7 +19,7 @@ from pgstead.alerts.service import watched
 from pgstead.errors import NotReady
 from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.session import open_session
-from pgstead.operations.way_back import back
+from pgstead.operations.upgrades.fallback import back
 from pgstead.waiting import wait
 from support.killed import killed_at_every_step
 from support.ledger import writing

@@ -13,7 +13,7 @@ import pytest
 
 from pgstead.clients.etcd import EtcdClient, EtcdError, encoded
 from pgstead.engine.lock import lock
-from pgstead.operations import sentinel as operation
+from pgstead.operations import sentinel_events
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.ledger import writing
@@ -169,7 +169,7 @@ def test_of_two_one_acts_and_when_it_hangs_the_other_takes_over(
 
 def told(session: Session, end: str) -> int:
     """How many events of the stack's sentinels end with those words."""
-    return sum(one.text.endswith(end) for one in operation.events(session, 10_000))
+    return sum(one.text.endswith(end) for one in sentinel_events.events(session, 10_000))
 
 
 def test_nothing_is_done_while_patroni_is_paused_or_a_command_works(

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from pgstead.cli.console import err
 from pgstead.cli.progress import PlainProgress
-from pgstead.operations.asking import Asking
+from pgstead.operations.callbacks import Asking
 
 
 @contextmanager

@@ -11,5 +11,5 @@ from support.killer import Killer
 
 def main(points: Path) -> None:
     """Die after the first step that is not in that file yet, and add it there."""
-    with patch("pgstead.operations.restore.run_steps", Killer(points).upgrading):
+    with patch("pgstead.operations.backups.restore.run_steps", Killer(points).upgrading):
         cli.main()

@@ -27,8 +27,10 @@ from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
 from pgstead.engine.state import State
-from pgstead.operations import major_upgrade, recording, way_back
+from pgstead.operations import history
 from pgstead.operations.session import Session
+from pgstead.operations.upgrades import fallback
+from pgstead.operations.upgrades import major as major_upgrade
 from pgstead.platforms.local import LocalPlatform
 
 MOST_RUNS = 300
@@ -96,7 +98,7 @@ AROUND: dict[type, tuple[str, ...]] = {
     LocalPlatform: ("dispose",),
     State: ("wipe",),
 }
-RUN_STEPS = recording.run_steps
+RUN_STEPS = history.run_steps
 ORIGINAL: Callable[[Change, Step, apply.Run], None] = apply._step
 
 
@@ -106,7 +108,7 @@ def run_once(points: Path) -> int:
     if child == 0:
         killer = Killer(points)
         apply._step = killer.step
-        major_upgrade.run_steps = way_back.run_steps = killer.upgrading  # type: ignore[attr-defined]
+        major_upgrade.run_steps = fallback.run_steps = killer.upgrading  # type: ignore[attr-defined]
         for owner, methods in AROUND.items():
             for method in methods:
                 killer.around(owner, method)

@@ -42,7 +42,7 @@ NOTES = f"{STATE}/notes.json"
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """What is known of a stack to look at it: implements `operations.session.Wanted`, too."""
+    """What is known of a stack to look at it: implements `clusters.servers.StackSummary`, too."""
 
     name: str
     file: Path

@@ -14,7 +14,7 @@ from pgstead.redaction import redact
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pgstead.operations.adopt import Adoption
+    from pgstead.operations.state.adopt import Adoption
 
 
 def add(app: typer.Typer) -> None:
@@ -55,8 +55,8 @@ def adopt(
     or from the machines, shows the resulting state, and asks before it saves it. Changes nothing
     on the machines, unless --ssh-user is given.
     """
-    from pgstead.operations.adopt import Source  # noqa: PLC0415 - start-up time
-    from pgstead.operations.adopt import adopt as run  # noqa: PLC0415
+    from pgstead.operations.state.adopt import Source  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.adopt import adopt as run  # noqa: PLC0415
 
     def accept(made: Adoption) -> bool:
         warn(made.warnings)

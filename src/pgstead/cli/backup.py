@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
     from rich.console import Console
 
-    from pgstead.operations.backup import Backups
-    from pgstead.operations.etcd_backup import Snapshots
-    from pgstead.operations.restore import Restored, Restoring, Wanted
-    from pgstead.operations.restore_elsewhere import Talk
+    from pgstead.clusters.backups.catalog import Backups
+    from pgstead.clusters.backups.etcd_snapshots import Snapshots
+    from pgstead.operations.backups.restore import Restored, Restoring, Wanted
+    from pgstead.operations.backups.restore_elsewhere import Talk
 
 Server = Annotated[
     str | None,
@@ -74,7 +74,7 @@ def backup(
     Backups are also taken, and checked, on the schedule of `backup` in the stack file.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations import backup as operation  # noqa: PLC0415
+    from pgstead.operations.backups import take as operation  # noqa: PLC0415
 
     files = list(words or ())
     if "verify" in files:
@@ -97,7 +97,7 @@ def backup(
 def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     """List backups, and which moments can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backup import backups as run  # noqa: PLC0415
+    from pgstead.operations.backups.take import backups as run  # noqa: PLC0415
 
     with telling():
         found = run(file)
@@ -105,7 +105,7 @@ def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
 
 
 def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
-    from pgstead.operations.backup import Backups  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.backups.catalog import Backups  # noqa: PLC0415 - start-up time
 
     if form is Format.JSON:
         print_json([asdict(one) for one in found])
@@ -204,7 +204,7 @@ def restore(
     interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.restore import Wanted  # noqa: PLC0415
+    from pgstead.operations.backups.restore import Wanted  # noqa: PLC0415
 
     if sum((to is not None, point is not None, latest)) > 1:
         raise SpecError("give one of --to, --to-point and --latest")
@@ -225,8 +225,8 @@ def restore(
 
 
 def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored, ...]:
-    from pgstead.operations import restore_elsewhere  # noqa: PLC0415 - start-up time
-    from pgstead.operations.restore import restore as run  # noqa: PLC0415
+    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.restore import restore as run  # noqa: PLC0415
 
     if wanted is None and restore_elsewhere.is_filling(file):
         return restore_elsewhere.finish(file, _talk())
@@ -269,7 +269,7 @@ def _span(seconds: float) -> str:
 
 def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
     """Show the data as it was; whether the user wants it back."""
-    from pgstead.operations.preview import preview  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.preview import preview  # noqa: PLC0415 - start-up time
 
     if yes or not given:
         why = "--preview asks before it restores: leave out --yes" if yes else "say what to look at"
@@ -291,7 +291,7 @@ def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
 
 def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> tuple[Restored, ...]:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
-    from pgstead.operations import restore_elsewhere  # noqa: PLC0415
+    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415
 
     if not given:
         raise SpecError("say what to copy", hint="--to TIME, --to-point NAME or --latest")
@@ -320,7 +320,7 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
 def _bring_back(
     file: Path, wanted: Wanted, place: str, passphrase_file: Path | None, *, given: bool, yes: bool
 ) -> tuple[Restored, ...]:
-    from pgstead.operations import restore_elsewhere  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
 
     def accept(stored: Mapping[str, Any]) -> bool:
         machines = [one["address"] for one in stored["resources"] if one["kind"] == "machine"]
@@ -339,8 +339,8 @@ def _bring_back(
 
 def _talk() -> Talk:
     from pgstead.cli.progress import progress  # noqa: PLC0415 - start-up time
-    from pgstead.operations.asking import Asking  # noqa: PLC0415
-    from pgstead.operations.restore_elsewhere import Talk  # noqa: PLC0415
+    from pgstead.operations.backups.restore_elsewhere import Talk  # noqa: PLC0415
+    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
 
     asking = Asking(lambda _: True, watching=lambda: progress(err()), warn=warn)
     return Talk(asking, say, stopping)
@@ -364,7 +364,7 @@ def restore_point(
     server: Server = None,
 ) -> None:
     """Give this moment a name that `restore --to-point` goes back to."""
-    from pgstead.operations.backup import restore_point as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.take import restore_point as run  # noqa: PLC0415 - start-up time
 
     file, rest = split_file(words)
     (name,) = at_most(rest, "NAME")

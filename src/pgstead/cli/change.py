@@ -85,8 +85,8 @@ def up(
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.progress import progress, telling  # noqa: PLC0415
     from pgstead.engine.plan import Action  # noqa: PLC0415
-    from pgstead.operations.asking import Asking  # noqa: PLC0415
-    from pgstead.operations.recording import left_out  # noqa: PLC0415
+    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
+    from pgstead.operations.history import left_out  # noqa: PLC0415
     from pgstead.operations.up import up as run  # noqa: PLC0415
 
     def accept(made: Plan) -> bool:
@@ -187,7 +187,7 @@ def destroy(
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.progress import progress, telling  # noqa: PLC0415
-    from pgstead.operations.asking import Asking  # noqa: PLC0415
+    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
     from pgstead.operations.destroy import destroy as run  # noqa: PLC0415
 
     def accept(made: Plan) -> bool:

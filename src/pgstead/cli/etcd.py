@@ -14,9 +14,9 @@ from pgstead.errors import SpecError
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from pgstead.operations.etcd_backup import Snapshots
+    from pgstead.clusters.backups.etcd_snapshots import Snapshots
+    from pgstead.operations.backups.etcd_restore import Restoring
     from pgstead.operations.etcd_defrag import Defragmented
-    from pgstead.operations.etcd_restore import Restoring
 
 
 def add(app: typer.Typer) -> None:
@@ -96,8 +96,8 @@ def restore(
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
-    from pgstead.operations.etcd_restore import Wanted  # noqa: PLC0415
-    from pgstead.operations.etcd_restore import restore as run  # noqa: PLC0415
+    from pgstead.operations.backups.etcd_restore import Wanted  # noqa: PLC0415
+    from pgstead.operations.backups.etcd_restore import restore as run  # noqa: PLC0415
 
     if to is not None and latest:
         raise SpecError("give one of --to and --latest")

@@ -31,7 +31,7 @@ def export(
     passphrase_file: PassphraseFile = None,
 ) -> None:
     """Back up the state, with all keys and passwords, to one encrypted file."""
-    from pgstead.operations.transfer import export as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import export as run  # noqa: PLC0415 - start-up time
 
     run(file, target, passphrase_file)
     out().print(f"Exported to {target}. Store the passphrase somewhere else.")
@@ -45,7 +45,7 @@ def restore(
     force: Annotated[bool, typer.Option("--force", help="Replace an existing state.")] = False,
 ) -> None:
     """Restore the state from a file made by `state export`."""
-    from pgstead.operations.transfer import restore as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import restore as run  # noqa: PLC0415 - start-up time
 
     run(file, source, passphrase_file, force=force)
     out().print(f"Imported from {source}.")
@@ -63,7 +63,7 @@ def passphrase(file: StackFile = DEFAULT_FILE) -> None:
 
 def rekey(file: StackFile = DEFAULT_FILE) -> None:
     """Encrypt the stack's keys and passwords with a new key."""
-    from pgstead.operations.transfer import rekey as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import rekey as run  # noqa: PLC0415 - start-up time
 
     out().print(f"The new encryption key is in {run(file)}")
 
@@ -73,7 +73,7 @@ def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
 
     The lock of a command that ended or was killed is removed automatically.
     """
-    from pgstead.operations.transfer import unlock as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import unlock as run  # noqa: PLC0415 - start-up time
 
     def accept(holder: str) -> bool:
         return confirm(f"Remove the lock held by {holder}?", yes=yes)
@@ -83,7 +83,7 @@ def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
 
 def moved(file: StackFile = DEFAULT_FILE) -> None:
     """Confirm that a stack's folder was moved here, to manage the stack from here."""
-    from pgstead.operations.transfer import moved as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import moved as run  # noqa: PLC0415 - start-up time
 
     run(file)
     out().print("The stack is now managed from here. Delete the state in its old place.")
@@ -91,7 +91,7 @@ def moved(file: StackFile = DEFAULT_FILE) -> None:
 
 def begin_anew(file: StackFile = DEFAULT_FILE) -> None:
     """Start a new stack in a copied folder; the original stack is not touched."""
-    from pgstead.operations.transfer import begin_anew as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.state.transfer import begin_anew as run  # noqa: PLC0415 - start-up time
 
     kept = run(file)
     out().print("The next `pgstead up` creates a new stack here.")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from pgstead.clusters.upgrades.fallback import Following
-    from pgstead.operations.major_upgrade import Checked, Upgraded
+    from pgstead.operations.upgrades.major import Checked, Upgraded
     from pgstead.platforms.finding import Finding
 
 Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
@@ -232,7 +232,7 @@ def upgrade(
     if check:
         return _check_upgrade(file, form)
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations import major_upgrade  # noqa: PLC0415
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
 
     def accept(checked: Checked) -> bool:
         for line in _told(checked):
@@ -260,7 +260,7 @@ def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
 
 def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations import way_back  # noqa: PLC0415
+    from pgstead.operations.upgrades import fallback  # noqa: PLC0415
 
     def accept(name: str, seen: Following) -> bool:
         way = seen.way
@@ -273,9 +273,9 @@ def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
 
     with telling():
         if back:
-            done = way_back.back(file, accept=accept, say=say, tell=stopping)
+            done = fallback.back(file, accept=accept, say=say, tell=stopping)
         else:
-            done = way_back.finish(file, accept=accept, say=say)
+            done = fallback.finish(file, accept=accept, say=say)
     _show_upgraded([done] if done else None, form)
     if done and back:
         err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.", markup=False)
@@ -286,7 +286,7 @@ def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
 def _check_upgrade(file: Path, form: Format) -> int:
     """Tell what an upgrade would take; 1 if one is not possible."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations import major_upgrade  # noqa: PLC0415
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
 
     with telling():
         found = major_upgrade.check(file, say=say)
@@ -318,7 +318,7 @@ def _told(checked: Checked) -> Iterator[str]:
 
 def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.upgrade import upgrade_packages  # noqa: PLC0415
+    from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
 
     def accept(older: tuple[str, ...]) -> bool:
         for sentence in older:

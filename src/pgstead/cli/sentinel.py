@@ -42,6 +42,7 @@ def sentinel(
     you. You can run several: only one of them acts.
     """
     from pgstead.operations import sentinel as operation  # noqa: PLC0415 - start-up time
+    from pgstead.operations import sentinel_events  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
     if events and unit:
@@ -52,7 +53,7 @@ def sentinel(
         if unit:
             typer.echo(operation.unit(session), nl=False)
         elif events:
-            _print(operation.events(session, lines), form)
+            _print(sentinel_events.events(session, lines), form)
         else:
             err().print("watching until Ctrl-C; `pgstead sentinel --events` shows what it does")
             operation.watch(session, tell=stopping)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from pgstead import spec
 from pgstead.clients.patroni import HistoryEntry
+from pgstead.clusters.backups import catalog
 from pgstead.clusters.groups import api
 from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job, Jobs
@@ -19,10 +20,10 @@ from pgstead.console.record import Record, leader
 from pgstead.engine.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
-from pgstead.operations import backup, drill_reports, plan, sentinel
+from pgstead.operations import drill_reports, plan, sentinel_events
 from pgstead.operations.platforms import folder_of
+from pgstead.operations.poller import Look, Slowly, Watcher
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.watching import Look, Slowly, Watcher
 from pgstead.sentinel.decision import HELD, NO_QUORUM, PAUSED
 from pgstead.sentinel.events import Kind
 
@@ -167,7 +168,7 @@ class Board:
                 session.must_exist()
                 if session.stack.backup is None or session.platform.kind == "memory":
                     return Archive(configured=session.stack.backup is not None)
-                found = tuple(backup.glance(session, one) for one in backup.servers(session))
+                found = tuple(catalog.glance(session, one) for one in catalog.servers(session))
                 return Archive(found)
         except PgsteadError as error:
             return Archive(error=error)
@@ -247,7 +248,7 @@ def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
     """What sentinels did and saw; of commands, only those from before the console was `opened`."""
     if session.state.recorded():
         ending = holder = ""
-        for one in sentinel.events(session, SHOWN_EVENTS):
+        for one in sentinel_events.events(session, SHOWN_EVENTS):
             at = datetime.fromisoformat(one.at)
             if one.text.endswith(HELD) and one.text != holder and at < opened:
                 holder = one.text

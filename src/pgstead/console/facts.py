@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.clusters.backups.catalog import Backups
 from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point
 from pgstead.engine.plan import Plan
 from pgstead.errors import PgsteadError
-from pgstead.operations.backup import Backups
 from pgstead.operations.drill_reports import Kept
 from pgstead.operations.plan import SavedPlan
-from pgstead.operations.watching import Look
+from pgstead.operations.poller import Look
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,8 @@ from itertools import groupby
 
 from pgstead.engine.lock import Holder
 from pgstead.errors import StateError
+from pgstead.operations.poller import Look
 from pgstead.operations.results import Status
-from pgstead.operations.watching import Look
 
 POINTS = 1000
 """With more points, one for each second, neighbours are joined: no curve shows that many."""

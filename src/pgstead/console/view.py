@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
 
+from pgstead.clusters.backups.catalog import Backups
 from pgstead.clusters.backups.timelines import window
 from pgstead.clusters.condition import about, in_words
 from pgstead.console.curves import lag, latency
@@ -19,7 +20,6 @@ from pgstead.console.facts import Facts
 from pgstead.console.record import BALANCER, WRITERS, Outage, leader
 from pgstead.engine import plan_words
 from pgstead.engine.plan import ETCD, MACHINE, RUNNING, Action, Change, Plan
-from pgstead.operations.backup import Backups
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.redaction import redact
 

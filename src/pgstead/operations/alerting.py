@@ -26,13 +26,13 @@ from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.servers import StackView
 from pgstead.clusters.upgrades import fallback
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.modules.parts import upgrades
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
-from pgstead.operations.sentinel import new_platform
-from pgstead.operations.session import StackView, open_session
+from pgstead.operations.session import open_session
 from pgstead.operations.status import Seen, alike, look
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import targets
@@ -224,7 +224,7 @@ def _watch_file(file: Path, sentinel: str) -> None:
                 (target,) = targets(group(session.machines))
                 turn = ActiveSentinel(Store(target, sentinel))
             teller = Teller(about.name, recipient(session), notes_of(session), turn)
-            watch(lambda: View(about, new_platform(session)), teller)
+            watch(lambda: View(about, session.new_platform()), teller)
     except PgsteadError as error:
         log(f"alerts cannot be sent: {error.message}")
 

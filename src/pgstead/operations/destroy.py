@@ -14,8 +14,8 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import SpecError
 from pgstead.machine import OnChange
 from pgstead.operations import platforms
-from pgstead.operations.asking import Asking
-from pgstead.operations.recording import AppliedJournal, run_recorded, unseen
+from pgstead.operations.callbacks import Asking
+from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Destroyed
 from pgstead.operations.session import Session, observe, open_session
 

@@ -22,11 +22,11 @@ from pgstead.drills.verdict import Verdict
 from pgstead.drills.workload import Endpoints, start
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.operations import drill_reports, sentinel
+from pgstead.operations import drill_reports, sentinel_events
 from pgstead.operations.connect import connections
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import DRILL, Session, open_session
 from pgstead.operations.status import status
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.sentinel.events import Kind
 from pgstead.waiting import wait
 
@@ -259,7 +259,7 @@ def _trouble(session: Session) -> str:
 
 def _done(session: Session, since: datetime) -> list[tuple[datetime, str]]:
     """What the stack's sentinels did since then."""
-    events = sentinel.events(session, EVENTS)
+    events = sentinel_events.events(session, EVENTS)
     told = [(datetime.fromisoformat(one.at), one) for one in events if one.kind in ACTIONS]
     return [(at, f"sentinel: {one.text}") for at, one in told if at >= since]
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from pgstead.clusters.etcd.defrag import Holder, free_space, observe
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.errors import SpecError
+from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.stopping import Tell, nobody, stoppable
 
 __all__ = ["Defragmented", "Freed", "defrag"]
 

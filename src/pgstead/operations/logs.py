@@ -183,9 +183,7 @@ class _Ways:
     _asked: bool = field(default=False, init=False)
 
     def __call__(self) -> Reach:
-        from pgstead.operations.sentinel import new_platform  # noqa: PLC0415 - start-up time
-
-        platform = new_platform(self.session) if self._asked else self.session.platform
+        platform = self.session.new_platform() if self._asked else self.session.platform
         self._asked = True
         return platform.reach(self.machine)
 

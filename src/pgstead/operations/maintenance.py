@@ -22,10 +22,10 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PlatformError, Refused, SpecError
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import started
-from pgstead.operations.recording import run_steps
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.platforms.base import HasHosts
 from pgstead.waiting import wait
 

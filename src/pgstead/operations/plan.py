@@ -15,8 +15,8 @@ from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import OnChange
 from pgstead.modules.parts import upgrades
-from pgstead.operations import content_check
-from pgstead.operations.checking import check_by_trial, check_written
+from pgstead.operations import preflight
+from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.session import Session
 
 FORMAT = "pgstead-plan-1"
@@ -46,12 +46,12 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_slots(made)
     _check_way_back(session, made)
     if session.stack.backup and session.stack.backup.sftp:
-        from pgstead.operations.sftp_check import check_sftp  # noqa: PLC0415 - seldom
+        from pgstead.operations.preflight import check_sftp  # noqa: PLC0415 - seldom
 
         check_sftp(session, made)
     if made.pending and not made.refused and _has_servers(session):
-        content_check.check_roles(session, made)
-        content_check.check_extensions(session, made)
+        preflight.check_roles(session, made)
+        preflight.check_extensions(session, made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)

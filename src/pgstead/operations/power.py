@@ -12,9 +12,9 @@ from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
 from pgstead.errors import ClientError, NotReady
+from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody, stoppable
 
 Accept = Callable[[tuple[str, ...]], bool]
 

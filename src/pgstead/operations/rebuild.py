@@ -11,9 +11,9 @@ from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import rebuild_steps
 from pgstead.clusters.patroni.rebuild import Do
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.recording import run_steps
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.stopping import Tell, nobody
 
 
 @dataclass(frozen=True, slots=True)

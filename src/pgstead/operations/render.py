@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from pgstead.errors import SpecError
 from pgstead.machine import replace_tokens
+from pgstead.operations.placeholders import StandIns
 from pgstead.operations.session import open_session
-from pgstead.operations.standing_in import StandIns
 from pgstead.platforms.base import ShowsTexts
 from pgstead.redaction import redact
 

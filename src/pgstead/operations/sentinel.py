@@ -7,18 +7,17 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from pgstead.engine.lock import holder_of, is_free, lock
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
-from pgstead.operations import platforms
+from pgstead.operations.interruption import Tell, nobody, stoppable
+from pgstead.operations.sentinel_events import log_file
 from pgstead.operations.session import DRILL, Session
-from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.platforms.base import ReportsPower, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service
-from pgstead.sentinel.events import Event, Log, parse
+from pgstead.sentinel.events import Log
 from pgstead.sentinel.holding import FileHold
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
@@ -54,17 +53,13 @@ def _quoted(word: str) -> str:
     return f'"{escaped}"'
 
 
-def _log(session: Session) -> Path:
-    return session.client_folder / "sentinel.jsonl"
-
-
 def watch(session: Session, *, tell: Tell = nobody) -> None:
     """Watch the stack's cluster until Ctrl-C or SIGTERM, and send the stack's alerts.
 
     Raises `SpecError` unless there is exactly one cluster that can be watched, or alerts to send.
     """
     from pgstead.clusters.groups import group  # noqa: PLC0415 - start-up time
-    from pgstead.operations.alerting import beside  # noqa: PLC0415 - it needs this module
+    from pgstead.operations.alerting import beside  # noqa: PLC0415 - as above
     from pgstead.sentinel.target import targets  # noqa: PLC0415 - as above
     from pgstead.sentinel.watching import name_of_this, watch  # noqa: PLC0415 - as above
 
@@ -84,9 +79,9 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
         if not me:
             pause(threading.TIMEOUT_MAX)
         hold = StateHold(session.state, FileHold(session.sentinel_hold))
-        platform = ReconnectingPlatform(lambda: new_platform(session))
+        platform = ReconnectingPlatform(session.new_platform)
         patience = {"power_seconds": HOST_SECONDS} if _sees_hosts(session) else {}
-        watch(found[0], platform, hold, Log(_log(session)), me, **patience)
+        watch(found[0], platform, hold, Log(log_file(session)), me, **patience)
 
     with suppress(Interrupted), beside(session.file, me) if alerts else nullcontext():
         stoppable(work, message="the sentinel ends", hint="", tell=tell)
@@ -95,18 +90,6 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
 def _sees_hosts(session: Session) -> bool:
     settings = session.stack.platform
     return isinstance(settings, HostsPlatform) and settings.power is not None
-
-
-def new_platform(session: Session) -> Platform:
-    """The stack's platform, without what an earlier one found out about its hosts."""
-    state, materials = session.state, session.materials
-    return platforms.make(
-        session.stack,
-        state.stack_id,
-        session.file,
-        recorded=state.recorded,
-        secret=materials.password,
-    )
 
 
 @dataclass(slots=True)
@@ -203,21 +186,3 @@ class StateHold:
                 except StateError:
                     free = False
             yield free
-
-
-def events(session: Session, last: int) -> tuple[Event, ...]:
-    """The last events of the stack's sentinels, the oldest first."""
-    texts = [_text(_log(session))]
-    for one in session.machines:
-        if one.name.startswith(service.NAME):
-            with suppress(PlatformError):
-                texts.append(session.platform.reach(one.name).read(service.EVENTS) or "")
-    # One line more: the last may be half written.
-    found = [event for text in texts for event in parse(text.splitlines()[-last - 1 :])]
-    return tuple(sorted(found, key=lambda event: event.at)[-last:])
-
-
-def _text(file: Path) -> str:
-    with suppress(OSError):
-        return file.read_text(encoding="utf-8")
-    return ""

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from pgstead import redaction, spec
 from pgstead.clients.etcd import EtcdClient
@@ -33,7 +33,7 @@ from pgstead.errors import (
     StateError,
 )
 from pgstead.modules.base import Backups, Context, Facts
-from pgstead.operations import former, platforms
+from pgstead.operations import former_names, platforms
 from pgstead.platforms.base import HasHosts
 from pgstead.sentinel import service
 from pgstead.sentinel.holding import held
@@ -50,10 +50,9 @@ if TYPE_CHECKING:
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember, TlsClient
     from pgstead.modules.build import Blueprint
-    from pgstead.operations.standing_in import StandIns
+    from pgstead.operations.placeholders import StandIns
     from pgstead.platforms.base import Platform
     from pgstead.platforms.local import LocalPlatform
-    from pgstead.spec.backup import Backup
 
 BROKEN = "broken.json"
 """The file of `Session.broken`."""
@@ -86,38 +85,6 @@ ANYWHERE = frozenset({"state export", "state moved", "state new"})
 """Commands that work on a copied state: they change no machine, or say whose state it is."""
 
 
-class Wanted(Protocol):
-    """What looking at a stack takes of its file."""
-
-    @property
-    def name(self) -> str:
-        """The stack's name."""
-
-    @property
-    def backup(self) -> Backup | None:
-        """Its backups."""
-
-
-class StackView(Protocol):
-    """What looking at a running stack takes: a `Session`, or what `operations.alerts` knows."""
-
-    @property
-    def file(self) -> Path:
-        """The stack file, for hints."""
-
-    @property
-    def stack(self) -> Wanted:
-        """What it says."""
-
-    @property
-    def platform(self) -> Platform:
-        """Where the machines are."""
-
-    @property
-    def machines(self) -> tuple[Machine, ...]:
-        """All machines to look at."""
-
-
 @dataclass
 class Session:
     """One stack. Each part is worked out when it is first needed."""
@@ -131,7 +98,7 @@ class Session:
     keys: KeyPlace | None = None
     """Where the encryption key is; by default in the stack's own place."""
     tried: dict[str, str] = field(default_factory=dict)
-    """Settings that were tried out (`operations.checking`), and why that failed, if it did."""
+    """Settings that were tried out (`operations.preflight`), and why that failed, if it did."""
     stand_ins: StandIns | None = None
     """Placeholders for addresses that only a host or a cloud knows, for `render`."""
     lacking: MissingSoftware | None = None
@@ -140,6 +107,10 @@ class Session:
     @cached_property
     def platform(self) -> Platform:
         """Where the machines are: this computer, libvirt hosts or a cloud."""
+        return self.new_platform()
+
+    def new_platform(self) -> Platform:
+        """A platform that has not cached which hosts are unreachable, for long-running commands."""
         return platforms.make(
             self.stack,
             self.state.stack_id,
@@ -275,7 +246,7 @@ class Session:
             *mended,
             *(unfinished if self.held is None else ()),
             *self.of_another,
-            *former.warnings(self.stack, self.file, self.client_folder.parent),
+            *former_names.warnings(self.stack, self.file, self.client_folder.parent),
             *self.stack.warnings,
             *self.blueprint.warnings,
             *left_behind(self.blueprint.machines, self.state.recorded()),

@@ -25,6 +25,7 @@ from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
@@ -37,9 +38,9 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
-from pgstead.operations import sentinel
+from pgstead.operations import sentinel_events
 from pgstead.operations.results import MemberStatus, Status
-from pgstead.operations.session import Session, StackView, Wanted
+from pgstead.operations.session import Session
 from pgstead.operations.switchover import view_of
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
@@ -110,7 +111,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         session.platform.kind,
         seen.members,
         (*_own(session), *seen.problems, *lasting),
-        sentinel.events(session, SHOWN_EVENTS),
+        sentinel_events.events(session, SHOWN_EVENTS),
         seen.backups,
         sending,
         versions.sentences(programs),
@@ -126,7 +127,7 @@ class _View(NamedTuple):
     """Implements `StackView`."""
 
     file: Path
-    stack: Wanted
+    stack: StackSummary
     platform: Platform
     machines: tuple[Machine, ...]
 
@@ -238,9 +239,9 @@ def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """How the stack's backups are, a sentence each, and what is wrong with them."""
     if view.stack.backup is None or view.platform.kind == "memory":
         return (), ()
-    from pgstead.operations import backup  # noqa: PLC0415 - only for stacks that have some
+    from pgstead.clusters.backups import catalog  # noqa: PLC0415 - only for stacks that have some
 
-    return backup.condition(view)
+    return catalog.condition(view)
 
 
 def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:

@@ -12,6 +12,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from pgstead.clusters.backups.catalog import call, servers
+from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.export import SHORTEST_PASSPHRASE, export_state
 from pgstead.engine.snapshot import take_snapshot
 from pgstead.engine.vault import Vault
@@ -19,7 +21,6 @@ from pgstead.errors import MissingSoftware, PgsteadError, SpecError, StateError
 from pgstead.machine import File
 from pgstead.modules.parts import sftp as ssh
 from pgstead.modules.parts.pgbackrest import NOTES, STATE, reading
-from pgstead.operations.backup import Target, call, leading, servers
 from pgstead.operations.session import RECOVERY, Session, open_session
 from pgstead.platforms.local.files import read_file, write_file
 from pgstead.run import run, tail
@@ -58,7 +59,7 @@ def store(session: Session) -> tuple[str, ...]:
     return (f"{TOLD}: `pgstead state passphrase {session.file}`",)
 
 
-def system_of(session: Session, target: Target) -> str:
+def system_of(session: Session, target: Servers) -> str:
     """The identifier of the target's data, under which its backups are."""
     machine = leading(target)
     call(session, machine, "state")  # which notes it

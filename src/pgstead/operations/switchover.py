@@ -1,8 +1,8 @@
 """Make a standby the new leader.
 
 Patroni normally chooses the standby itself: if one is named, the others sleep for 2 s before they
-follow it (`clusters.patroni.rolling_restart`). So one is named only if the user asks for it, or if Patroni would
-refuse otherwise.
+follow it (`clusters.patroni.rolling_restart`). So one is named only if the user asks for
+it, or if Patroni would refuse otherwise.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from pgstead.clusters.patroni import slots
 from pgstead.clusters.pooler.pause import paused, wait_left
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.membership import LoadBalancer, PatroniMember
+from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.parallel import first_answer
 from pgstead.waiting import wait, waiting_for
 

@@ -17,11 +17,11 @@ from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.operations import plan as planning
-from pgstead.operations.asking import Asking
+from pgstead.operations.callbacks import Asking
 from pgstead.operations.connect import for_first_write, reachable
 from pgstead.operations.doctor import require
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
-from pgstead.operations.recording import AppliedJournal, run_recorded, unseen
+from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from pgstead.operations.checking import check_written
+from pgstead.operations.preflight import check_written
 from pgstead.operations.results import Checked
 from pgstead.operations.session import open_session
 

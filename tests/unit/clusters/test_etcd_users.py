@@ -9,14 +9,7 @@ import pytest
 
 from pgstead.clusters.etcd import users as etcd_users
 from pgstead.clusters.groups import EtcdCluster
-from pgstead.membership import (
-    OPERATOR,
-    ROOT,
-    EtcdAccess,
-    EtcdMember,
-    TlsClient,
-    administrator,
-)
+from pgstead.membership import OPERATOR, ROOT, EtcdAccess, EtcdMember, TlsClient, administrator
 
 BY_PASSWORD = EtcdAccess("root-secret")
 BY_CERTIFICATE = EtcdAccess(None, operator_password="own-secret")

@@ -17,7 +17,7 @@ from pgstead.console.board import Board
 from pgstead.console.jobs import Jobs
 from pgstead.console.server import Console, Listen, boards, serving
 from pgstead.errors import PgsteadError, SpecError
-from pgstead.operations import watching
+from pgstead.operations import poller
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session
 from pgstead.operations.up import up
@@ -96,7 +96,7 @@ class Fake:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Fake:
     made = Fake()
-    monkeypatch.setattr(watching, "status", made.status)
+    monkeypatch.setattr(poller, "status", made.status)
     return made
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
+from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.condition import Problem
 from pgstead.console import view
@@ -20,11 +21,10 @@ from pgstead.engine.lock import Holder
 from pgstead.engine.plan import Action, Change, Difference, Plan
 from pgstead.errors import StateError
 from pgstead.machine import OnChange
-from pgstead.operations.backup import Backups, Verified
 from pgstead.operations.drill_reports import Kept
 from pgstead.operations.plan import SavedPlan
+from pgstead.operations.poller import Look
 from pgstead.operations.results import MemberStatus, Status
-from pgstead.operations.watching import Look
 
 NOW = datetime.now(UTC)
 HOSTILE = "<script>alert(1)</script><img src=x onerror=alert(2)>\"' onclick='x"

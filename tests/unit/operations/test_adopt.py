@@ -16,9 +16,9 @@ from pgstead.cli.app import app
 from pgstead.engine.resource import Observed, Recorded, Resource, Unknown
 from pgstead.errors import PlatformError, Refused, StateError
 from pgstead.operations import plan as planning
-from pgstead.operations.adopt import Adoption, Source, adopt
 from pgstead.operations.session import open_session
-from pgstead.operations.transfer import export, moved
+from pgstead.operations.state.adopt import Adoption, Source, adopt
+from pgstead.operations.state.transfer import export, moved
 from pgstead.operations.up import up
 from pgstead.platforms.base import Found
 from pgstead.platforms.memory import MemoryPlatform, MemoryProvider, World

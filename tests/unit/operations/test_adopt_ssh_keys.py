@@ -16,8 +16,8 @@ from openstack.compute.v2 import server
 
 from pgstead.certificates import make_authority
 from pgstead.errors import Refused
-from pgstead.operations.adopt import Source, adopt
 from pgstead.operations.session import open_session
+from pgstead.operations.state.adopt import Source, adopt
 from pgstead.platforms.openstack import connection
 from support.openstack.fake import GIVEN, FakeCloud, port_with
 

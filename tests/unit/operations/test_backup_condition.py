@@ -7,9 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from pgstead.clusters.backups import catalog
+from pgstead.clusters.backups.catalog import Backups, Verified, _wrong
 from pgstead.clusters.backups.timelines import TakenBackup
-from pgstead.operations import backup
-from pgstead.operations.backup import Backups, Verified, _wrong
+from pgstead.operations.backups import take
 from pgstead.spec.backup import Backup
 
 FAILED = """ERROR: [041]: unable to load info file
@@ -41,8 +42,8 @@ def test_a_listing_from_before_a_failover_shows_no_hole(monkeypatch: pytest.Monk
     backups = (replace(taken(2), position=50), replace(taken(1), timeline=2, position=200))
     session: Any = Mock()
     listing = Mock(return_value=new)
-    monkeypatch.setattr(backup, "call", listing)
+    monkeypatch.setattr(take, "call", listing)
     for noted in (old, new):
         session.platform.reach.return_value.read.return_value = noted
-        assert backup._noted_holes(session, "a", backups) == ()
+        assert catalog._noted_holes(session, "a", backups) == ()
     assert listing.call_count == 1, "the archive is listed only where the note is too old"

@@ -13,8 +13,8 @@ from pgstead.errors import StateError
 from pgstead.operations.connect import dsn
 from pgstead.operations.destroy import destroy
 from pgstead.operations.session import open_session
+from pgstead.operations.state.transfer import begin_anew, export, moved
 from pgstead.operations.status import status
-from pgstead.operations.transfer import begin_anew, export, moved
 from pgstead.operations.up import up
 from support.asking import ASKING
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from pgstead.clusters.backups.etcd_snapshots import parse
 from pgstead.errors import Refused
-from pgstead.operations.etcd_backup import parse
-from pgstead.operations.etcd_restore import _choose
+from pgstead.operations.backups.etcd_restore import _choose
 
 LISTED = "20261218T140307Z-12 4096\n20261219T140307Z-345 8192\n"
 FIRST, SECOND = 1797602587.0, 1797688987.0

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.operations import watching
+from pgstead.operations import poller
+from pgstead.operations.poller import Slowly, Watcher
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.up import up
-from pgstead.operations.watching import Slowly, Watcher
 from pgstead.waiting import wait
 from support.asking import ASKING
 
@@ -44,10 +44,10 @@ class Looks:
 @pytest.fixture
 def looks(monkeypatch: pytest.MonkeyPatch) -> Looks:
     made = Looks()
-    monkeypatch.setattr(watching, "status", made)
-    monkeypatch.setattr(watching, "EVERY", 0.02)
-    monkeypatch.setattr(watching, "SHORTEST_PAUSE", 0.01)
-    monkeypatch.setattr(watching, "AFTER_ERROR", 0.02)
+    monkeypatch.setattr(poller, "status", made)
+    monkeypatch.setattr(poller, "EVERY", 0.02)
+    monkeypatch.setattr(poller, "SHORTEST_PAUSE", 0.01)
+    monkeypatch.setattr(poller, "AFTER_ERROR", 0.02)
     return made
 
 
@@ -70,7 +70,7 @@ def watcher(file: Path, looks: Looks) -> Iterator[Watcher]:
 def test_all_is_looked_at_again_when_a_command_begins_and_ends(
     watcher: Watcher, looks: Looks, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "SELDOM", 3600.0)
+    monkeypatch.setattr(poller, "SELDOM", 3600.0)
     watcher.keep_looking()
     wait(lambda: looks.complete == 1, deadline=SECONDS, what="the first complete look")
     with open_session(file, command="start"):
@@ -106,7 +106,7 @@ def test_what_takes_longer_comes_with_a_later_look(watcher: Watcher) -> None:
 def test_nobody_listens_and_nobody_looks(
     watcher: Watcher, looks: Looks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "LINGER", 0.0)
+    monkeypatch.setattr(poller, "LINGER", 0.0)
     assert watcher.after(0, 0.3)
     deadline = time.monotonic() + SECONDS
     before = -1
@@ -122,7 +122,7 @@ def test_nobody_listens_and_nobody_looks(
 def test_for_the_console_it_looks_on_when_the_last_listener_has_left(
     watcher: Watcher, looks: Looks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "LINGER", 0.0)
+    monkeypatch.setattr(poller, "LINGER", 0.0)
     watcher.keep_looking()
     watcher.after(0, 0.0)
     assert wait(lambda: len(looks.sessions) > 10, deadline=SECONDS, what="more looks")

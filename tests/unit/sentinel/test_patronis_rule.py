@@ -10,14 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from patroni import global_config
-from patroni.dcs import (
-    Cluster,
-    ClusterConfig,
-    Member,
-    Status,
-    SyncState,
-    TimelineHistory,
-)
+from patroni.dcs import Cluster, ClusterConfig, Member, Status, SyncState, TimelineHistory
 from patroni.ha import Ha, _MemberStatus
 
 from pgstead.clients.patroni import NodeStatus

@@ -24,14 +24,7 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import ClientError
 from pgstead.machine import File, OnChange, path
-from pgstead.membership import (
-    ROOT,
-    EtcdAccess,
-    EtcdMember,
-    EtcdUser,
-    TlsClient,
-    administrator,
-)
+from pgstead.membership import ROOT, EtcdAccess, EtcdMember, EtcdUser, TlsClient, administrator
 from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.reach.base import Reach

@@ -14,7 +14,7 @@ from pgstead.drills.faults.striking import Struck, beginning, strike
 class Switchover:
     """A switchover to a standby of Patroni's choice.
 
-    This is what `pgstead switchover` does without `--to`; `clusters.patroni.rolling_restart` says why.
+    `pgstead switchover` does this without `--to`; `clusters.patroni.rolling_restart` says why.
     """
 
     name: str = "switchover"

@@ -13,12 +13,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
+from pgstead.clusters.backups.catalog import LONGEST, call
 from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
 from pgstead.modules.parts.pgbackrest import NOTES
-from pgstead.operations.backup import LONGEST, call, only_target
-from pgstead.operations.restore import (
+from pgstead.operations.backups.restore import (
     Restoring,
     Wanted,
     flush,
@@ -27,6 +27,7 @@ from pgstead.operations.restore import (
     postgres_of,
     push_passwords,
 )
+from pgstead.operations.backups.take import only_target
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file
 from pgstead.waiting import wait

@@ -24,8 +24,8 @@ from pgstead.engine.state import draft, open_state, url_of
 from pgstead.engine.vault import Vault
 from pgstead.errors import Refused, StateError
 from pgstead.operations.platforms import spare
-from pgstead.operations.recovering import enter, recover, renewable
 from pgstead.operations.session import Session
+from pgstead.operations.state.recover_secrets import enter, recover, renewable
 from pgstead.platforms.base import Found
 
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
+from pgstead.clusters.backups.catalog import LONGEST, call
 from pgstead.clusters.backups.timelines import choose, parse_backups, parse_timelines, shown
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, group, status_of
@@ -28,17 +29,18 @@ from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres.content import converge
 from pgstead.clusters.postgres.lost_password import literal
+from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.parts.pgbackrest import CONFIGURATION, NOTES
-from pgstead.operations.backup import LONGEST, Target, call, leading, only_target, points
+from pgstead.operations.backups.take import only_target, points
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
-from pgstead.operations.recording import run_steps
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.local.files import write_file
@@ -226,7 +228,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     )
 
 
-def _sought(session: Session, target: Target, machine: str, wanted: Wanted) -> float:
+def _sought(session: Session, target: Servers, machine: str, wanted: Wanted) -> float:
     """When a restore point was made that is not noted here. Raises `Refused` if there is none."""
     own = (name for name in points(session) if name.startswith(f"{target.name}/"))
     like = suggestion(wanted.point or "", (name.partition("/")[2] for name in own))
@@ -251,7 +253,7 @@ def _check_room(session: Session, machine: str) -> None:
         raise Refused(error.message, hint=hint) from None
 
 
-def source(target: Target) -> str:
+def source(target: Servers) -> str:
     """The machine to restore to: the leader's, whose data is the newest, if there is one."""
     try:
         return leading(target)
@@ -259,7 +261,7 @@ def source(target: Target) -> str:
         return target.machines[0]
 
 
-def _steps(session: Session, target: Target, planned: Restoring) -> Iterator[Step]:
+def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[Step]:
     first = planned.machine
     others = [one for one in target.machines if one != first]
     if not planned.recovered:
@@ -285,7 +287,7 @@ def _steps(session: Session, target: Target, planned: Restoring) -> Iterator[Ste
     yield Step("note that it is done", partial(session.restoring.unlink, missing_ok=True))
 
 
-def flush(session: Session, target: Target, planned: Restoring | Wanted) -> None:
+def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> None:
     """As far as a server still takes writes: the last minutes may be what is wanted.
 
     Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
@@ -296,7 +298,7 @@ def flush(session: Session, target: Target, planned: Restoring | Wanted) -> None
         _check_reached(session, planned)
 
 
-def _flushed(session: Session, target: Target, planned: Restoring | Wanted) -> bool:
+def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> bool:
     try:
         machine = leading(target)
     except NotReady:  # nobody writes
@@ -329,7 +331,7 @@ def _check_reached(session: Session, planned: Restoring) -> None:
         )
 
 
-def _stop(session: Session, target: Target, others: list[str]) -> None:
+def _stop(session: Session, target: Servers, others: list[str]) -> None:
     def stop(machine: str) -> None:
         stop_servers(session, machine, target.service)
 
@@ -339,7 +341,7 @@ def _stop(session: Session, target: Target, others: list[str]) -> None:
             stop(machine)
 
 
-def lead(session: Session, target: Target, machine: str) -> None:
+def lead(session: Session, target: Servers, machine: str) -> None:
     """Start the one with the data; the others follow it only once it leads."""
     start_servers(session, machine, target.service)
     if target.scope is not None:
@@ -351,7 +353,7 @@ def lead(session: Session, target: Target, machine: str) -> None:
         )
 
 
-def follow(session: Session, target: Target, others: list[str]) -> None:
+def follow(session: Session, target: Servers, others: list[str]) -> None:
     """Patroni rewinds them; what hangs on a timeline that was left is copied anew."""
     assert target.scope is not None  # noqa: S101 - others are its members
     for machine in others:
@@ -416,7 +418,7 @@ def options(planned: Restoring) -> tuple[str, ...]:
     return (f"--set={planned.backup}", f"--target-timeline={planned.timeline}", *goal)
 
 
-def _restore(session: Session, target: Target, planned: Restoring) -> None:
+def _restore(session: Session, target: Servers, planned: Restoring) -> None:
     come_from(session, planned)
     with _undone(session, target, planned), waiting_for("the data to be copied", LONGEST):
         words = ("restore", _end_of_name(planned), *options(planned))
@@ -437,14 +439,14 @@ def come_from(session: Session, planned: Restoring) -> None:
     reach.push(File(f"{NOTES}/source", f"{planned.system}\n", owner="postgres"))
 
 
-def _recover(session: Session, target: Target, planned: Restoring) -> None:
+def _recover(session: Session, target: Servers, planned: Restoring) -> None:
     words = ["recover", *(["copy"] if planned.origin else [])]
     with _undone(session, target, planned), waiting_for("PostgreSQL to recover", LONGEST):
         push_passwords(session, target, planned.machine)
         call(session, planned.machine, *words, seconds=LONGEST)
 
 
-def push_passwords(session: Session, target: Target, machine: str) -> None:
+def push_passwords(session: Session, target: Servers, machine: str) -> None:
     """Prepare what sets today's passwords: those of the backup may be older."""
     text = "".join(map(_password, postgres_of(session, target).access.roles))
     text = f"SET default_transaction_read_only = off;\n{text}"
@@ -463,13 +465,13 @@ def _password(role: Role) -> str:
     return _ALTER.format(name=literal(role.name), verifier=literal(verifier))
 
 
-def postgres_of(session: Session, target: Target) -> postgres.Target:
+def postgres_of(session: Session, target: Servers) -> postgres.Target:
     """Its servers, and the roles that they should have."""
     groups = group(session.machines, session.materials.server_passwords)
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 
-def _set_roles(session: Session, target: Target) -> None:
+def _set_roles(session: Session, target: Servers) -> None:
     found = postgres_of(session, target)
     machine = postgres.wait_primary(found)
     with postgres.connected(found, machine, session.materials.server_passwords) as server:
@@ -482,7 +484,7 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
     Data that was overwritten can only be restored anew.
     """
 
-    def __init__(self, session: Session, target: Target, planned: Restoring) -> None:
+    def __init__(self, session: Session, target: Servers, planned: Restoring) -> None:
         self.session, self.target, self.planned = session, target, planned
 
     def __enter__(self) -> None:
@@ -510,7 +512,7 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
         ) from error
 
 
-def _forget(session: Session, target: Target, planned: Restoring) -> None:
+def _forget(session: Session, target: Servers, planned: Restoring) -> None:
     """Keep the cluster's identity and settings only: nobody who is named there leads any more."""
     scope = target.scope
     assert scope is not None  # noqa: S101 - the caller looked

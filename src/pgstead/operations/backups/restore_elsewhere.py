@@ -19,15 +19,14 @@ from shutil import copyfileobj
 from typing import Any
 
 from pgstead import spec
+from pgstead.clusters.backups.catalog import targets
+from pgstead.clusters.backups.etcd_snapshots import clusters, look
 from pgstead.engine.export import check_empty, put_content, read_export, read_passphrase
 from pgstead.engine.keys import passing_key
 from pgstead.engine.state import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.operations import platforms
-from pgstead.operations.asking import Asking
-from pgstead.operations.backup import only_target, targets
-from pgstead.operations.etcd_backup import clusters, look
-from pgstead.operations.restore import (
+from pgstead.operations.backups.restore import (
     Restored,
     Restoring,
     Wanted,
@@ -39,8 +38,10 @@ from pgstead.operations.restore import (
     source,
     unfinished,
 )
+from pgstead.operations.backups.take import only_target
+from pgstead.operations.callbacks import Asking
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import FILLING, RESTORE, Session, open_session
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.operations.stored_state import fetch, store, system_of
 from pgstead.operations.up import up
 from pgstead.platforms.base import stamp

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from pgstead.clusters import servers
+from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -21,8 +23,13 @@ from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.engine.resource import Step
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
-from pgstead.operations import backup
-from pgstead.operations.major_upgrade import (
+from pgstead.operations.backups.restore import follow
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
+from pgstead.operations.power import start_servers, stop_servers
+from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.status import await_serving
+from pgstead.operations.upgrades.major import (
     NEAR,
     STOP_SECONDS,
     Upgrade,
@@ -32,12 +39,6 @@ from pgstead.operations.major_upgrade import (
     too_late,
     unfinished,
 )
-from pgstead.operations.power import start_servers, stop_servers
-from pgstead.operations.recording import run_steps
-from pgstead.operations.restore import follow
-from pgstead.operations.session import UPGRADE, Session, open_session
-from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import waiting_for
@@ -103,7 +104,7 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
 
 
 def _found(session: Session, say: Callable[[str], None]) -> tuple[_Return, Following]:
-    for target in backup.every_server(session):
+    for target in servers.every_server(session):
         if target.scope and (seen := fallback.look(session.platform, target.machines)):
             way = seen.way
             note = Upgrading(
@@ -250,15 +251,15 @@ class _Return(Upgrade):
         together(self._update, {one: one for one in waiting if not self._serves(one)})
 
     def _name_outdated(self) -> None:
-        if names := self._call(backup.leading(self.target), "survey")["apart"]:
+        if names := self._call(servers.leading(self.target), "survey")["apart"]:
             self.say(f"refresh these materialized views and unlogged tables: {', '.join(names)}")
 
     def _back_up(self) -> None:
         """Nothing of the follower's WAL is in the archive."""
         self.say(f"{self.target.name} is back; take a full backup")
-        with waiting_for("a full backup", backup.LONGEST):
-            leader = backup.leading(self.target)
-            backup.call(self.session, leader, "backup", "full", seconds=backup.LONGEST)
+        with waiting_for("a full backup", catalog.LONGEST):
+            leader = servers.leading(self.target)
+            catalog.call(self.session, leader, "backup", "full", seconds=catalog.LONGEST)
 
     def serve_again(self) -> None:
         """Have the new version serve, as before the return began."""

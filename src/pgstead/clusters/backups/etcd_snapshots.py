@@ -11,10 +11,10 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import EtcdCluster, Previous, group, never
+from pgstead.clusters.servers import StackView
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import path
 from pgstead.modules.etcd_server.backup import SCRIPT, SERVICE
-from pgstead.operations.session import StackView
 from pgstead.spec.backup import Backup, seconds
 from pgstead.waiting import waiting_for
 

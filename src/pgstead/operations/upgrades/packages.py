@@ -21,10 +21,10 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
-from pgstead.operations.recording import run_steps
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import look
-from pgstead.operations.stopping import Tell, nobody, stoppable
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import wait

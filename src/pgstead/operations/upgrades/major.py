@@ -18,12 +18,14 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.condition import in_words
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.servers import Servers, every_server, leading
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.connection import passfile_line
@@ -47,16 +49,15 @@ from pgstead.modules.parts.way_back_on_machine import NAME
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations import plan as planning
-from pgstead.operations.backup import LONGEST, Target, every_server, leading
-from pgstead.operations.checking import check_start
+from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
 from pgstead.operations.connect import for_first_write
 from pgstead.operations.first_write import FirstWrite
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
-from pgstead.operations.recording import run_steps
-from pgstead.operations.restore import etcd_of, follow, forget, lead
+from pgstead.operations.preflight import check_start
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.operations.stored_state import store
 from pgstead.parallel import together
 from pgstead.platforms.local.files import write_file
@@ -222,7 +223,7 @@ def _wanted(session: Session) -> Iterator[Upgrading]:
             yield Upgrading(owner, old, wanted, leader=machines[0].name)
 
 
-def _targets(session: Session) -> dict[str, Target]:
+def _targets(session: Session) -> dict[str, Servers]:
     """PostgreSQL's clusters and servers, by the owner of their data."""
     found = every_server(session)
     return {one.scope.address if one.scope else f"machine.{one.name}": one for one in found}
@@ -250,7 +251,7 @@ class Upgrade:
     """Machines on which this run has started the new version."""
 
     @cached_property
-    def target(self) -> Target:
+    def target(self) -> Servers:
         return _targets(self.session)[self.note.owner]
 
     @property

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clients.etcd import EtcdClient, alarms, disarm
+from pgstead.clusters.backups.etcd_snapshots import LONGEST, Snapshot, call, clusters, look
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root, peer_url, roles, serving
 from pgstead.clusters.groups import EtcdCluster, group
@@ -23,13 +24,12 @@ from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
 from pgstead.modules.etcd_server.backup import SERVICE
 from pgstead.modules.etcd_server.machine import DATA
-from pgstead.operations.etcd_backup import LONGEST, Snapshot, call, clusters, look
+from pgstead.operations.backups.restore import forget
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
-from pgstead.operations.recording import run_steps
-from pgstead.operations.restore import forget
 from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stopping import Tell, nobody
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.local.files import write_file

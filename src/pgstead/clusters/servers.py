@@ -1,0 +1,99 @@
+"""The PostgreSQL servers of a stack: its Patroni clusters and standalone servers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from pgstead.clients.postgres import Login
+from pgstead.clusters.groups import PatroniScope, group
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.errors import NotReady
+from pgstead.membership import StandaloneServer
+from pgstead.spec.backup import Backup
+
+if TYPE_CHECKING:
+    from pgstead.machine import Machine
+    from pgstead.platforms.base import Platform
+
+
+@dataclass(frozen=True, slots=True)
+class Servers:
+    """The servers that hold the same data: a Patroni cluster, or one standalone server.
+
+    `machines` are those of its PostgreSQL servers.
+    """
+
+    name: str
+    machines: tuple[str, ...]
+    scope: PatroniScope | None = None
+    server: StandaloneServer | None = None
+
+    @property
+    def service(self) -> str:
+        """The service that runs PostgreSQL."""
+        return "postgres" if self.scope is None else "patroni"
+
+
+def every_server(session: StackView) -> tuple[Servers, ...]:
+    """Every Patroni cluster and standalone server of the stack."""
+    groups = group(session.machines)
+    return (
+        *(Servers(one.name, tuple(one.members), scope=one) for one in groups.patroni.values()),
+        *(Servers(machine, (machine,), server=one) for machine, one in groups.standalone.items()),
+    )
+
+
+def leading(target: Servers) -> str:
+    """The machine of the server that takes writes. Raises `NotReady` where none does."""
+    if target.scope is None:
+        return target.machines[0]
+    leader = patroni_view.leader(target.scope)
+    machine = target.scope.machine_of(leader) if leader else None
+    if machine is None:
+        raise NotReady(f"no member of {target.name} leads", hint="see `pgstead status`")
+    return machine
+
+
+def login_to(target: Servers) -> Login:
+    """How to log in to the server that takes writes, as its superuser."""
+    if target.server is not None:
+        one, role = target.server, target.server.access.superuser
+        return Login(one.address, one.port, role.name, role.password, one.ca)
+    machine = leading(target)
+    assert target.scope is not None  # noqa: S101 - a target has a server or a scope
+    member, role = target.scope.members[machine], target.scope.access.superuser
+    return Login(member.address, member.port, role.name, role.password, member.operator.ca)
+
+
+class StackSummary(Protocol):
+    """The parts of the stack file that `status` needs."""
+
+    @property
+    def name(self) -> str:
+        """The stack's name."""
+
+    @property
+    def backup(self) -> Backup | None:
+        """Its backups."""
+
+
+class StackView(Protocol):
+    """The parts of a `Session` that `status` needs; the alerts service has them too."""
+
+    @property
+    def file(self) -> Path:
+        """The stack file, for hints."""
+
+    @property
+    def stack(self) -> StackSummary:
+        """The content of the stack file."""
+
+    @property
+    def platform(self) -> Platform:
+        """Where the machines are."""
+
+    @property
+    def machines(self) -> tuple[Machine, ...]:
+        """All machines to look at."""

@@ -1,0 +1,1 @@
+"""Upgrades: newer packages, another major version of PostgreSQL, and its rollback."""
