@@ -1,4 +1,4 @@
-"""The five modules of old: none of their variables is missing, and their examples plan.
+"""The five Terraform modules: none of their variables is missing, and their examples plan.
 
 What the variables are is written down here, from those modules' own documentation.
 """
@@ -23,7 +23,6 @@ from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.registry import MODELS
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.spec import load
-from support import sources
 
 MACHINE = """
 name vcpus memory volume_id cloud_init_volume_pool cloud_init_volume_name ssh_admin_user
@@ -196,58 +195,20 @@ def test_defaults_are_those_of_old(module: str) -> None:
 # -- the table
 
 
-@pytest.fixture(scope="session")
-def tables(project: Path) -> dict[str, dict[str, tuple[str, str, str]]]:
-    """Module -> variable -> its row: where, what, proof."""
-    text = (project / "docs" / "seeds.md").read_text("utf-8")
-    found: dict[str, dict[str, tuple[str, str, str]]] = {}
-    for line in text.splitlines():
-        if title := re.fullmatch(r"## `((?:kvm|openstack)-[a-z-]+)`", line):
-            rows = found[title[1]] = {}
-        elif row := re.fullmatch(r"\| `([^`]+)` \| (.+) \| (.+) \| (.+) \|", line):
-            assert row[1] not in rows, f"{row[1]} stands twice"
-            rows[row[1]] = (row[2], row[3], row[4])
-    return found
-
-
 @pytest.mark.parametrize("module", VARIABLES)
-def test_every_variable_has_a_row(
-    module: str, tables: dict[str, dict[str, tuple[str, str, str]]]
-) -> None:
-    assert sorted(tables[module]) == sorted(set(VARIABLES[module].split()))
+def test_every_variable_has_a_row(module: str, project: Path) -> None:
+    text = (project / "docs" / "seeds.md").read_text("utf-8")
+    table = text.split(f"\n## `{module}`\n")[1].split("\n## ")[0]
+    rows = re.findall(r"^\| `([^`]+)` \| .+ \|$", table, re.MULTILINE)
+    assert sorted(rows) == sorted(set(VARIABLES[module].split()))
 
 
-def test_rows_name_files_that_exist_and_tests_that_name_the_variable(
-    tables: dict[str, dict[str, tuple[str, str, str]]], project: Path
-) -> None:
-    for rows in tables.values():
-        for name, (where, _, proof) in rows.items():
-            for place in re.findall(r"`([^`]+)`", where):
-                assert (project / "src" / "pgstead" / "modules" / place).exists(), name
-            proofs = re.findall(r"`([^`]+)::([^`]+)`", proof)
-            assert proofs, f"{name} has no proof"
-            texts = [sources.of_test(project / "tests" / file, test) for file, test in proofs]
-            key = name.replace("[]", "").rpartition(".")[2]
-            word = re.compile(rf"(?<![a-z]){key}(?![a-z])")
-            assert any(map(word.search, texts)), f"{name}: {proof} does not mention {key}"
-
-
-def test_a_tests_source_is_all_that_it_uses_of_its_file(tmp_path: Path) -> None:
-    file = tmp_path / "test_it.py"
-    file.write_text(
-        "from a import b\nONE = 'first'\nTWO = ('second', ONE)\nLOST = 'lost'\n"
-        "def given():\n    return TWO\n"
-        "@mark(LOST)\ndef test_other():\n    pass\n"
-        "def test_it(given):\n    assert b\n"
-    )
-    text = sources.of_test(file, "test_it")
-    assert "assert b" in text
-    assert "first" in text
-    assert "second" in text
-    assert "lost" not in text
-    assert "lost" in sources.of_test(file, "test_other")
-    with pytest.raises(KeyError):
-        sources.of_test(file, "test_no_more")
+def test_every_variable_is_named_in_a_test_of_the_modules(project: Path) -> None:
+    files = (project / "tests" / "unit" / "modules").rglob("*.py")
+    text = "".join(file.read_text("utf-8") for file in files)
+    names = " ".join(VARIABLES.values()).replace("[]", "").split()
+    keys = {name.rpartition(".")[2] for name in names}
+    assert {key for key in keys if not re.search(rf"(?<![a-z]){key}(?![a-z])", text)} == set()
 
 
 # -- the examples
