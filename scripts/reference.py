@@ -336,15 +336,8 @@ def _cluster() -> Iterator[Section]:
 
 
 def _modules() -> Iterator[Section]:
-    from pgstead.modules.parts import (  # noqa: PLC0415
-        certificates,
-        cloud,
-        containers,
-        fluentbit,
-        fluentbit_dynamic,
-        guest,
-        interfaces,
-    )
+    from pgstead.modules.logs import fluentbit, fluentbit_dynamic  # noqa: PLC0415
+    from pgstead.modules.parts import certificates, cloud, containers, guest, interfaces  # noqa: PLC0415
     from pgstead.modules.registry import MODELS  # noqa: PLC0415
     from pgstead.spec import machines  # noqa: PLC0415
 

@@ -9,7 +9,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from pgstead.engine.export import read_export
+from pgstead.engine.state.export import read_export
 from support.ledger import writing
 from support.members import mains, members
 from support.stack import SMALL, Stack, stack_in

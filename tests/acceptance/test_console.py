@@ -8,7 +8,7 @@ from typing import IO
 import pytest
 import yaml
 
-from pgstead.engine.lock import lock
+from pgstead.engine.state.lock import lock
 from pgstead.operations.session import open_session
 from support import chromium
 from support.chromium import Chromium, Page

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from pgstead.clients.etcd import EtcdClient, EtcdError, encoded
-from pgstead.engine.lock import lock
+from pgstead.engine.state.lock import lock
 from pgstead.operations import sentinel_events
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait

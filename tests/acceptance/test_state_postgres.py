@@ -21,15 +21,15 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
-from pgstead.engine import schema
-from pgstead.engine.database import Database
-from pgstead.engine.export import export_state, import_state
-from pgstead.engine.keys import key_place
-from pgstead.engine.lock import check_held, force_unlock, is_free, lock
 from pgstead.engine.resource import Recorded
-from pgstead.engine.schema import Migration
-from pgstead.engine.state import State, open_state
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.keys import key_place
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state import tables as schema
+from pgstead.engine.state.database import Database
+from pgstead.engine.state.export import export_state, import_state
+from pgstead.engine.state.lock import check_held, force_unlock, is_free, lock
+from pgstead.engine.state.store import State, open_state
+from pgstead.engine.state.tables import Migration
 from pgstead.errors import StateError
 from pgstead.waiting import wait
 

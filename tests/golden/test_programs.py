@@ -23,7 +23,7 @@ import pytest
 from psycopg import conninfo
 
 from pgstead.clients.haproxy import HaproxyClient
-from pgstead.engine.materials import StoredMaterials
+from pgstead.engine.secrets.materials import StoredMaterials
 from pgstead.machine import Machine, Service, replace_tokens
 from pgstead.membership import EtcdMember, LoadBalancer, StandaloneServer
 from pgstead.modules.base import Context, Facts

@@ -23,10 +23,10 @@ from typing import Any
 
 from pgstead import cli
 from pgstead.engine import apply
-from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
-from pgstead.engine.state import State
+from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.state.store import State
 from pgstead.operations import history
 from pgstead.operations.session import Session
 from pgstead.operations.upgrades import fallback

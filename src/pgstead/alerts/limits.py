@@ -24,7 +24,7 @@ from pgstead.clusters.postgres.problems import UNREAD
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, TlsClient
-from pgstead.modules.parts.monitoring import numbers_command
+from pgstead.modules.metrics import numbers_command
 from pgstead.monitoring.pages import samples
 from pgstead.platforms.base import Platform
 

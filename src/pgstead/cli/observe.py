@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from rich.console import Console
 
-    from pgstead.engine.history import ApplyEntry
+    from pgstead.engine.state.history import ApplyEntry
 
 STYLES = {"done": "green", "failed": "red", "interrupted": "yellow"}
 """The colour of how an apply ended."""

@@ -17,7 +17,7 @@ from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job, Jobs
 from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
-from pgstead.engine.lock import Holder
+from pgstead.engine.state.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
 from pgstead.operations import drill_reports, plan, sentinel_events

@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import reduce
 from itertools import groupby
 
-from pgstead.engine.lock import Holder
+from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.operations.poller import Look
 from pgstead.operations.results import Status

@@ -37,7 +37,7 @@ WORKERS = 16
 
 
 class Journal(Protocol):
-    """Where an apply is recorded (`engine.state`)."""
+    """Where an apply is recorded (`engine.state.store`)."""
 
     def record(self, recorded: Recorded) -> None:
         """Record what is known about a resource."""

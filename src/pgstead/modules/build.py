@@ -39,8 +39,8 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
+from pgstead.modules.references import Resolver
 from pgstead.modules.registry import KINDS, MODELS
-from pgstead.modules.resolving import Resolver
 from pgstead.modules.server_settings import ServerSettings, server_settings
 from pgstead.modules.timings import ClusterTimings, cluster_timings, joint_cautions
 from pgstead.spec import ModuleSource, Stack

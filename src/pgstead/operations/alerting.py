@@ -29,7 +29,7 @@ from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import StackView
 from pgstead.clusters.upgrades import fallback
 from pgstead.errors import ClientError, PgsteadError
-from pgstead.modules.parts import upgrades
+from pgstead.modules import upgrades
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session

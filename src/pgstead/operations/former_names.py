@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pgstead.engine.state_reader import read_state
-from pgstead.engine.state_url import default_url
+from pgstead.engine.state.reader import read_state
+from pgstead.engine.state.url import default_url
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from pgstead import spec
-    from pgstead.engine.state import State
+    from pgstead.engine.state.store import State
 
 
 def warnings(stack: spec.Stack, file: Path, folder: Path) -> tuple[str, ...]:

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Recorded, Step
-from pgstead.engine.state import State
+from pgstead.engine.state.store import State
 from pgstead.errors import Interrupted, NotReady, PgsteadError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.redaction import redact
 
 if TYPE_CHECKING:
-    from pgstead.engine.history import ApplyEntry
+    from pgstead.engine.state.history import ApplyEntry
 
 
 def history(file: Path, limit: int) -> Sequence[ApplyEntry]:

@@ -14,7 +14,7 @@ from pgstead.engine.compare import leave_out, make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
 from pgstead.machine import OnChange
-from pgstead.modules.parts import upgrades
+from pgstead.modules import upgrades
 from pgstead.operations import preflight
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.session import Session

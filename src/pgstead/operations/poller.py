@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from pgstead.engine.lock import Holder, holder_of
+from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session, open_session

@@ -16,8 +16,8 @@ from pgstead.engine.plan import EXTENSIONS, MACHINE, PACKAGE, SETUP, Action, Cha
 from pgstead.errors import ClientError, MissingSoftware, PgsteadError, PlatformError, SpecError
 from pgstead.machine import binary
 from pgstead.membership import PostgresAccess
+from pgstead.modules.backups.pgbackrest import NEWER, WITH_SFTP, too_old
 from pgstead.modules.parts.extensions import KNOWN, package_of
-from pgstead.modules.parts.pgbackrest import NEWER, WITH_SFTP, too_old
 from pgstead.modules.parts.software import numbers
 from pgstead.modules.server_settings import ServerSettings, Written, problems
 from pgstead.operations.session import Session

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
-from pgstead.engine.lock import holder_of, is_free, lock
+from pgstead.engine.state.lock import holder_of, is_free, lock
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.sentinel_events import log_file
@@ -23,7 +23,7 @@ from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
 
 if TYPE_CHECKING:
-    from pgstead.engine.state import State
+    from pgstead.engine.state.store import State
     from pgstead.platforms.base import Platform, Power
 
 T = TypeVar("T")

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING
 
 from pgstead import redaction, spec
 from pgstead.clients.etcd import EtcdClient
-from pgstead.engine.home import Home, home_of, is_copy
-from pgstead.engine.lock import check_held, kind_of, lock
-from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.resource import Present, Unknown
-from pgstead.engine.state_reader import read_state
-from pgstead.engine.state_url import url_of
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.home import Home, home_of, is_copy
+from pgstead.engine.state.lock import check_held, kind_of, lock
+from pgstead.engine.state.reader import read_state
+from pgstead.engine.state.url import url_of
 from pgstead.errors import (
     ClientError,
     MissingSoftware,
@@ -43,10 +43,10 @@ from pgstead.waiting import waiting_for
 if TYPE_CHECKING:
     from pgstead.clusters.groups import EtcdCluster
     from pgstead.engine.addresses import Allocate
-    from pgstead.engine.keys import KeyPlace
-    from pgstead.engine.lock import Lock
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
-    from pgstead.engine.state import State
+    from pgstead.engine.secrets.keys import KeyPlace
+    from pgstead.engine.state.lock import Lock
+    from pgstead.engine.state.store import State
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember, TlsClient
     from pgstead.modules.build import Blueprint
@@ -625,7 +625,7 @@ def open_session(
         if command is None:
             state = read_state(url, stack.name)
         else:
-            from pgstead.engine.state import open_state  # noqa: PLC0415 - start-up time
+            from pgstead.engine.state.store import open_state  # noqa: PLC0415 - start-up time
 
             state = open_state(url, stack.name, create=True)
         closing.callback(state.close)

@@ -14,13 +14,13 @@ from pathlib import Path
 
 from pgstead.clusters.backups.catalog import call, servers
 from pgstead.clusters.servers import Servers, leading
-from pgstead.engine.export import SHORTEST_PASSPHRASE, export_state
-from pgstead.engine.snapshot import take_snapshot
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.export import SHORTEST_PASSPHRASE, export_state
+from pgstead.engine.state.snapshot import take_snapshot
 from pgstead.errors import MissingSoftware, PgsteadError, SpecError, StateError
 from pgstead.machine import File
-from pgstead.modules.parts import sftp as ssh
-from pgstead.modules.parts.pgbackrest import NOTES, STATE, reading
+from pgstead.modules.backups import sftp as ssh
+from pgstead.modules.backups.pgbackrest import NOTES, STATE, reading
 from pgstead.operations.session import RECOVERY, Session, open_session
 from pgstead.platforms.local.files import read_file, write_file
 from pgstead.run import run, tail

@@ -16,7 +16,7 @@ from pgstead.platforms.breaking import Breaking
 from pgstead.reach.base import Reach
 
 Digest = Callable[[str], str]
-"""A keyed digest of secret content (`engine.materials`)."""
+"""A keyed digest of secret content (`engine.secrets.materials`)."""
 
 
 KEPT = ".kept-"

@@ -6,7 +6,7 @@ import pytest
 
 from pgstead.console.curves import HEIGHT, WIDTH, lag, latency
 from pgstead.console.record import POINTS, Outage, Point, Record
-from pgstead.engine.lock import Holder
+from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.operations.poller import Look
 from pgstead.operations.results import MemberStatus, Status

@@ -17,8 +17,8 @@ from pgstead.console import view
 from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point, takes_writes
-from pgstead.engine.lock import Holder
 from pgstead.engine.plan import Action, Change, Difference, Plan
+from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.machine import OnChange
 from pgstead.operations.drill_reports import Kept

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from pgstead.certificates import CertificateRequest, issue, make_authority
-from pgstead.engine.reading_back import blocks, read_back
+from pgstead.engine.secrets.extraction import blocks, read_back
 from pgstead.machine import path
 
 NOW = datetime.now(UTC)

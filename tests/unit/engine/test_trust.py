@@ -8,7 +8,7 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.engine.trust import (
+from pgstead.engine.secrets.trust import (
     RotationAction,
     RotationStep,
     Trust,

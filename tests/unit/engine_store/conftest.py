@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.engine.state import State, default_url, open_state
+from pgstead.engine.state.store import State, default_url, open_state
 
 
 @pytest.fixture

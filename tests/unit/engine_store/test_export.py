@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.engine.export import export_state, import_state, read_passphrase
-from pgstead.engine.keys import KeyPlace, key_place
 from pgstead.engine.resource import Recorded
-from pgstead.engine.state import State, default_url, open_state
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.keys import KeyPlace, key_place
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.export import export_state, import_state, read_passphrase
+from pgstead.engine.state.store import State, default_url, open_state
 from pgstead.errors import StateError
 
 PASSPHRASE = "correct horse battery"

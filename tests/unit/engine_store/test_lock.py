@@ -13,17 +13,20 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.engine.advisory_lock import NAME_BYTES, _from_name, _to_name, lock_key
-from pgstead.engine.lock import (
+from pgstead.engine.state.lock import (
+    NAME_BYTES,
     Holder,
+    _from_name,
+    _to_name,
     check_held,
     force_unlock,
     holder_of,
     is_free,
     kind_of,
     lock,
+    lock_key,
 )
-from pgstead.engine.state import State, open_state
+from pgstead.engine.state.store import State, open_state
 from pgstead.errors import StateError
 
 HOLD = """

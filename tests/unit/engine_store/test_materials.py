@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair, make_authority, read
-from pgstead.engine.keys import key_place
-from pgstead.engine.materials import StoredMaterials
-from pgstead.engine.state import default_url, open_state
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.keys import key_place
+from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.store import default_url, open_state
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.modules.base import Materials
 

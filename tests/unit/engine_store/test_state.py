@@ -15,12 +15,12 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from pgstead.engine import history, schema
-from pgstead.engine.database import Database
-from pgstead.engine.lock import lock
 from pgstead.engine.resource import Recorded
-from pgstead.engine.schema import Migration
-from pgstead.engine.state import State, default_url, open_state
+from pgstead.engine.state import history, tables
+from pgstead.engine.state.database import Database
+from pgstead.engine.state.lock import lock
+from pgstead.engine.state.store import State, default_url, open_state
+from pgstead.engine.state.tables import Migration
 from pgstead.errors import StateError
 
 NOBODY = 65534
@@ -168,7 +168,7 @@ def test_the_history_has_an_end(state: State, monkeypatch: pytest.MonkeyPatch) -
     for turn in range(5):
         state.step_started(state.begin_apply(f"up {turn}"), "a", "b")
     assert [entry.command for entry in state.history()] == ["up 4", "up 3", "up 2"]
-    assert len(state.database.read(sa.select(schema.steps))) == 3
+    assert len(state.database.read(sa.select(tables.steps))) == 3
 
 
 def test_many_threads_write_at_once(state: State) -> None:
@@ -201,15 +201,15 @@ def one_more_version(database: Database) -> tuple[Migration, ...]:
     def run(connection: sa.Connection) -> None:
         connection.exec_driver_sql("ALTER TABLE pgstead_stacks ADD COLUMN colour TEXT")
 
-    return (*schema.MIGRATIONS, Migration("stacks have a colour", run))
+    return (*tables.MIGRATIONS, Migration("stacks have a colour", run))
 
 
 def test_an_older_schema_is_migrated_once(url: str, state: State) -> None:
     state.record(RECORDED)
     database = Database(url)
     newer = one_more_version(database)
-    assert schema.prepare(database, create=False, migrations=newer)
-    assert schema.prepare(database, create=False, migrations=newer)
+    assert tables.prepare(database, create=False, migrations=newer)
+    assert tables.prepare(database, create=False, migrations=newer)
     with database.reading() as connection:
         assert connection.exec_driver_sql("SELECT colour FROM pgstead_stacks").all() == [(None,)]
     with pytest.raises(StateError, match=r"newer pgstead \(its schema is 4, this one knows 3\)"):
@@ -224,7 +224,7 @@ def test_two_threads_migrate_at_once(url: str, state: State) -> None:
         database = Database(url)
         barrier.wait(60)
         try:
-            return schema.prepare(database, create=True, migrations=one_more_version(database))
+            return tables.prepare(database, create=True, migrations=one_more_version(database))
         finally:
             database.close()
 
@@ -239,9 +239,9 @@ def test_a_migration_that_fails_changes_nothing(url: str, state: State) -> None:
 
     state.record(RECORDED)
     database = Database(url)
-    broken = (*schema.MIGRATIONS, Migration("broken", fail))
+    broken = (*tables.MIGRATIONS, Migration("broken", fail))
     with pytest.raises(StateError):
-        schema.prepare(database, create=True, migrations=broken)
+        tables.prepare(database, create=True, migrations=broken)
     database.close()
     assert state.recorded() == {RECORDED.address: RECORDED}
 
@@ -294,7 +294,7 @@ def test_no_permission(url: str, state: State, tmp_path: Path, *, create: bool) 
 def test_a_locked_database(
     url: str, state: State, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pgstead.engine.database.BUSY_SECONDS", 0.05)
+    monkeypatch.setattr("pgstead.engine.state.database.BUSY_SECONDS", 0.05)
     impatient = open_state(url, "demo", create=True)
     other = sqlite3.connect(database_file(tmp_path), isolation_level=None)
     other.execute("BEGIN IMMEDIATE")

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.engine.home import home_of
 from pgstead.engine.resource import Recorded
-from pgstead.engine.state import default_url, open_state
-from pgstead.engine.state_reader import StateReader, read_state
+from pgstead.engine.state.home import home_of
+from pgstead.engine.state.reader import StateReader, read_state
+from pgstead.engine.state.store import default_url, open_state
 from pgstead.errors import StateError
 
 QUESTIONS = ("home", "maintenance", "key_check", "materials", "recorded", "version")

@@ -7,9 +7,9 @@ from urllib.parse import quote
 
 import pytest
 
-from pgstead.engine.database import Database
-from pgstead.engine.state import url_of
-from pgstead.engine.state_url import inside, parse_url
+from pgstead.engine.state.database import Database
+from pgstead.engine.state.store import url_of
+from pgstead.engine.state.url import inside, parse_url
 
 ODD = "a b+c%d/ä"
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.engine.crypto import Cipher, key_text, new_key, parse_key
-from pgstead.engine.keys import KEY, KEY_FILE, NEW_KEY, NEW_KEY_FILE, KeyPlace, key_place
-from pgstead.engine.state import State, open_state
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.crypto import Cipher, key_text, new_key, parse_key
+from pgstead.engine.secrets.keys import KEY, KEY_FILE, NEW_KEY, NEW_KEY_FILE, KeyPlace, key_place
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.store import State, open_state
 from pgstead.errors import StateError
 
 PLAIN = {"password/a": b"correct horse battery", "address/b": b"127.9.9.9"}

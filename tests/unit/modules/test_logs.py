@@ -10,8 +10,8 @@ import pytest
 
 from pgstead.errors import SpecError
 from pgstead.machine import File, Machine, OnChange
-from pgstead.modules.parts.fluentbit import plain
-from pgstead.modules.parts.fluentd import quoted
+from pgstead.modules.logs.fluentbit import plain
+from pgstead.modules.logs.fluentd import quoted
 from support.log_syntax import Malformed, Section, fluentbit, fluentd
 
 Tree = dict[str, Any]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.connection import Target
-from pgstead.engine.home import Home, is_copy
+from pgstead.engine.state.home import Home, is_copy
 from pgstead.errors import StateError
 from pgstead.operations.connect import dsn
 from pgstead.operations.destroy import destroy

@@ -8,7 +8,7 @@ import pytest
 
 from pgstead.drills.faults.notes import Notes
 from pgstead.drills.faults.undoing import Mend, Start
-from pgstead.engine.lock import lock
+from pgstead.engine.state.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.operations.session import open_session
 

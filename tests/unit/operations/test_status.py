@@ -9,7 +9,7 @@ from pgstead.cli import status_view
 from pgstead.clients.patroni import ClusterView, NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, Memory
-from pgstead.engine.lock import lock
+from pgstead.engine.state.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.operations import status as module

@@ -25,7 +25,7 @@ from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
 from pgstead.errors import NotReady, PgsteadError, SpecError
 from pgstead.machine import path
-from pgstead.modules.parts.pgbackrest import NOTES, SCRIPT
+from pgstead.modules.backups.pgbackrest import NOTES, SCRIPT
 from pgstead.parallel import together
 from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup, seconds

@@ -17,7 +17,7 @@ from pgstead.clusters.patroni.rebuild_steps import serves_well
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import Machine, path
-from pgstead.modules.parts.pgbackrest import SCRIPT, SERVICE
+from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 

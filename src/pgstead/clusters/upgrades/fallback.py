@@ -16,7 +16,7 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import in_words
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call
-from pgstead.modules.parts.upgrades import SERVICE
+from pgstead.modules.upgrades import SERVICE
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 

@@ -10,7 +10,7 @@ from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.striking import Struck, ending, strike
 from pgstead.errors import NotReady
 from pgstead.machine import path
-from pgstead.modules.parts.pgbackrest import SCRIPT
+from pgstead.modules.backups.pgbackrest import SCRIPT
 
 LONGEST = 24 * 3600.0
 """Seconds for a copy of all data."""

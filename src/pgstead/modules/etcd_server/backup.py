@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.membership import EtcdAccess, EtcdMember, administrator
+from pgstead.modules.backups import sftp as ssh
+from pgstead.modules.backups.bucket import address, curl_files, listing
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.etcd_server.machine import DATA, TLS
-from pgstead.modules.parts import sftp as ssh
-from pgstead.modules.parts.bucket import address, curl_files, listing
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script
 from pgstead.spec.backup import MINUTE, seconds
 

@@ -25,6 +25,7 @@ from pgstead.machine import (
 from pgstead.membership import ETCD_PORT, EtcdAccess, EtcdMember, EtcdUser, TlsClient
 from pgstead.modules.base import Context
 from pgstead.modules.etcd_server.variables import EtcdServer
+from pgstead.modules.logs.fluentbit import fluentbit_software
 from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
 from pgstead.modules.parts.certificates import issue, lifetime_cautions, operator, tls_files
 from pgstead.modules.parts.common import common_software
@@ -36,7 +37,6 @@ from pgstead.modules.parts.downloads import (
     pinned,
 )
 from pgstead.modules.parts.etcd_versions import next_minor_cautions, refused_minor, release_of
-from pgstead.modules.parts.fluentbit import fluentbit_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine, numbers

@@ -6,20 +6,11 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
+from pgstead.modules.logs.fluentbit import EtcdFluentBit
+from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.downloads import Download
-from pgstead.modules.parts.fluentbit import EtcdFluentBit
-from pgstead.modules.parts.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
-from pgstead.modules.parts.model import (
-    Address,
-    Blank,
-    HostName,
-    Line,
-    Many,
-    Model,
-    Secret,
-    problem,
-)
+from pgstead.modules.parts.model import Address, Blank, HostName, Line, Many, Model, Secret, problem
 from pgstead.timings.rules import LEAST_HEARTBEATS
 from pgstead.timings.table import meaning
 

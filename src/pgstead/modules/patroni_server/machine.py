@@ -22,12 +22,21 @@ from pgstead.machine import (
     path,
 )
 from pgstead.membership import API_PORT, NUMBERS_PORT, PatroniMember
+from pgstead.modules.backups.pgbackrest import (
+    Server,
+    archive_command,
+    backup_software,
+    check_parameters,
+    copy_command,
+    restore_command,
+)
 from pgstead.modules.base import Context
+from pgstead.modules.logs.fluentbit import fluentbit_software
+from pgstead.modules.metrics import monitoring_software
 from pgstead.modules.outputs import Output, endpoint
 from pgstead.modules.parts.certificates import lifetime_cautions
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
-from pgstead.modules.parts.fluentbit import fluentbit_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines
 from pgstead.modules.parts.locales import (
@@ -37,23 +46,14 @@ from pgstead.modules.parts.locales import (
     locales_of_databases,
 )
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.monitoring import monitoring_software
-from pgstead.modules.parts.pgbackrest import (
-    Server,
-    archive_command,
-    backup_software,
-    check_parameters,
-    copy_command,
-    restore_command,
-)
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
 from pgstead.modules.parts.scripts import DONE, call, folders, script, step
 from pgstead.modules.parts.software import combine, numbers
-from pgstead.modules.parts.upgrades import way_back_software
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
+from pgstead.modules.upgrades import way_back_software
 from pgstead.render import render
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings

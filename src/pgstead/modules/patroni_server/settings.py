@@ -6,18 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.membership import POOLER, Database, PostgresAccess, Role
+from pgstead.modules.backups.pgbackrest import ARCHIVING
 from pgstead.modules.base import Context
 from pgstead.modules.parts.databases import declared_slots, with_declared
 from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.pgbackrest import ARCHIVING
-from pgstead.modules.parts.upgrades import LOGICAL
-from pgstead.modules.patroni_server.variables import (
-    Patroni,
-    PatroniServer,
-    Postgres,
-    Synchronous,
-)
+from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres, Synchronous
+from pgstead.modules.upgrades import LOGICAL
 
 __all__ = ["NO_LAG_LIMIT", "access", "dynamic", "is_logical", "own_roles", "shared"]
 

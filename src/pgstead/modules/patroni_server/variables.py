@@ -10,8 +10,8 @@ from typing import Annotated, Literal, Self
 from pydantic import BeforeValidator, Field, ValidationInfo, model_validator
 
 from pgstead.membership import POOLER
-from pgstead.modules.parts.fluentbit import PatroniFluentBit
-from pgstead.modules.parts.fluentbit_dynamic import DynamicConfiguration
+from pgstead.modules.logs.fluentbit import PatroniFluentBit
+from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import (
     Address,

@@ -31,6 +31,7 @@ from pgstead.membership import (
     TlsClient,
 )
 from pgstead.modules.base import Context
+from pgstead.modules.logs.fluentd import fluentd_software
 from pgstead.modules.outputs import Output, OutputValue, Source
 from pgstead.modules.parts.certificates import (
     LONG,
@@ -51,11 +52,10 @@ from pgstead.modules.parts.containers import (
     registry_cautions,
     run_in,
 )
-from pgstead.modules.parts.fluentd import fluentd_software
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.pooler import pooler_software
 from pgstead.modules.parts.software import combine
+from pgstead.modules.pooler.pgbouncer import pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
     MetricsWithPassword,

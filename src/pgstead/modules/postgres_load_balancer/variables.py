@@ -7,14 +7,9 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, Field, model_validator
 
 from pgstead.membership import API_PORT, POSTGRES_PORT, READ_ONLY_PORT, STATISTICS_PORT
+from pgstead.modules.logs.fluentd import Fluentd
 from pgstead.modules.parts.certificates import YEAR
-from pgstead.modules.parts.containers import (
-    ContainerRegistry,
-    Image,
-    Runtime,
-    require_encrypted,
-)
-from pgstead.modules.parts.fluentd import Fluentd
+from pgstead.modules.parts.containers import ContainerRegistry, Image, Runtime, require_encrypted
 from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.model import (
     Address,

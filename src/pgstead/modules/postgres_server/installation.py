@@ -16,6 +16,13 @@ from pgstead.machine import (
     binary,
     path,
 )
+from pgstead.modules.backups.pgbackrest import (
+    ARCHIVING,
+    Server,
+    archive_command,
+    backup_software,
+    check_parameters,
+)
 from pgstead.modules.base import Context
 from pgstead.modules.parts.containers import (
     READY_SECONDS,
@@ -28,13 +35,6 @@ from pgstead.modules.parts.containers import (
 )
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.locales import Locale
-from pgstead.modules.parts.pgbackrest import (
-    ARCHIVING,
-    Server,
-    archive_command,
-    backup_software,
-    check_parameters,
-)
 from pgstead.modules.parts.postgresql import Major, postgresql_packages
 from pgstead.modules.parts.software import combine
 from pgstead.modules.postgres_server.variables import PostgresServer

@@ -24,9 +24,9 @@ from pgstead.modules.parts.locales import (
     locales_of_databases,
 )
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.pooler import pooler_software
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, kept_major
 from pgstead.modules.parts.software import combine
+from pgstead.modules.pooler.pgbouncer import pooler_software
 from pgstead.modules.postgres_server.installation import (
     DATA,
     FOLDER,

@@ -17,7 +17,7 @@ from pgstead.clusters.backups.catalog import LONGEST, call
 from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
-from pgstead.modules.parts.pgbackrest import NOTES
+from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups.restore import (
     Restoring,
     Wanted,

@@ -34,7 +34,7 @@ from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
-from pgstead.modules.parts.pgbackrest import CONFIGURATION, NOTES
+from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES
 from pgstead.operations.backups.take import only_target, points
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody

@@ -21,9 +21,9 @@ from typing import Any
 from pgstead import spec
 from pgstead.clusters.backups.catalog import targets
 from pgstead.clusters.backups.etcd_snapshots import clusters, look
-from pgstead.engine.export import check_empty, put_content, read_export, read_passphrase
-from pgstead.engine.keys import passing_key
-from pgstead.engine.state import draft, open_state, url_of
+from pgstead.engine.secrets.keys import passing_key
+from pgstead.engine.state.export import check_empty, put_content, read_export, read_passphrase
+from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.operations import platforms
 from pgstead.operations.backups.restore import (

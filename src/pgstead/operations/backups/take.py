@@ -25,7 +25,7 @@ from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import SpecError
 from pgstead.machine import path
-from pgstead.modules.parts.pgbackrest import SCRIPT
+from pgstead.modules.backups.pgbackrest import SCRIPT
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file

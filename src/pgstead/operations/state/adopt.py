@@ -14,14 +14,14 @@ from typing import Any
 
 from pgstead import spec
 from pgstead.engine.compare import make_plan
-from pgstead.engine.export import check_empty, put_content, read_export, read_passphrase
-from pgstead.engine.keys import passing_key
-from pgstead.engine.lock import lock
 from pgstead.engine.plan import MACHINE
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown
-from pgstead.engine.snapshot import take_snapshot
-from pgstead.engine.state import draft, open_state, url_of
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.keys import passing_key
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.export import check_empty, put_content, read_export, read_passphrase
+from pgstead.engine.state.lock import lock
+from pgstead.engine.state.snapshot import take_snapshot
+from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import Refused, StateError
 from pgstead.operations.platforms import spare
 from pgstead.operations.session import Session

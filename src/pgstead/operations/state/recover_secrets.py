@@ -1,7 +1,7 @@
 """Reads keys, certificates and passwords back from the machines when the state is lost.
 
 Each machine still has those that it was given. The others are created again: a certificate
-authority, which replaces the old one (`engine.trust`), and passwords that an administrator of the
+authority, which replaces the old one (`engine.secrets.trust`), and passwords that an administrator of the
 server can set.
 """
 
@@ -13,12 +13,12 @@ from pgstead.certificates import read, signed_by
 from pgstead.clusters.groups import group
 from pgstead.clusters.postgres.provider import targets
 from pgstead.clusters.resources import passwords
-from pgstead.engine.materials import StoredMaterials
 from pgstead.engine.plan import MACHINE
-from pgstead.engine.reading_back import blocks, read_back
-from pgstead.engine.rows import Row, Rows
-from pgstead.engine.trust import Trust
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.extraction import blocks, read_back
+from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.rows import Row, Rows
+from pgstead.engine.secrets.trust import Trust
+from pgstead.engine.secrets.vault import Vault
 from pgstead.errors import PlatformError, SpecError
 from pgstead.machine import Machine
 from pgstead.operations.session import Session

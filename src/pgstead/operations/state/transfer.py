@@ -8,19 +8,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead import spec
-from pgstead.engine.lock import force_unlock, holder_of, is_free
-from pgstead.engine.state import State, open_state, url_of
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.lock import force_unlock, holder_of, is_free
+from pgstead.engine.state.store import State, open_state, url_of
 from pgstead.errors import StateError
 from pgstead.operations.session import open_session
 
 if TYPE_CHECKING:
-    from pgstead.engine.export import Imported
+    from pgstead.engine.state.export import Imported
 
 
 def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
     """Write the state, with all keys and passwords, to `target`, encrypted. Raises `StateError`."""
-    from pgstead.engine.export import export_state, read_passphrase  # noqa: PLC0415 - seldom
+    from pgstead.engine.state.export import export_state, read_passphrase  # noqa: PLC0415 - seldom
 
     with open_session(file, command="state export") as session:
         export_state(session.state, target, passphrase=read_passphrase(passphrase_file))
@@ -28,7 +28,7 @@ def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
 
 def restore(file: Path, source: Path, passphrase_file: Path | None, *, force: bool) -> Imported:
     """Restore an exported state, or raise `StateError` and change nothing."""
-    from pgstead.engine.export import import_state, read_passphrase  # noqa: PLC0415 - seldom
+    from pgstead.engine.state.export import import_state, read_passphrase  # noqa: PLC0415 - seldom
 
     with open_session(file, command="state import") as session:
         passphrase = read_passphrase(passphrase_file)

@@ -42,7 +42,7 @@ from pgstead.errors import (
 )
 from pgstead.machine import File, OnChange, binary, path
 from pgstead.membership import PostgresAccess
-from pgstead.modules.parts import upgrades
+from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.parts.scripts import FOLDER, python
 from pgstead.modules.parts.way_back_on_machine import NAME

@@ -22,8 +22,8 @@ from pgstead.machine import (
     path,
 )
 from pgstead.membership import NUMBERS_PORT
+from pgstead.modules.backups.pgbackrest import NOTES, Server, passfile
 from pgstead.modules.base import Context
-from pgstead.modules.parts.pgbackrest import NOTES, Server, passfile
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
 __all__ = ["SERVICE", "monitoring_software", "numbers_command"]

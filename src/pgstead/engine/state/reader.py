@@ -9,15 +9,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from pgstead.engine.home import Home
 from pgstead.engine.resource import Recorded
-from pgstead.engine.state_url import sqlite_file
+from pgstead.engine.state.home import Home
+from pgstead.engine.state.url import sqlite_file
 
 if TYPE_CHECKING:
-    from pgstead.engine.state import State
+    from pgstead.engine.state.store import State
 
 SCHEMA = 3
-"""The version of `engine.schema` that these queries are written for."""
+"""The version of `engine.state.tables` that these queries are written for."""
 
 
 def read_state(url: str, stack: str) -> State:
@@ -30,7 +30,7 @@ def read_state(url: str, stack: str) -> State:
 
 
 def _opened(url: str, stack: str) -> State:
-    from pgstead.engine.state import open_state  # noqa: PLC0415 - what this module avoids
+    from pgstead.engine.state.store import open_state  # noqa: PLC0415 - what this module avoids
 
     return open_state(url, stack, create=False)
 

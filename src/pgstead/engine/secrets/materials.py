@@ -16,8 +16,8 @@ from datetime import UTC, datetime
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.engine.addresses import Addresses, Allocate
-from pgstead.engine.authorities import Authorities
-from pgstead.engine.rows import MaterialStore, Row, Rows
+from pgstead.engine.secrets.authorities import Authorities
+from pgstead.engine.secrets.rows import MaterialStore, Row, Rows
 
 PASSWORD_BYTES = 24
 """24 random bytes are 32 characters of URL-safe base64."""
@@ -100,7 +100,7 @@ class StoredMaterials:
             self._authorities.mark_trusted()
 
     def left_to_do(self) -> tuple[str, ...]:
-        """What the user has to do next to replace an authority (`engine.trust`)."""
+        """What the user has to do next to replace an authority (`engine.secrets.trust`)."""
         with self._guard:
             return self._authorities.left_to_do()
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from pgstead.engine.schema import applies, resources, stacks, steps
-from pgstead.engine.state import State, clear, update_materials
+from pgstead.engine.state.store import State, clear, update_materials
+from pgstead.engine.state.tables import applies, resources, stacks, steps
 
 _APPLY_KEYS = ("command", "by", "started", "ended", "outcome", "summary")
 _STEP_KEYS = ("resource", "title", "started", "ended", "error")

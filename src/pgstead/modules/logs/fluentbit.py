@@ -10,16 +10,16 @@ from pydantic import Field, model_validator
 
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path, unit_of
 from pgstead.modules.base import Context
-from pgstead.modules.parts.certificates import tls_files
-from pgstead.modules.parts.common import NODE_EXPORTER
-from pgstead.modules.parts.fluentbit_dynamic import (
+from pgstead.modules.logs.fluentbit_dynamic import (
     CURRENT,
     CUSTOMIZATION,
     DynamicConfiguration,
     EtcdStore,
     dynamic_software,
 )
-from pgstead.modules.parts.forward import Forward, require_forward
+from pgstead.modules.logs.forward import Forward, require_forward
+from pgstead.modules.parts.certificates import tls_files
+from pgstead.modules.parts.common import NODE_EXPORTER
 from pgstead.modules.parts.model import Line, Model, Port, problem, reveal
 from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.modules.parts.software import combine
@@ -240,7 +240,7 @@ def _ca(folder: str, name: str, forward: Forward) -> tuple[File, ...]:
 def _file(place: str, template: str, *, secret: bool = False, **values: object) -> File:
     return File(
         place,
-        render(PACKAGE, template, **values),
+        render("pgstead.modules.logs", template, **values),
         mode=0o600 if secret else 0o644,
         secret=secret,
         on_change=OnChange.RELOAD,

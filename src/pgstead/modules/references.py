@@ -17,15 +17,7 @@ from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing, issue
 from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.registry import KINDS, Kind
-from pgstead.spec import (
-    ModuleSource,
-    Reference,
-    Stack,
-    Tree,
-    UnknownName,
-    interpolate,
-    parse,
-)
+from pgstead.spec import ModuleSource, Reference, Stack, Tree, UnknownName, interpolate, parse
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.texts_as_numbers import as_fields
 

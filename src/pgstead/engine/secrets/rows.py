@@ -13,7 +13,7 @@ Row = dict[str, Any]
 
 
 class MaterialStore(Protocol):
-    """Where materials are kept between runs (`engine.vault.Vault`)."""
+    """Where materials are kept between runs (`engine.secrets.vault.Vault`)."""
 
     def load(self) -> dict[str, bytes]:
         """All of them, by name."""

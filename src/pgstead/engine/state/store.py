@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
-from pgstead.engine import schema
-from pgstead.engine.database import Database
-from pgstead.engine.history import History, timestamp
-from pgstead.engine.home import Home
 from pgstead.engine.resource import Recorded
-from pgstead.engine.schema import applies, materials, resources, stacks, steps
-from pgstead.engine.state_url import default_url, url_of
+from pgstead.engine.state import tables
+from pgstead.engine.state.database import Database
+from pgstead.engine.state.history import History, timestamp
+from pgstead.engine.state.home import Home
+from pgstead.engine.state.tables import applies, materials, resources, stacks, steps
+from pgstead.engine.state.url import default_url, url_of
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def open_state(url: str, stack_name: str, *, create: bool) -> State:
     try:
         if create:
             database.make_file()
-        if (create or database.exists()) and schema.prepare(database, create=create):
+        if (create or database.exists()) and tables.prepare(database, create=create):
             return _of_stack(database, stack_name, create=create)
     except BaseException:
         database.close()
@@ -66,7 +66,7 @@ def draft(stack_name: str, stack_id: str | None = None) -> State:
 
 def _in_memory() -> Database:
     database = Database("sqlite://")
-    schema.prepare(database, create=True)
+    tables.prepare(database, create=True)
     return database
 
 
@@ -95,7 +95,7 @@ class State(History):
         self._upsert = _upsert(database)
 
     def home(self) -> Home | None:
-        """Where the state belongs (`engine.home`); None if that was never recorded."""
+        """Where the state belongs (`engine.state.home`); None if that was never recorded."""
         found = self.database.read(_HOME, of=self.stack)
         return Home.from_row(found[0].home) if found else None
 

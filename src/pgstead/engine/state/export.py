@@ -18,11 +18,11 @@ from typing import Any
 
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from pgstead.engine.crypto import KEY_BYTES, Cipher
-from pgstead.engine.keys import KeyPlace, key_place
-from pgstead.engine.snapshot import restore_rows, take_snapshot
-from pgstead.engine.state import State
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets.crypto import KEY_BYTES, Cipher
+from pgstead.engine.secrets.keys import KeyPlace, key_place
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.snapshot import restore_rows, take_snapshot
+from pgstead.engine.state.store import State
 from pgstead.errors import StateError
 
 FORMAT = "pgstead state"
@@ -114,7 +114,7 @@ def import_state(
 def read_export(
     source: Path, stack: str, *, passphrase: str | None = None, keys: KeyPlace | None = None
 ) -> dict[str, Any]:
-    """What an exported state of that stack holds, as `engine.snapshot.take_snapshot` gave it.
+    """What an exported state of that stack holds, as `engine.state.snapshot.take_snapshot` gave it.
 
     Raises `StateError` if the file is damaged, of another stack, or cannot be decrypted.
     """

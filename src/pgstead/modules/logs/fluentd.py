@@ -9,9 +9,9 @@ from pydantic import Field, model_validator
 
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path, unit_of
 from pgstead.modules.base import Context
+from pgstead.modules.logs.forward import Forward, require_forward
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
-from pgstead.modules.parts.forward import Forward, require_forward
 from pgstead.modules.parts.model import Line, Model, problem, reveal
 from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.modules.parts.software import combine
@@ -102,7 +102,7 @@ def _program() -> Software:
 def _configuration(variables: Fluentd, machine: str, service: str) -> File:
     forward = variables.forward
     text = render(
-        PACKAGE,
+        "pgstead.modules.logs",
         "fluent.conf.j2",
         quoted=quoted,
         sources=[

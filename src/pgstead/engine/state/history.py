@@ -9,9 +9,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from pgstead.engine.database import Database
-from pgstead.engine.lock import is_free, this_process
-from pgstead.engine.schema import applies, steps
+from pgstead.engine.state.database import Database
+from pgstead.engine.state.lock import is_free, this_process
+from pgstead.engine.state.tables import applies, steps
 from pgstead.errors import StateError
 
 KEPT_APPLIES = 200

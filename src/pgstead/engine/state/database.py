@@ -17,7 +17,7 @@ from typing import Any, Literal
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
-from pgstead.engine.state_url import FOLDER, parse_url, sqlite_file
+from pgstead.engine.state.url import FOLDER, parse_url, sqlite_file
 from pgstead.errors import StateError
 
 BUSY_SECONDS = 15

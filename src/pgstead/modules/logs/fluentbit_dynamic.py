@@ -8,16 +8,7 @@ from typing import Literal, Self
 
 from pydantic import Field, model_validator
 
-from pgstead.machine import (
-    Command,
-    Directory,
-    File,
-    OnChange,
-    Package,
-    Service,
-    Software,
-    path,
-)
+from pgstead.machine import Command, Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.parts.model import Line, Many, MaybeLine, Model, Secret, problem, reveal
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import folders

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from pgstead.engine.crypto import Cipher
-from pgstead.engine.keys import KeyPlace, key_place
+from pgstead.engine.secrets.crypto import Cipher
+from pgstead.engine.secrets.keys import KeyPlace, key_place
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
-    from pgstead.engine.state import State
+    from pgstead.engine.state.store import State
 
 
 class Vault:

@@ -21,9 +21,9 @@ from pgstead.machine import (
     directory_of,
     path,
 )
+from pgstead.modules.backups import sftp as ssh
+from pgstead.modules.backups.bucket import address, curl_files
 from pgstead.modules.base import Backups, Context
-from pgstead.modules.parts import sftp as ssh
-from pgstead.modules.parts.bucket import address, curl_files
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, call, folders, script, word
 from pgstead.render import render
@@ -168,7 +168,7 @@ def _configuration(context: Context, server: Server, settings: Backup) -> Iterat
     s3 = repository.s3 if repository else None
     place = f"{context.backups.place}/{server.cluster}"
     text = render(
-        PACKAGE,
+        "pgstead.modules.backups",
         "pgbackrest.conf.j2",
         repository=[
             ("path", place),

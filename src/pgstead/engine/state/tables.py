@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import sqlalchemy as sa
 
-from pgstead.engine.database import Database
+from pgstead.engine.state.database import Database
 from pgstead.errors import StateError
 
 metadata = sa.MetaData()

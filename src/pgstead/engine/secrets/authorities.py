@@ -18,8 +18,8 @@ from pgstead.certificates import (
     matches,
     read,
 )
-from pgstead.engine import trust
-from pgstead.engine.rows import Row, Rows
+from pgstead.engine.secrets import trust
+from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.errors import SpecError, StateError
 
 __all__ = ["Authorities"]
@@ -65,7 +65,7 @@ class Authorities:
     def certificate(self, request: CertificateRequest) -> KeyPair:
         """The stored certificate of that name, or a new one.
 
-        Its `ca` holds two authorities while one is being replaced (`engine.trust`).
+        Its `ca` holds two authorities while one is being replaced (`engine.secrets.trust`).
         """
         self._check_single(request)
         name = f"certificate/{request.name}"

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from pgstead.engine.crypto import Cipher, key_text, new_key, parse_key
+from pgstead.engine.secrets.crypto import Cipher, key_text, new_key, parse_key
 from pgstead.errors import StateError
 
 KEY = "PGSTEAD_KEY"

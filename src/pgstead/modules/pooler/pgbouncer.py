@@ -56,7 +56,7 @@ def pooler_software(
     address, port = server
     texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     text = render(
-        PACKAGE,
+        "pgstead.modules.pooler",
         "pgbouncer.ini.j2",
         address=address,
         port=port,

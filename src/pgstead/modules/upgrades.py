@@ -5,8 +5,8 @@ from __future__ import annotations
 from importlib import resources
 
 from pgstead.machine import File, OnChange, Service, Software, path
+from pgstead.modules.backups.pgbackrest import Server, passfile
 from pgstead.modules.base import Context
-from pgstead.modules.parts.pgbackrest import Server, passfile
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
 PACKAGE = "pgstead.modules.parts"

@@ -1,0 +1,1 @@
+"""A stack's keys, certificates and passwords: created, encrypted, stored and renewed."""

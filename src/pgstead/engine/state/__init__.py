@@ -1,0 +1,1 @@
+"""The state: its tables, its lock, its history, and its export."""

@@ -1,0 +1,1 @@
+"""What a machine needs for the connection pooler."""
