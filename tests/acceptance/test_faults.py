@@ -23,7 +23,7 @@ from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path as machine_path
 from pgstead.operations.session import Session
 from pgstead.operations.status import status
-from pgstead.platforms.breaking import Breakage
+from pgstead.platforms.faults import Breakage
 from pgstead.platforms.local.control_groups import mounted
 from pgstead.reach.base import Finished
 from pgstead.run import run

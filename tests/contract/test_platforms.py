@@ -22,7 +22,7 @@ from pgstead.machine import Command, Directory, File, Machine, OnChange, Probe, 
 from pgstead.machine import Software as MachineSoftware
 from pgstead.membership import EtcdMember, TlsClient
 from pgstead.platforms.base import Platform
-from pgstead.platforms.breaking import Breakage
+from pgstead.platforms.faults import Breakage
 from pgstead.platforms.hosts.platform import HostsPlatform
 from pgstead.platforms.local import LocalPlatform
 from pgstead.platforms.memory import MemoryPlatform, World

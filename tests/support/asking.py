@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from pgstead.cli.console import err
 from pgstead.cli.progress import PlainProgress
+from pgstead.cli.terminal import err
 from pgstead.operations.callbacks import Asking
 
 

@@ -21,7 +21,7 @@ from pgstead.membership import (
     TlsClient,
 )
 from pgstead.platforms.base import Platform, Power
-from pgstead.platforms.breaking import Breakage, Cut, Process
+from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.reach.base import Finished
 
 TLS = TlsClient("", "", "")

@@ -15,7 +15,8 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action
 from pgstead.engine.resource import Data, Present, Recorded, Resource, Steps
 from pgstead.machine import Machine
-from pgstead.platforms.libvirt import LibvirtPlatform, removing, volumes
+from pgstead.platforms.libvirt import LibvirtPlatform, volumes
+from pgstead.platforms.libvirt import steps as removing
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 from support.dummy_guest import DummyGuest, seed_files
 from support.libvirt import Libvirtd, libvirtd

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 from pydantic import TypeAdapter
 
-from pgstead.alerts.sending import Recipient
+from pgstead.alerts.sender import Recipient
 from pgstead.errors import SpecError, StateError
 from pgstead.machine import Directory, Machine, Service, Software, path
 from pgstead.membership import (

@@ -1,6 +1,6 @@
 """Certificate authorities and certificates, on `cryptography`."""
 
-from pgstead.certificates.reading import due, matches, read, signed_by
+from pgstead.certificates.inspection import due, matches, read, signed_by
 from pgstead.certificates.signing import check_authority, end_of, issue, make_authority
 from pgstead.certificates.types import (
     Authority,

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from pgstead.certificates.inspection import is_authority, load_certificate
 from pgstead.certificates.keys import PrivateKey, key_pem, load_key, make_key, signature_hash
-from pgstead.certificates.reading import is_authority, load_certificate
 from pgstead.certificates.types import Authority, CertificateRequest, KeyKind, KeyPair
 from pgstead.errors import SpecError
 

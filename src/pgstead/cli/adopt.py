@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, PassphraseFile, StackFile, Yes
-from pgstead.cli.console import Format, confirm, err, out, print_json, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
 from pgstead.redaction import redact
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, StackFile
-from pgstead.cli.console import out
+from pgstead.cli.terminal import out
 
 
 def add(app: typer.Typer) -> None:

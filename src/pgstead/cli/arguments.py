@@ -15,7 +15,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from pgstead.cli.console import Format
+from pgstead.cli.terminal import Format
 from pgstead.errors import SpecError
 
 DEFAULT_FILE = Path("pgstead.yaml")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, Recreate, StackFile, Yes, as_called
-from pgstead.cli.console import Format, confirm, err, out, print_json, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
 
 if TYPE_CHECKING:
     from rich.console import Console

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, split_file
-from pgstead.cli.console import Format, confirm, err, out, print_json, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
 from pgstead.connection import Target
 
 

@@ -1,109 +1,77 @@
-"""The terminal: results go to standard output, progress and questions to standard error."""
+"""The command `console`."""
 
 from __future__ import annotations
 
-import json
-import os
-import sys
-from enum import StrEnum
-from typing import TYPE_CHECKING, Any
+import gc
+import threading
+from pathlib import Path
+from typing import Annotated
 
+import typer
+
+from pgstead.cli.arguments import find_file
+from pgstead.cli.signals import exit_at_once
+from pgstead.cli.terminal import err
 from pgstead.errors import SpecError
-from pgstead.redaction import redact
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 
-WIDE = 1000
-"""Columns in pipes and log files, so that nothing is wrapped or cut off there."""
+def add(app: typer.Typer) -> None:
+    """Add it."""
+    app.command()(console)
 
 
-class Format(StrEnum):
-    """How a result is printed."""
+def console(
+    files: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="[FILE]...", help="The stack files; may be left out for one."),
+    ] = None,
+    *,
+    port: Annotated[int, typer.Option("--port", min=0, max=65535, help="Where it listens.")] = 8765,
+    may_change: Annotated[
+        bool,
+        typer.Option("--allow-changes", help="Apply plans, switch over and back up from there."),
+    ] = False,
+    measures: Annotated[
+        bool,
+        typer.Option(
+            "--measure-writes",
+            help="Write four times a second, to know how long writes take and stand still.",
+        ),
+    ] = False,
+    address: Annotated[
+        str,
+        typer.Option(
+            "--listen", metavar="ADDRESS", help="Another address; this needs a certificate."
+        ),
+    ] = "127.0.0.1",
+    certificate: Annotated[
+        Path | None,
+        typer.Option("--certificate", metavar="FILE", help="The console's own, in PEM."),
+    ] = None,
+    key: Annotated[
+        Path | None, typer.Option("--key", metavar="FILE", help="Its private key, in PEM.")
+    ] = None,
+) -> None:
+    """Show stacks in the browser, as they change.
 
-    TEXT = "text"
-    JSON = "json"
-
-
-def out() -> Console:
-    """The console for results."""
-    from rich.console import Console  # noqa: PLC0415 - not needed for JSON
-
-    return Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else WIDE)
-
-
-def err() -> Console:
-    """The console for progress, warnings and questions."""
-    from rich.console import Console  # noqa: PLC0415 - not needed for JSON
-
-    return Console(
-        stderr=True, highlight=False, emoji=False, width=None if sys.stderr.isatty() else WIDE
-    )
-
-
-def say(title: str) -> None:
-    """What is being done, on standard error: a title may hold users' text."""
-    err().print(title, markup=False)
-
-
-def print_json(document: Any) -> None:
-    """One JSON document on standard output."""
-    json.dump(document, sys.stdout, indent=2, ensure_ascii=False, default=str)
-    sys.stdout.write("\n")
-
-
-def warn(warnings: tuple[str, ...] | list[str]) -> None:
-    """Warnings, on standard error."""
-    if not warnings:
-        return
-    from rich.text import Text  # noqa: PLC0415 - not needed where nothing is wrong
-
-    console = err()
-    for warning in warnings:
-        console.print(Text.assemble(("warning: ", "bold yellow"), redact(warning)))
-
-
-def stopping() -> None:
-    """Say that Ctrl-C has arrived: the current step may take a moment to end."""
-    err().print("stopping; press Ctrl-C again to stop at once", style="yellow")
-
-
-def _await_line() -> None:
-    """Wait until standard input has a line or ends, or a signal arrives.
-
-    `input` alone would notice a signal that arrives just before it reads only after the answer.
-    Here the signal's number, written to a pipe, ends the wait (`signal.set_wakeup_fd`).
+    Prints the address to open. It holds a token: whoever knows it can look at the stacks, and with
+    --allow-changes change them.
     """
-    import select  # noqa: PLC0415 - only needed for questions
-    import signal  # noqa: PLC0415
+    chosen = [*dict.fromkeys(files or [find_file()])]
+    for file in chosen:
+        if not file.is_file():
+            raise SpecError(
+                f"{file}: there is no such file",
+                hint="name the stack file, or write a first one with `pgstead init`",
+            )
+    gc.set_threshold(700)  # unlike other commands it runs for long
+    from pgstead.console.server import Console, Listen, boards, serving  # noqa: PLC0415 - start-up
 
-    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-    before = signal.set_wakeup_fd(writing)
-    try:
-        while sys.stdin not in select.select([sys.stdin, reading], [], [])[0]:
-            os.read(reading, 1)  # a signal that stops nothing, e.g. that the window was resized
-    finally:
-        signal.set_wakeup_fd(before)
-        os.close(reading)
-        os.close(writing)
-
-
-def confirm(question: str, *, yes: bool, flag: str = "--yes") -> bool:
-    """Ask the user, unless `yes`.
-
-    Raises `SpecError`, which names the flag to use, if standard input is not a terminal.
-    """
-    if yes:
-        return True
-    if not sys.stdin.isatty():
-        raise SpecError(
-            f"cannot ask without a terminal: {question}", hint=f"add {flag} to skip the question"
-        )
-    err().print(f"[bold]{question}[/] Type 'yes' to continue: ", end="")
-    try:
-        _await_line()
-        return input().strip() == "yes"
-    except EOFError:  # Ctrl-D
-        err().print()
-        return False
+    made = Console(boards(chosen, may_change=may_change, measures=measures))
+    with serving(made, Listen(address, port, certificate, key)) as url:
+        exit_at_once()  # else a look at a server that is silent would hold up the end
+        typer.echo(url)
+        err().print("Open this address in a browser. Ctrl-C ends the console.", style="dim")
+        # A signal that another thread has got is only noticed when this one wakes up.
+        while not threading.Event().wait(0.5):
+            pass

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
-from pgstead.cli.console import Format, out, print_json, warn
+from pgstead.cli.terminal import Format, out, print_json, warn
 
 
 def add(app: typer.Typer) -> None:

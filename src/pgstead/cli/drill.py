@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.console import Format, confirm, err, out, print_json, stopping, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping, warn
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from rich.status import Status
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.cli.console import Format, out, print_json
+from pgstead.cli.terminal import Format, out, print_json
 from pgstead.drills.asserts import Outcome
 from pgstead.drills.result import Drilled
 from pgstead.drills.series import Series, Spread, by_fault, summarise

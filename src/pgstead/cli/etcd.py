@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, moment_of
-from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.console import err, out
+from pgstead.cli.terminal import err, out
 
 DEFAULT_IMAGE = Path("pgstead.qcow2")
 

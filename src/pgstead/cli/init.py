@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, as_called
-from pgstead.cli.console import out
+from pgstead.cli.terminal import out
 
 
 class Kind(StrEnum):

@@ -18,7 +18,7 @@ from pgstead.cli.arguments import (
     at_most,
     split_file,
 )
-from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

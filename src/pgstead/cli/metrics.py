@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, StackFile
-from pgstead.cli.console import say
+from pgstead.cli.terminal import say
 
 
 def add(app: typer.Typer) -> None:

@@ -15,7 +15,7 @@ from pgstead.cli.arguments import (
     moment_or_age,
     split_file,
 )
-from pgstead.cli.console import Format, out, print_json, say, warn
+from pgstead.cli.terminal import Format, out, print_json, say, warn
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from rich.live import Live
 from rich.spinner import Spinner
 from rich.text import Text
 
-from pgstead.cli.console import err
+from pgstead.cli.terminal import err
 from pgstead.engine.plan import Change
 from pgstead.errors import Interrupted, PgsteadError
 from pgstead.redaction import redact

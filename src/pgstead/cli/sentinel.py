@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
-from pgstead.cli.console import Format, err, out, print_json, stopping
+from pgstead.cli.terminal import Format, err, out, print_json, stopping
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

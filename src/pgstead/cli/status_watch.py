@@ -13,7 +13,7 @@ from rich.live import Live
 from rich.text import Text
 
 from pgstead.cli import status_view
-from pgstead.cli.console import Format, out
+from pgstead.cli.terminal import Format, out
 from pgstead.clients.http import keeping_connections
 from pgstead.errors import PgsteadError
 from pgstead.operations.poller import Look, Watcher

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
-from pgstead.cli.console import Format, out, print_json, warn
+from pgstead.cli.terminal import Format, out, print_json, warn
 
 if TYPE_CHECKING:
     import typer

@@ -45,7 +45,7 @@ from pgstead.modules.server_settings import ServerSettings, server_settings
 from pgstead.modules.timings import ClusterTimings, cluster_timings, joint_cautions
 from pgstead.spec import ModuleSource, Stack
 from pgstead.spec.nearest import suggestion
-from pgstead.spec.parsing import Collected
+from pgstead.spec.parser import Collected
 from pgstead.spec.source import TreePath, dotted
 
 __all__ = ["KINDS", "MODELS", "Blueprint", "OutputValue", "build", "secrets_of"]

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from pgstead.alerts import limits, service
 from pgstead.alerts.limits import Filling
 from pgstead.alerts.news import LEADER
-from pgstead.alerts.telling import Teller, Turn, log
+from pgstead.alerts.notifier import Teller, Turn, log
 from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
 from pgstead.clusters.postgres import problems as postgres_problems

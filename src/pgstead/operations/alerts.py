@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from pgstead.alerts import service
 from pgstead.alerts.news import Kind, Message
-from pgstead.alerts.sending import Recipient, send
-from pgstead.alerts.telling import Notes
+from pgstead.alerts.notifier import Notes
+from pgstead.alerts.sender import Recipient, send
 from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.session import open_session

@@ -35,7 +35,7 @@ def make(
         return LocalPlatform(stack.platform, stack.name, stack_id)
     if stack.platform.kind == "hosts":
         from pgstead.platforms.hosts import HostsPlatform  # noqa: PLC0415 - start-up time
-        from pgstead.platforms.hosts.placing import kind  # noqa: PLC0415
+        from pgstead.platforms.hosts.placement import kind  # noqa: PLC0415
 
         kinds = {
             str(one.variables.get("name", one.key)): kind(one.source)

@@ -1,4 +1,9 @@
-"""Checks before anything changes: settings, roles, extensions and the backup repository."""
+"""Checks before anything changes: settings, roles, extensions and the backup repository.
+
+Wrong names and values are found in a table of parameters (`check_written`). If a change could keep
+a server from starting, PostgreSQL itself tries the new settings, with an empty data folder
+(`check_by_trial`).
+"""
 
 from __future__ import annotations
 

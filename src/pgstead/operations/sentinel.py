@@ -18,7 +18,7 @@ from pgstead.platforms.base import ReportsPower, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service
 from pgstead.sentinel.events import Log
-from pgstead.sentinel.holding import FileHold
+from pgstead.sentinel.lock import FileHold
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import pause
 
@@ -60,8 +60,8 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
     """
     from pgstead.clusters.groups import group  # noqa: PLC0415 - start-up time
     from pgstead.operations.alerting import beside  # noqa: PLC0415 - as above
+    from pgstead.sentinel.loop import name_of_this, watch  # noqa: PLC0415 - as above
     from pgstead.sentinel.target import targets  # noqa: PLC0415 - as above
-    from pgstead.sentinel.watching import name_of_this, watch  # noqa: PLC0415 - as above
 
     session.must_exist()
     found = targets(group(session.machines))

@@ -36,7 +36,7 @@ from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
 from pgstead.platforms.base import HasHosts
 from pgstead.sentinel import service
-from pgstead.sentinel.holding import held
+from pgstead.sentinel.lock import held
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import waiting_for
 

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Protocol, runtime_checkable
 from pgstead.engine.resource import Data, Observed, Recorded, Resource, Steps
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
-from pgstead.platforms.breaking import Breaking
+from pgstead.platforms.faults import Breaking
 from pgstead.reach.base import Reach
 
 Digest = Callable[[str], str]

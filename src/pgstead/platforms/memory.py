@@ -15,7 +15,7 @@ from pgstead.errors import PlatformError
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
-from pgstead.platforms.breaking import Unbreakable
+from pgstead.platforms.faults import Unbreakable
 from pgstead.platforms.software import attributes
 from pgstead.reach.base import Reach
 

@@ -10,7 +10,7 @@ from typing import Protocol
 from pgstead.errors import PgsteadError, Refused
 from pgstead.platforms.base import Power, SwitchesHosts
 from pgstead.sentinel.events import Log
-from pgstead.sentinel.holding import Hold
+from pgstead.sentinel.lock import Hold
 from pgstead.sentinel.observation import LeaderKey
 from pgstead.sentinel.steps import (
     Forget,

@@ -13,7 +13,7 @@ from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import PatroniClient
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.platforms.base import Power
-from pgstead.sentinel.holding import Hold
+from pgstead.sentinel.lock import Hold
 from pgstead.sentinel.observation import Dcs, Machine, Member, Seen
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target

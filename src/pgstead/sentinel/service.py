@@ -19,7 +19,7 @@ from pgstead.errors import StateError
 from pgstead.machine import Directory, File, Machine, OnChange, Service, Software, path
 from pgstead.membership import Watcher
 from pgstead.sentinel.events import Log
-from pgstead.sentinel.holding import FileHold
+from pgstead.sentinel.lock import FileHold
 from pgstead.sentinel.target import Target, targets
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class _Settings:
 
 def run(config: Path) -> None:
     """Watch the cluster of that file until told to stop. Raises `StateError` for a wrong file."""
-    from pgstead.sentinel.watching import watch  # noqa: PLC0415 - for the service alone
+    from pgstead.sentinel.loop import watch  # noqa: PLC0415 - for the service alone
 
     said = _read(config)
     platform = StackLocation(**said["stage"]).platform()

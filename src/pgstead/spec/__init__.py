@@ -6,15 +6,9 @@ stack = load(Path("pgstead.yaml"))
 from __future__ import annotations
 
 from pgstead.spec.cluster import Cluster
-from pgstead.spec.interpolation import (
-    Lookup,
-    Reference,
-    UnknownName,
-    interpolate,
-    references,
-)
+from pgstead.spec.interpolation import Lookup, Reference, UnknownName, interpolate, references
 from pgstead.spec.json_schema import schema
-from pgstead.spec.loading import from_tree, load, loads
+from pgstead.spec.loader import from_tree, load, loads
 from pgstead.spec.models import (
     Duration,
     Host,
@@ -33,7 +27,7 @@ from pgstead.spec.models import (
     Version,
     VirtualIp,
 )
-from pgstead.spec.parsing import parse
+from pgstead.spec.parser import parse
 from pgstead.spec.settings import (
     FORMAT,
     Binaries,
@@ -46,7 +40,7 @@ from pgstead.spec.settings import (
 )
 from pgstead.spec.source import SourceMap, Tree, TreePath
 from pgstead.spec.stack import ModuleSource, Stack
-from pgstead.spec.writing import expand
+from pgstead.spec.writer import expand
 
 __all__ = [
     "FORMAT",

@@ -17,9 +17,9 @@ from typing import Any, Literal
 from pydantic import SecretStr
 
 from pgstead.errors import SpecError
-from pgstead.spec.decoding import NotText, decoded
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.source import SourceMap, Tree, TreePath
+from pgstead.spec.text_encoding import NotText, decoded
 
 MAX_FILE_BYTES = 1 << 20
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.alerts import sending
+from pgstead.alerts import sender
 from pgstead.alerts.news import Kind, Message
-from pgstead.alerts.sending import Recipient, send
+from pgstead.alerts.sender import Recipient, send
 from pgstead.errors import NotReady
 
 TEXT = "shop: `touch /tmp/x` $(id) \"quoted\" 'text'"
@@ -31,6 +31,6 @@ def test_a_command_reads_the_text_and_no_shell_does(tmp_path: Path) -> None:
 def test_a_command_that_fails_or_hangs(
     command: str, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sending, "SECONDS", 1)
+    monkeypatch.setattr(sender, "SECONDS", 1)
     with pytest.raises(NotReady, match=words):
         send(Recipient(command), "shop", Message(Kind.TEST, TEXT))

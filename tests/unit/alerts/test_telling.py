@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from pgstead.alerts.news import Message
-from pgstead.alerts.sending import Recipient
-from pgstead.alerts.telling import RETRY, Notes, Teller
+from pgstead.alerts.notifier import RETRY, Notes, Teller
+from pgstead.alerts.sender import Recipient
 from pgstead.clusters.condition import Problem
 from pgstead.errors import NotReady
 

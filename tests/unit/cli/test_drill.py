@@ -71,7 +71,7 @@ def test_the_end_of_the_terminal_is_taken_as_sigterm_is(monkeypatch: pytest.Monk
 
 
 def test_the_table_tells_each_fault_and_what_is_wrong(capsys: pytest.CaptureFixture[str]) -> None:
-    from pgstead.cli.console import out  # noqa: PLC0415 - after standard output is captured
+    from pgstead.cli.terminal import out  # noqa: PLC0415 - after standard output is captured
 
     rounds = (verdict(4.0), verdict(6.0, number=2, found=[1]))
     show(Drilled("shop", "local", STARTED, STARTED, rounds, (), {}, {}), out())

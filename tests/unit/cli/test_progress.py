@@ -12,7 +12,7 @@ from rich.console import Console
 
 from pgstead import redaction, waiting
 from pgstead.cli import progress as module
-from pgstead.cli.console import print_json
+from pgstead.cli.terminal import print_json
 from pgstead.engine.plan import Action, Change
 from pgstead.errors import NotReady
 from pgstead.waiting import Wait, under_way, wait, waiting_for

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.cli import status_watch
-from pgstead.cli.console import Format
+from pgstead.cli.terminal import Format
 from pgstead.errors import StateError
 from pgstead.operations.poller import Look
 from pgstead.operations.results import MemberStatus, Status

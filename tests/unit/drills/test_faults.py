@@ -16,9 +16,9 @@ from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import ALL
 from pgstead.drills.faults.load import BulkLoad
 from pgstead.drills.faults.notes import Notes, bring_back
-from pgstead.drills.faults.undoing import KINDS, Start, from_words, to_words
+from pgstead.drills.faults.repair import KINDS, Start, from_words, to_words
 from pgstead.errors import PlatformError, Refused, StateError
-from pgstead.platforms.breaking import Breakage, Cut
+from pgstead.platforms.faults import Breakage, Cut
 from support.breakable import Breakable, cluster_of
 
 

@@ -13,8 +13,8 @@ from typing import cast
 import pytest
 
 from pgstead.errors import PlatformError, Refused
-from pgstead.platforms.breaking import Breakage, Cut
-from pgstead.platforms.guests.breaking import TABLE, GuestBreaking, rules
+from pgstead.platforms.faults import Breakage, Cut
+from pgstead.platforms.guests.faults import TABLE, GuestBreaking, rules
 from pgstead.reach.base import Finished, Reach
 
 

@@ -15,7 +15,7 @@ from pgstead.engine.plan import Action
 from pgstead.engine.resource import Attribute, Present, Recorded, Resource
 from pgstead.machine import Command, Machine, OnChange, Package, Service, Software
 from pgstead.platforms.cloud_init.first_boot import apt_version
-from pgstead.platforms.guests import inside, installing
+from pgstead.platforms.guests import inside, installation
 from pgstead.platforms.software import actions, installed, is_version
 from pgstead.reach.base import Finished
 from support.machines import DATA, machine
@@ -133,7 +133,7 @@ def test_a_setup_command_runs_as_its_user(open_folder: Path) -> None:
     open_folder.chmod(0o777)
     out = open_folder / "out"
     words = ("sh", "-c", 'echo "$(id -un) $(pwd) $1" > "$0"', str(out), "a b")
-    installing.set_up(Guest(), [Command("say", words, str(out), "nobody")])  # type: ignore[arg-type]
+    installation.set_up(Guest(), [Command("say", words, str(out), "nobody")])  # type: ignore[arg-type]
     assert out.read_text() == "nobody / a b\n"
 
 

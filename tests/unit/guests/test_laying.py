@@ -9,7 +9,7 @@ import pytest
 from pgstead.errors import PlatformError
 from pgstead.machine import File
 from pgstead.platforms.cloud_init import NO_CLUSTER, SCRIPT, conventional
-from pgstead.platforms.guests.installing import lay_down
+from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.base import Finished
 from support.dummy_guest import DummyGuest

@@ -10,7 +10,7 @@ import pytest
 from pgstead.engine.resource import Recorded
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, TlsClient
-from pgstead.platforms.hosts import checking
+from pgstead.platforms.hosts import preflight
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.systems import Systems
 from pgstead.reach.base import Finished
@@ -45,8 +45,8 @@ def machine(number: int, locale: str) -> Machine:
 def test_a_new_copy_of_data_is_not_sorted_in_another_way(
     monkeypatch: pytest.MonkeyPatch, locale: str, number: int, *, refused: bool
 ) -> None:
-    reports = dict.fromkeys(RELEASES, checking.HostReport((), {}, {}))
-    monkeypatch.setattr(checking, "look", lambda *_: reports)
+    reports = dict.fromkeys(RELEASES, preflight.HostReport((), {}, {}))
+    monkeypatch.setattr(preflight, "look", lambda *_: reports)
     settings = HostsPlatform.model_validate({"hosts": ADDRESSES})
     there = Recorded("machine.postgres-1", "machine", {}, place={"host": "db1"})
     moved = Recorded(f"machine.postgres-{number}", "machine", {}, place={"host": "db1"})
@@ -55,6 +55,6 @@ def test_a_new_copy_of_data_is_not_sorted_in_another_way(
         settings, "shop", "a1", lambda: records, lambda one: cast("HostConnection", Connection(one))
     )
     wanted = [machine(1, locale), machine(number, locale)]
-    found = checking.refusals(deployment, Systems(deployment), wanted)
+    found = preflight.refusals(deployment, Systems(deployment), wanted)
     reason = "its data is sorted by de_DE.UTF-8, and db3 has Debian 13, db1 has Debian 12"
     assert [words.startswith(reason) for one in found.values() for words in one] == [True] * refused

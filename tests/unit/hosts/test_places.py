@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from pgstead.errors import PlatformError
+from pgstead.platforms.hosts.placement import kind, place
 from pgstead.platforms.hosts.places import Places
-from pgstead.platforms.hosts.placing import kind, place
 from support.machines import CONFIGURATION, machine
 
 PLACES = Places("shop", "thing-1", postgresql="15")

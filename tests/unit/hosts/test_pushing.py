@@ -6,7 +6,7 @@ import io
 import tarfile
 from pathlib import Path
 
-from pgstead.platforms.hosts import pushing
+from pgstead.platforms.hosts import offline_packages
 
 URIS = """\
 'http://deb.example.org/pool/main/l/llvm/libllvm14_14.0.6-12_amd64.deb' \
@@ -18,7 +18,7 @@ haproxy_2.6.12-1_amd64.deb 2046552 SHA256:11
 
 def test_the_files_that_apt_would_download() -> None:
     names = ["libllvm14_1%3a14.0.6-12_amd64.deb", "haproxy_2.6.12-1_amd64.deb"]
-    assert pushing._URI.findall(URIS) == names
+    assert offline_packages._URI.findall(URIS) == names
 
 
 def test_sources_are_checked_with_the_hosts_keys(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ def test_sources_are_checked_with_the_hosts_keys(tmp_path: Path) -> None:
         "deb [arch=amd64 signed-by=/etc/apt/keyrings/a.gpg] http://deb.example.org a main\n"
     )
     (folder / "b.sources").write_text("URIs: http://b\nSigned-By: /usr/share/keyrings/b.gpg\n")
-    pushing._move_keyrings(tmp_path)
+    offline_packages._move_keyrings(tmp_path)
     one = (tmp_path / "etc/apt/sources.list").read_text()
     assert f"signed-by={tmp_path}/etc/apt/keyrings/a.gpg]" in one
     other = (folder / "b.sources").read_text()
@@ -44,6 +44,6 @@ def test_a_host_cannot_write_elsewhere(tmp_path: Path) -> None:
         link.type, link.linkname = tarfile.SYMTYPE, "/etc"
         archive.addfile(link)
     root = tmp_path / "root"
-    pushing._unpack(packed.getvalue(), root)
+    offline_packages._unpack(packed.getvalue(), root)
     found = sorted(str(one.relative_to(tmp_path)) for one in tmp_path.rglob("*") if one.is_file())
     assert found == ["root/etc/absolute", "root/etc/apt/sources.list"]

@@ -15,7 +15,7 @@ from pgstead.platforms.base import Found
 from pgstead.platforms.libvirt.connection import Host, Hosts
 from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.metadata import URI, escaped
-from pgstead.platforms.libvirt.naming import Naming
+from pgstead.platforms.libvirt.names import Naming
 from pgstead.platforms.libvirt.observe import find_machines
 
 OURS = Naming("shop", "0a1b2c3d", "x-")

@@ -17,7 +17,7 @@ pytest.importorskip("libvirt")
 from pgstead.engine.resource import Recorded
 from pgstead.machine import Disk, Nic, OnChange, Size
 from pgstead.platforms.guests.keys import derived
-from pgstead.platforms.guests.spreading import spread
+from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.libvirt import domain_xml, networks
 from pgstead.platforms.libvirt.drivers.qemu import seed_image
 from pgstead.platforms.libvirt.platform import LibvirtPlatform

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import Refused
-from pgstead.platforms.breaking import Breakage, Cut
-from pgstead.platforms.local import breaking, control_groups
-from pgstead.platforms.local.breaking import Connection, Cutting, LocalBreaking, rules
+from pgstead.platforms.faults import Breakage, Cut
+from pgstead.platforms.local import control_groups, faults
 from pgstead.platforms.local.control_groups import ControlGroups
+from pgstead.platforms.local.faults import Connection, Cutting, LocalBreaking, rules
 from pgstead.platforms.local.processes import Process
 
 GROUPS = ControlGroups(Path("/sys/fs/cgroup/unified"), "pgstead-x")
@@ -65,8 +65,8 @@ def test_open_connections_are_known_by_their_servers_address() -> None:
         socket.create_connection(other.getsockname()),
     ):
         port, own = server.getsockname()[1], client.getsockname()[1]
-        assert breaking._open([me], ["127.5.5.2"]) == [Connection("127.5.5.2", port, own)]
-        assert breaking._open([], ["127.5.5.2"]) == []
+        assert faults._open([me], ["127.5.5.2"]) == [Connection("127.5.5.2", port, own)]
+        assert faults._open([], ["127.5.5.2"]) == []
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_what_this_machine_lacks_is_told(
 ) -> None:
     monkeypatch.setattr("os.geteuid", lambda: euid)
     monkeypatch.setattr("shutil.which", lambda *_, **__: nft)
-    monkeypatch.setattr("pgstead.platforms.local.breaking.mounted", lambda: root)
+    monkeypatch.setattr("pgstead.platforms.local.faults.mounted", lambda: root)
     made = Cutting("x", lambda: pytest.fail("nobody asks the supervisor"))
     assert why in (made.cannot() or "")
     made_to_break = LocalBreaking(lambda _: pytest.fail("nobody is looked at"), made)

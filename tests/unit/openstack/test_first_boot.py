@@ -15,8 +15,8 @@ from openstack.exceptions import HttpException
 
 from pgstead.errors import NotReady, PlatformError
 from pgstead.platforms.cloud_init import DONE, FAILED
-from pgstead.platforms.openstack import setting_up
-from pgstead.platforms.openstack.setting_up import SettingUp
+from pgstead.platforms.openstack import steps
+from pgstead.platforms.openstack.steps import SettingUp
 from support.openstack.fake import FakeCloud, digest, plain, platform, proxy
 
 MARKS = {"pgstead_stack_id": "0123", "pgstead_stack": "shop", "pgstead_machine": "thing-1"}
@@ -53,7 +53,7 @@ def looks(count: int) -> Callable[..., Any]:
 def test_a_console_that_cannot_be_read_for_a_while_is_asked_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(setting_up, "wait", looks(3))
+    monkeypatch.setattr(steps, "wait", looks(3))
     made, compute = hearing(HttpException("nova is tired", http_status=500), "Linux", f"{DONE}\n")
     made.wait_first_boot()
     compute.set_server_metadata.assert_called_once_with("s1", pgstead_set_up="yes")
@@ -62,7 +62,7 @@ def test_a_console_that_cannot_be_read_for_a_while_is_asked_again(
 def test_a_cloud_that_shows_no_console_is_told_with_its_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(setting_up, "wait", looks(1))
+    monkeypatch.setattr(steps, "wait", looks(1))
     refused = HttpException("consoles are not for you", http_status=403)
     made, compute = hearing(refused, refused)
     with pytest.raises(NotReady, match="consoles are not for you") as told:
@@ -74,7 +74,7 @@ def test_a_cloud_that_shows_no_console_is_told_with_its_reason(
 def test_a_first_boot_that_failed_is_told_with_the_consoles_last_lines(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(setting_up, "wait", looks(1))
+    monkeypatch.setattr(steps, "wait", looks(1))
     made, _ = hearing(f"{FAILED} (1): users\nuseradd: no space")
     with pytest.raises(PlatformError, match="useradd: no space"):
         made.wait_first_boot()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pgstead.platforms.openstack.naming import Naming
+from pgstead.platforms.openstack.names import Naming
 
 NAMING = Naming("shop", "0123", "x-")
 

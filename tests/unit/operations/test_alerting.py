@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 
 from pgstead.alerts.limits import Filling
+from pgstead.alerts.notifier import Teller
 from pgstead.alerts.service import Watched
-from pgstead.alerts.telling import Teller
 from pgstead.clusters.condition import Condition, Disk, about
 from pgstead.errors import ClientError
 from pgstead.machine import Machine, Software

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.drills.faults.notes import Notes
-from pgstead.drills.faults.undoing import Mend, Start
+from pgstead.drills.faults.repair import Mend, Start
 from pgstead.engine.state.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.operations.session import open_session

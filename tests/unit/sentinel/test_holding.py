@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from pgstead.errors import NotReady
-from pgstead.sentinel import holding
-from pgstead.sentinel.holding import FileHold, held
+from pgstead.sentinel import lock
+from pgstead.sentinel.lock import FileHold, held
 
 
 def test_a_sentinel_sees_who_works(tmp_path: Path) -> None:
@@ -23,7 +23,7 @@ def test_a_sentinel_sees_who_works(tmp_path: Path) -> None:
 
 
 def test_a_command_waits_for_a_step_to_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holding, "STEP_SECONDS", 0.05)
+    monkeypatch.setattr(lock, "STEP_SECONDS", 0.05)
     hold = FileHold(tmp_path / "hold")
     with hold.taken() as free:
         assert free

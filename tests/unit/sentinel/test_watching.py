@@ -12,7 +12,7 @@ import pytest
 from pgstead.errors import Interrupted
 from pgstead.operations.sentinel import ReconnectingPlatform
 from pgstead.platforms.base import ReportsPower
-from pgstead.sentinel.watching import Bell, _woken
+from pgstead.sentinel.loop import Bell, _woken
 from pgstead.waiting import interruption
 
 LONG = 60.0

@@ -2,7 +2,7 @@
 
 `choosing` picks machines and says why a fault is not possible; `striking` does the damage,
 `undoing` repairs it, and `notes` keeps on disk what has to be repaired, in case the drill is
-killed. How machines are broken is up to the platform (`platforms.breaking`).
+killed. How machines are broken is up to the platform (`platforms.faults`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pgstead.drills.faults import (
     cut,
     disk,
     etcd,
-    freezing,
+    freeze,
     load,
     machines,
     planned,
@@ -29,7 +29,7 @@ __all__ = ["ALL"]
 _EVERY: tuple[Fault, ...] = (
     *processes.FAULTS,
     *machines.FAULTS,
-    *freezing.FAULTS,
+    *freeze.FAULTS,
     *load.FAULTS,
     *planned.FAULTS,
     *backup.FAULTS,

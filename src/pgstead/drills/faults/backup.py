@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults.striking import Struck, ending, strike
+from pgstead.drills.faults.damage import Struck, ending, strike
 from pgstead.errors import NotReady
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import SCRIPT

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults.striking import Struck, ending, strike
-from pgstead.drills.faults.undoing import SetClock
-from pgstead.platforms.breaking import Breakage
+from pgstead.drills.faults.damage import Struck, ending, strike
+from pgstead.drills.faults.repair import SetClock
+from pgstead.platforms.faults import Breakage
 
 STEP = 3600.0
 LASTS = 20.0

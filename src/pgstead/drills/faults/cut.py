@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
-from pgstead.drills.faults.striking import Struck, ending, strike
-from pgstead.drills.faults.undoing import Mend
-from pgstead.platforms.breaking import Breakage, Cut
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, ending, strike
+from pgstead.drills.faults.repair import Mend
+from pgstead.platforms.faults import Breakage, Cut
 
 LASTS = 20.0
 """Seconds for a cut that causes no failover, since Patroni still reaches etcd."""
@@ -68,13 +68,13 @@ def _a_while(cluster: DrilledCluster) -> float:
 
 
 _FROM = (
-    ("etcd", "etcd", lambda cluster: cluster.etcd, choosing.no_etcd, _beyond_the_lease),
-    ("standbys", "the standbys", lambda cluster: cluster.standbys, choosing.no_standby, _a_while),
+    ("etcd", "etcd", lambda cluster: cluster.etcd, selection.no_etcd, _beyond_the_lease),
+    ("standbys", "the standbys", lambda cluster: cluster.standbys, selection.no_standby, _a_while),
     (
         "load-balancer",
         "the load balancer",
         lambda cluster: cluster.load_balancers,
-        choosing.no_load_balancer,
+        selection.no_load_balancer,
         _a_while,
     ),
 )

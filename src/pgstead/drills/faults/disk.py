@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
-from pgstead.drills.faults.striking import Struck, ending, strike
-from pgstead.drills.faults.undoing import Remove
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, ending, strike
+from pgstead.drills.faults.repair import Remove
 from pgstead.errors import PgsteadError, PlatformError, Refused
 from pgstead.machine import path
 
@@ -44,7 +44,7 @@ class DiskFull:
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible unless the data is on a small file system of its own."""
-        few = choosing.too_few_standbys(cluster)
+        few = selection.too_few_standbys(cluster)
         if few:
             return few
         try:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
+from pgstead.drills.faults import selection
 from pgstead.drills.faults.machines import Dead
 
 MINUTE = 60.0
 
 
 def _no_replica(cluster: DrilledCluster) -> str | None:
-    return choosing.no_etcd(cluster) or choosing.too_few_standbys(cluster)
+    return selection.no_etcd(cluster) or selection.too_few_standbys(cluster)
 
 
 FAULTS = (
@@ -18,13 +18,13 @@ FAULTS = (
         "etcd-down",
         "all of etcd down for a minute",
         lambda cluster: cluster.etcd,
-        choosing.no_etcd,
+        selection.no_etcd,
         MINUTE,
     ),
     Dead(
         "etcd-and-replica-down",
         "all of etcd and a replica down for a minute",
-        lambda cluster: (*cluster.etcd, choosing.replica(cluster)),
+        lambda cluster: (*cluster.etcd, selection.replica(cluster)),
         _no_replica,
         MINUTE,
     ),

@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 
 from pgstead.clients.tls import pem_file
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults.freezing import LeaderFrozen
+from pgstead.drills.faults.damage import Struck
+from pgstead.drills.faults.freeze import LeaderFrozen
 from pgstead.drills.faults.machines import LEADER_DEAD, Dead
-from pgstead.drills.faults.striking import Struck
 from pgstead.drills.table import TABLE
 from pgstead.drills.wire import Patience, Wire, connect
 from pgstead.waiting import wait

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from pgstead.clusters.groups import layers
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
-from pgstead.drills.faults.striking import Struck, beginning, strike
-from pgstead.drills.faults.undoing import Start
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, beginning, strike
+from pgstead.drills.faults.repair import Start
 from pgstead.errors import Refused
 from pgstead.platforms.base import Platform
 
@@ -58,17 +58,17 @@ def _power_off(platform: Platform, boots: dict[str, str]) -> None:
 
 
 def _no_synchronous(cluster: DrilledCluster) -> str | None:
-    few = choosing.too_few_standbys(cluster)
+    few = selection.too_few_standbys(cluster)
     return few or (None if cluster.synchronous else "no standby is synchronous")
 
 
 def _etcd_leader_unknown(cluster: DrilledCluster) -> str | None:
-    few = choosing.too_few_etcd_members(cluster)
+    few = selection.too_few_etcd_members(cluster)
     return few or (None if cluster.etcd_leader else "the leader of etcd is unknown")
 
 
 def _both_leaders(cluster: DrilledCluster) -> str | None:
-    return _etcd_leader_unknown(cluster) or choosing.too_few_standbys(cluster)
+    return _etcd_leader_unknown(cluster) or selection.too_few_standbys(cluster)
 
 
 def _etcd_leader(cluster: DrilledCluster) -> str:
@@ -87,7 +87,7 @@ LEADER_DEAD = Dead(
     "leader-dead",
     "the leader's machine dead",
     lambda cluster: (cluster.leader,),
-    choosing.too_few_standbys,
+    selection.too_few_standbys,
 )
 
 FAULTS = (
@@ -95,8 +95,8 @@ FAULTS = (
     Dead(
         "standby-dead",
         "a standby's machine dead",
-        lambda cluster: (choosing.replica(cluster),),
-        choosing.too_few_standbys,
+        lambda cluster: (selection.replica(cluster),),
+        selection.too_few_standbys,
         SEEN,
     ),
     Dead(
@@ -110,7 +110,7 @@ FAULTS = (
         "etcd-member-dead",
         "an etcd member's machine dead",
         lambda cluster: (_etcd_follower(cluster),),
-        choosing.too_few_etcd_members,
+        selection.too_few_etcd_members,
         SEEN,
     ),
     Dead(
@@ -130,7 +130,7 @@ FAULTS = (
         "all-dead",
         "the whole cluster without power at once",
         _everything,
-        choosing.nothing,
+        selection.nothing,
         SEEN,
     ),
 )

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from pgstead.drills.faults.undoing import Undo, from_words, to_words
+from pgstead.drills.faults.repair import Undo, from_words, to_words
 from pgstead.errors import PgsteadError, PlatformError, StateError
 from pgstead.platforms.base import Platform
 

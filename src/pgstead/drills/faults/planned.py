@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from pgstead.clusters.groups import api
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
-from pgstead.drills.faults.striking import Struck, beginning, strike
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, beginning, strike
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Switchover:
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible without a standby."""
-        return choosing.no_standby(cluster)
+        return selection.no_standby(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Have Patroni switch over; returns when Patroni says that it is done."""

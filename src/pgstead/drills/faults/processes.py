@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
-from pgstead.drills.faults.striking import Struck, beginning, strike
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, beginning, strike
 from pgstead.errors import PgsteadError, Refused
 from pgstead.platforms.base import Platform
-from pgstead.platforms.breaking import Breakage, Process
+from pgstead.platforms.faults import Breakage, Process
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,20 +77,20 @@ FAULTS = (
         "PostgreSQL killed on the leader",
         "postgres",
         lambda cluster: cluster.leader,
-        choosing.nothing,
+        selection.nothing,
     ),
     Killed(
         "patroni-killed",
         "Patroni alone killed on the leader",
         "patroni",
         lambda cluster: cluster.leader,
-        choosing.nothing,
+        selection.nothing,
     ),
     Killed(
         "load-balancer-killed",
         "HAProxy killed",
         "haproxy",
         lambda cluster: cluster.load_balancers[0],
-        choosing.no_load_balancer,
+        selection.no_load_balancer,
     ),
 )

@@ -47,7 +47,7 @@ from pgstead.operations.up import up
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
 from pgstead.spec.settings import StackSettings
-from pgstead.spec.writing import renamed
+from pgstead.spec.writer import renamed
 
 
 @dataclass(frozen=True)

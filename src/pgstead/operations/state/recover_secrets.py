@@ -1,8 +1,8 @@
 """Reads keys, certificates and passwords back from the machines when the state is lost.
 
 Each machine still has those that it was given. The others are created again: a certificate
-authority, which replaces the old one (`engine.secrets.trust`), and passwords that an administrator of the
-server can set.
+authority, which replaces the old one (`engine.secrets.trust`), and passwords that an
+administrator of the server can set.
 """
 
 from __future__ import annotations

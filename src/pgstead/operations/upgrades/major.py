@@ -136,7 +136,7 @@ class Upgraded:
     old: str
     new: str
     seconds: float | None
-    fallback: str = ""
+    way_back: str = ""
 
 
 def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:

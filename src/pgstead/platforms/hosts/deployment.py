@@ -11,7 +11,7 @@ from pgstead.engine.resource import Recorded
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine
 from pgstead.platforms.guests.attributes import KIND
-from pgstead.platforms.guests.installing import OFFLINE
+from pgstead.platforms.guests.installation import OFFLINE
 from pgstead.platforms.guests.records import record_of
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts.places import Places, recorded_places, wheels_folder

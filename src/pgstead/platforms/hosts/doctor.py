@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pgstead import programs
 from pgstead.errors import PgsteadError
 from pgstead.platforms.finding import Finding, program_finding
-from pgstead.platforms.hosts import checking
+from pgstead.platforms.hosts import preflight
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.spec.hosts import HostsPlatform
 
@@ -132,14 +132,14 @@ def _alike(seen: Mapping[str, Host]) -> Iterator[Finding]:
 def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iterator[Finding]:
     """Each port of each host, tried from each other one."""
     try:
-        looks = checking.look(deployment, ports)
+        looks = preflight.look(deployment, ports)
     except PgsteadError as error:
         yield Finding("ports", False, error.message, hint=error.hint)
         return
     addresses = {one.address: host for host, one in deployment.settings.hosts.items()}
     for host, seen in looks.items():
         for program in seen.lacking:
-            package = checking.PROGRAMS[program]
+            package = preflight.PROGRAMS[program]
             hint = f"on {host}: apt-get install {package}"
             yield Finding(f"{host}: {program}", False, "not installed", hint=hint)
         for port, who in seen.listeners.items():

@@ -5,9 +5,9 @@ from __future__ import annotations
 import threading
 
 from pgstead.machine import File, Package
-from pgstead.platforms.guests.installing import INSTALL, SECONDS, as_words
+from pgstead.platforms.guests.installation import INSTALL, SECONDS, as_words
 from pgstead.platforms.guests.running_machine import RunningMachine
-from pgstead.platforms.hosts import pushing
+from pgstead.platforms.hosts import offline_packages
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.waiting import waiting_for
 
@@ -89,7 +89,7 @@ def _install(
         host.way.push(NO_MAIN_CLUSTER)
         host.run(["sh", "-c", _ALONE, "note", note, *lacking])
     if deployment.settings.packages == "push":
-        pushing.push(deployment, name, host, lacking)
+        offline_packages.push(deployment, name, host, lacking)
     elif lacking:
         count = "1 package" if len(lacking) == 1 else f"{len(lacking)} packages"
         with waiting_for(f"{count} to be installed", SECONDS):

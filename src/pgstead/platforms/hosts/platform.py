@@ -8,23 +8,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import ClassVar
 
-from pgstead.engine.resource import (
-    Attribute,
-    Data,
-    Observed,
-    Recorded,
-    Resource,
-    Steps,
-)
+from pgstead.engine.resource import Attribute, Data, Observed, Recorded, Resource, Steps
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
 from pgstead.platforms.guests.records import nothing_recorded
-from pgstead.platforms.hosts import checking, making, observe, placing, processes, systems
-from pgstead.platforms.hosts.breaking import HostBreaking, ProcessSuspender
+from pgstead.platforms.hosts import observe, placement, preflight, processes, steps, systems
 from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
+from pgstead.platforms.hosts.faults import HostBreaking, ProcessSuspender
 from pgstead.platforms.hosts.places import recorded_places
 from pgstead.platforms.hosts.power import HostPower
 from pgstead.spec.hosts import HostsPlatform as Settings
@@ -72,7 +65,7 @@ class HostsPlatform:
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
         """For each machine the address of a host that has none of its kind."""
         addresses = (one.address for one in self.deployment.settings.hosts.values())
-        return placing.place(machines, taken, addresses, self.kinds)
+        return placement.place(machines, taken, addresses, self.kinds)
 
     def occupied(self, given: Mapping[str, str]) -> Mapping[str, str]:
         """None: a host's address is its own, and ports are looked at before anything starts."""
@@ -84,7 +77,7 @@ class HostsPlatform:
         deployment = self.deployment
         there = [deployment.places(one).machine_there(one) for one in machines]
         deployment.machines |= {one.name: one for one in there}
-        refused = checking.refusals(deployment, self.systems, there)
+        refused = preflight.refusals(deployment, self.systems, there)
         return tuple(self._resource(one, digest, refused.get(one.name, ())) for one in there)
 
     def _resource(self, machine: Machine, digest: Digest, refused: tuple[str, ...]) -> Resource:
@@ -110,15 +103,15 @@ class HostsPlatform:
 
     def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
         """Install packages, write and set up everything, and wait until it is ready."""
-        return making.create(self.deployment, resource, bindings)
+        return steps.create(self.deployment, resource, bindings)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Push, reload, restart: only what the changes need."""
-        return making.update(self.deployment, resource, changed)
+        return steps.update(self.deployment, resource, changed)
 
     def delete(self, recorded: Recorded, *, data: Data) -> Steps:
         """Stop and remove what pgstead brought; packages and their users stay."""
-        return making.delete(self.deployment, recorded, data)
+        return steps.delete(self.deployment, recorded, data)
 
     def keeps_data(self, machine: str) -> bool:
         """Whether its data is on the host on which it is to be."""
@@ -127,11 +120,11 @@ class HostsPlatform:
 
     def kept(self) -> tuple[Path, ...]:
         """Data of removed machines, and old copies of others, as HOST:PATH."""
-        return making.kept(self.deployment)
+        return steps.kept(self.deployment)
 
     def dispose(self, *, data: Data) -> tuple[Path, ...]:
         """Remove what the machines on a host shared; gives the places of remaining data."""
-        left = making.dispose(self.deployment, data)
+        left = steps.dispose(self.deployment, data)
         self.deployment.close()
         return left
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.base import Power
-from pgstead.platforms.breaking import Process
-from pgstead.platforms.guests.breaking import SIGNAL, STAT
+from pgstead.platforms.faults import Process
+from pgstead.platforms.guests.faults import SIGNAL, STAT
 from pgstead.platforms.hosts.places import Places
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import GuestReach

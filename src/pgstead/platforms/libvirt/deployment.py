@@ -14,7 +14,7 @@ from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.libvirt import domains, networks, pools, volumes
 from pgstead.platforms.libvirt.connection import Host, Hosts, why_no_kvm
 from pgstead.platforms.libvirt.drivers import driver_of
-from pgstead.platforms.libvirt.naming import Naming
+from pgstead.platforms.libvirt.names import Naming
 from pgstead.platforms.libvirt.networks import Subnet
 from pgstead.platforms.libvirt.running_domain import RunningDomain
 from pgstead.reach.base import Reach

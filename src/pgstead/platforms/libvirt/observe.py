@@ -21,7 +21,7 @@ from pgstead.platforms.libvirt.data import DATA
 from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.domain_xml import DATA_DEVICE, OS_DEVICE, parsed, wired, wires
 from pgstead.platforms.libvirt.errors import explained
-from pgstead.platforms.libvirt.naming import Naming
+from pgstead.platforms.libvirt.names import Naming
 from pgstead.platforms.software import STOPPED
 
 WORKERS = 8

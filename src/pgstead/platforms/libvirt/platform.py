@@ -14,26 +14,24 @@ from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests import attributes
-from pgstead.platforms.guests.breaking import GuestBreaking
+from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.keys import Keys
+from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.guests.records import data_is_given, nothing_recorded, record_of
 from pgstead.platforms.guests.running_machine import restart, wait_answers
-from pgstead.platforms.guests.spreading import spread
 from pgstead.platforms.guests.ssh import forget
-from pgstead.platforms.guests.updating import SHUTDOWN_SECONDS
-from pgstead.platforms.libvirt import addresses, domains, metadata, resources, showing
+from pgstead.platforms.guests.steps import SHUTDOWN_SECONDS
+from pgstead.platforms.libvirt import addresses, definition, domains, metadata, resources
 from pgstead.platforms.libvirt import data as data_volumes
-from pgstead.platforms.libvirt.changing import Changing
 from pgstead.platforms.libvirt.connection import Host, Hosts
 from pgstead.platforms.libvirt.deployment import Deployment, ReachOf
 from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.events import heard
-from pgstead.platforms.libvirt.making import Making
-from pgstead.platforms.libvirt.naming import Naming
+from pgstead.platforms.libvirt.names import Naming
 from pgstead.platforms.libvirt.observe import find_machines, observe
-from pgstead.platforms.libvirt.reaching import reach_of
-from pgstead.platforms.libvirt.removing import remove
+from pgstead.platforms.libvirt.reach import reach_of
+from pgstead.platforms.libvirt.steps import Changing, Making, remove
 from pgstead.reach.base import Reach
 from pgstead.spec.libvirt import LibvirtPlatform as Settings
 
@@ -118,7 +116,7 @@ class LibvirtPlatform:
     ) -> Mapping[str, Mapping[str, str]]:
         """The texts that cloud-init reads on each machine, and the XML of its domain."""
         return {
-            one.body.name: showing.shown(self.deployment, one, secrets=secrets)
+            one.body.name: definition.shown(self.deployment, one, secrets=secrets)
             for one in self.resources_of(machines, digest)
         }
 

@@ -27,7 +27,7 @@ from pgstead.platforms.guests.attributes import (
 )
 from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.drivers import driver_of
-from pgstead.platforms.libvirt.naming import Naming
+from pgstead.platforms.libvirt.names import Naming
 from pgstead.spec.libvirt import LibvirtPlatform
 
 AUTOSTART, VCPUS, MEMORY = "autostart", "vcpus", "memory"

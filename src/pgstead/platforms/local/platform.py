@@ -37,8 +37,8 @@ from pgstead.platforms.local import (
 from pgstead.platforms.local.account import Account, service_account
 from pgstead.platforms.local.binaries import Binaries
 from pgstead.platforms.local.boot import BootUnit
-from pgstead.platforms.local.breaking import Cutting, LocalBreaking
 from pgstead.platforms.local.card import Card, card_of_running, read_card
+from pgstead.platforms.local.faults import Cutting, LocalBreaking
 from pgstead.platforms.local.files import explained, remove_tree, write_file
 from pgstead.platforms.local.interpreter import environment as environment_of
 from pgstead.platforms.local.interpreter import interpreter

@@ -13,7 +13,7 @@ from pgstead.platforms.guests.roles import Wanted, rules
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.openstack.catalog import Catalog, Network, Subnet
 from pgstead.platforms.openstack.connection import Cloud
-from pgstead.platforms.openstack.naming import Naming
+from pgstead.platforms.openstack.names import Naming
 from pgstead.reach.base import Reach
 from pgstead.spec.openstack import OpenStackPlatform
 

@@ -16,7 +16,7 @@ from pgstead.platforms.openstack import groups, ports, resources, servers, volum
 from pgstead.platforms.openstack.catalog import PORTS, SECURITY_GROUPS, FoundPort
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.errors import CloudDown
-from pgstead.platforms.openstack.naming import ADDRESS, KEY, STACK_ID, USER
+from pgstead.platforms.openstack.names import ADDRESS, KEY, STACK_ID, USER
 from pgstead.platforms.openstack.servers import Server
 from pgstead.platforms.openstack.volumes import Volume
 from pgstead.platforms.software import STOPPED

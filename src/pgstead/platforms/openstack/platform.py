@@ -13,12 +13,12 @@ from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import KIND
-from pgstead.platforms.guests.breaking import GuestBreaking
-from pgstead.platforms.guests.hiding import hidden
+from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.keys import Keys
+from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.guests.records import data_is_given, nothing_recorded, record_of
+from pgstead.platforms.guests.redaction import hidden
 from pgstead.platforms.guests.running_machine import restart, wait_answers
-from pgstead.platforms.guests.spreading import spread
 from pgstead.platforms.guests.ssh import forget, ssh_ways
 from pgstead.platforms.openstack import (
     addresses,
@@ -30,13 +30,11 @@ from pgstead.platforms.openstack import (
     volumes,
 )
 from pgstead.platforms.openstack.catalog import Catalog
-from pgstead.platforms.openstack.changing import Changing
 from pgstead.platforms.openstack.connection import Cloud, Connect
 from pgstead.platforms.openstack.deployment import Deployment, ReachOf
-from pgstead.platforms.openstack.making import Making
-from pgstead.platforms.openstack.naming import Naming
+from pgstead.platforms.openstack.names import Naming
 from pgstead.platforms.openstack.observe import find_machines, observe
-from pgstead.platforms.openstack.removing import remove
+from pgstead.platforms.openstack.steps import Changing, Making, remove
 from pgstead.platforms.openstack.volumes import Volume
 from pgstead.reach.base import Reach
 from pgstead.spec.openstack import OpenStackPlatform as Settings

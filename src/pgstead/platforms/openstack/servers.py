@@ -13,7 +13,7 @@ from pgstead.platforms.openstack import deadlines
 from pgstead.platforms.openstack.deadlines import AGAIN_ANEW, moment
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.errors import explained, hint_for
-from pgstead.platforms.openstack.naming import MACHINE, STACK, STACK_ID
+from pgstead.platforms.openstack.names import MACHINE, STACK, STACK_ID
 from pgstead.waiting import wait
 
 ACTIVE, OFF, PAUSED, SUSPENDED = "ACTIVE", "SHUTOFF", "PAUSED", "SUSPENDED"

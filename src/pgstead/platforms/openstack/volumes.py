@@ -12,7 +12,7 @@ from pgstead.platforms.openstack import deadlines
 from pgstead.platforms.openstack.deadlines import AGAIN_ANEW, POLL, moment
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.errors import explained, hint_for
-from pgstead.platforms.openstack.naming import KEY, MACHINE, STACK_ID, USE
+from pgstead.platforms.openstack.names import KEY, MACHINE, STACK_ID, USE
 from pgstead.waiting import wait
 
 OS, DATA = "os", "data"

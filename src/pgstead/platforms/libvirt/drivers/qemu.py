@@ -18,7 +18,7 @@ from pgstead.platforms.libvirt.connection import Host
 from pgstead.platforms.libvirt.console import Console
 from pgstead.platforms.libvirt.domain_xml import SEED_DEVICE, Domain, domain_xml, parsed, sources
 from pgstead.platforms.libvirt.errors import explained
-from pgstead.platforms.libvirt.naming import DATA_SERIAL
+from pgstead.platforms.libvirt.names import DATA_SERIAL
 from pgstead.platforms.libvirt.volumes import Volume
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.notes import Notes
-from pgstead.drills.faults.undoing import Undo
+from pgstead.drills.faults.repair import Undo
 from pgstead.platforms.base import Platform
 
 

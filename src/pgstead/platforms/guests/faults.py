@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, ip_address
 from typing import Protocol
 
 from pgstead.errors import PgsteadError, PlatformError, Refused
-from pgstead.platforms.breaking import Breakage, Cut, Process
+from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.reach.base import Finished, Reach
 
 SECONDS = 30.0
@@ -76,7 +76,7 @@ class Suspender(Protocol):
 
 @dataclass(frozen=True)
 class GuestBreaking:
-    """Implements `platforms.breaking.Breaking`; `reach` gives the way into a machine."""
+    """Implements `platforms.faults.Breaking`; `reach` gives the way into a machine."""
 
     reach: Callable[[str], Reach]
     suspender: Suspender

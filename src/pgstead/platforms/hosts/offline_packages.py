@@ -27,7 +27,7 @@ from pgstead.image.recipe import Recipe
 from pgstead.image.sources import ARCHITECTURE
 from pgstead.image.wheels import fetch_wheels
 from pgstead.machine import Machine
-from pgstead.platforms.guests.installing import INSTALL_FILES
+from pgstead.platforms.guests.installation import INSTALL_FILES
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.places import wheels_folder

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from pgstead.alerts import news
 from pgstead.alerts.news import Known, Message
-from pgstead.alerts.sending import Recipient, send
+from pgstead.alerts.sender import Recipient, send
 from pgstead.clusters.condition import Problem
 from pgstead.errors import PgsteadError
 from pgstead.redaction import redact

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, PassphraseFile, StackFile, Yes
-from pgstead.cli.console import confirm, out
+from pgstead.cli.terminal import confirm, out
 
 
 def add(app: typer.Typer) -> None:

@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from pgstead.errors import PgsteadError, PlatformError, Refused
-from pgstead.platforms.breaking import Breakage, Cut, Process
+from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.platforms.local import power, processes
 from pgstead.platforms.local.control_groups import ControlGroups, mounted, writable
 from pgstead.platforms.local.script import SEARCH_PATH
@@ -23,7 +23,7 @@ SHARED_CLOCK = "machines of the local platform share this machine's clock"
 
 @dataclass(frozen=True)
 class LocalBreaking:
-    """Implements `platforms.breaking.Breaking`; `services` gives a machine's services."""
+    """Implements `platforms.faults.Breaking`; `services` gives a machine's services."""
 
     services: Callable[[str], Services]
     cutting: Cutting

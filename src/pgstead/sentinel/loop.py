@@ -27,8 +27,8 @@ from pgstead.platforms.base import ReportsPower
 from pgstead.sentinel.decision import decide
 from pgstead.sentinel.events import Log
 from pgstead.sentinel.fencing import Fencer, PowerControl
-from pgstead.sentinel.holding import Hold
 from pgstead.sentinel.invariants import Unsafe
+from pgstead.sentinel.lock import Hold
 from pgstead.sentinel.observer import POWER_SECONDS, Observer
 from pgstead.sentinel.steps import KeepWatching
 from pgstead.sentinel.store import Store

@@ -13,9 +13,9 @@ from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Ste
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import File, Machine, OnChange
 from pgstead.platforms.base import KEPT, stamp
-from pgstead.platforms.guests.installing import write_and_set_up
+from pgstead.platforms.guests.installation import write_and_set_up
 from pgstead.platforms.guests.running_machine import RunningMachine
-from pgstead.platforms.guests.updating import SoftwareUpdate, settle
+from pgstead.platforms.guests.steps import SoftwareUpdate, settle
 from pgstead.platforms.hosts import packages
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.observe import HOST, card

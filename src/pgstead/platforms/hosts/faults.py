@@ -6,14 +6,14 @@ import signal
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
-from pgstead.platforms.breaking import Breakage, Cut, Process
-from pgstead.platforms.guests.breaking import GuestBreaking
+from pgstead.platforms.faults import Breakage, Cut, Process
+from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.hosts.processes import Processes
 
 
 @dataclass(frozen=True)
 class HostBreaking(GuestBreaking):
-    """Implements `platforms.breaking.Breaking`; `of` gives a machine's processes.
+    """Implements `platforms.faults.Breaking`; `of` gives a machine's processes.
 
     Machines of one host have one address: a cut takes the whole host from the others.
     """

@@ -8,7 +8,7 @@ from functools import partial
 from pgstead.engine.resource import Resource, Step, Steps, Unknown
 from pgstead.errors import NotReady
 from pgstead.machine import Machine, OnChange, significant
-from pgstead.platforms.guests import inside, installing
+from pgstead.platforms.guests import inside, installation
 from pgstead.platforms.guests.attributes import is_inside
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.software import STOPPED, Actions, actions
@@ -77,8 +77,8 @@ def push(guest: RunningMachine, todo: Actions, changed: Mapping[str, OnChange]) 
     guest.retire(todo.retire)
     guest.push(todo.push)
     guest.remove(todo.remove)
-    installing.install(guest, todo.install)
-    installing.set_up(guest, todo.setup)
+    installation.install(guest, todo.install)
+    installation.set_up(guest, todo.setup)
     guest.push_units(units)
 
 

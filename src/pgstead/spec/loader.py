@@ -15,21 +15,15 @@ from pydantic import BaseModel, SecretStr
 from pgstead.errors import SpecError
 from pgstead.spec import expansion, scalars
 from pgstead.spec.cluster import Cluster, risks
-from pgstead.spec.decoding import NotText, decoded
-from pgstead.spec.interpolation import (
-    NotHere,
-    Reference,
-    gather,
-    interpolate,
-    references,
-)
+from pgstead.spec.interpolation import NotHere, Reference, gather, interpolate, references
 from pgstead.spec.nearest import suggestion
-from pgstead.spec.parsing import Collected, parse
+from pgstead.spec.parser import Collected, parse
 from pgstead.spec.reader import read
 from pgstead.spec.scalars import SCALARS
 from pgstead.spec.settings import FORMAT, Password, Platform, StackSettings
 from pgstead.spec.source import SourceMap, Tree, TreePath
 from pgstead.spec.stack import ModuleSource, Stack
+from pgstead.spec.text_encoding import NotText, decoded
 
 DEFAULT_NAME = "pgstead.yaml"
 MAX_BYTES = 64 << 20

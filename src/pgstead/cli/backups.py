@@ -21,8 +21,8 @@ from pgstead.cli.arguments import (
     moment_of,
     split_file,
 )
-from pgstead.cli.console import Format, confirm, err, out, print_json, say, stopping, warn
 from pgstead.cli.etcd import show_snapshots
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, warn
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import signal
 from dataclasses import dataclass
 
 from pgstead.drills.cluster import DrilledCluster
-from pgstead.drills.faults import choosing
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, beginning, strike
 from pgstead.drills.faults.processes import out_of_reach, running, told
-from pgstead.drills.faults.striking import Struck, beginning, strike
-from pgstead.drills.faults.undoing import Continue, Thaw
-from pgstead.platforms.breaking import Breakage
+from pgstead.drills.faults.repair import Continue, Thaw
+from pgstead.platforms.faults import Breakage
 
 PROGRAM = "postgres"
 
@@ -24,7 +24,7 @@ class LeaderFrozen:
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible if nobody could take over, or the platform cannot freeze machines."""
-        few = choosing.too_few_standbys(cluster)
+        few = selection.too_few_standbys(cluster)
         return few or cluster.platform.breaking().cannot(Breakage.FREEZE, cluster.leader)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
@@ -44,7 +44,7 @@ class PostgresFrozen:
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible if nobody could take over, or no signal can be sent."""
-        few = choosing.too_few_standbys(cluster)
+        few = selection.too_few_standbys(cluster)
         return few or out_of_reach(cluster.platform, cluster.leader, PROGRAM)
 
     def strike(self, cluster: DrilledCluster) -> Struck:

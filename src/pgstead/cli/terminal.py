@@ -1,0 +1,109 @@
+"""The terminal: results go to standard output, progress and questions to standard error."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any
+
+from pgstead.errors import SpecError
+from pgstead.redaction import redact
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+
+WIDE = 1000
+"""Columns in pipes and log files, so that nothing is wrapped or cut off there."""
+
+
+class Format(StrEnum):
+    """How a result is printed."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
+def out() -> Console:
+    """The console for results."""
+    from rich.console import Console  # noqa: PLC0415 - not needed for JSON
+
+    return Console(highlight=False, emoji=False, width=None if sys.stdout.isatty() else WIDE)
+
+
+def err() -> Console:
+    """The console for progress, warnings and questions."""
+    from rich.console import Console  # noqa: PLC0415 - not needed for JSON
+
+    return Console(
+        stderr=True, highlight=False, emoji=False, width=None if sys.stderr.isatty() else WIDE
+    )
+
+
+def say(title: str) -> None:
+    """What is being done, on standard error: a title may hold users' text."""
+    err().print(title, markup=False)
+
+
+def print_json(document: Any) -> None:
+    """One JSON document on standard output."""
+    json.dump(document, sys.stdout, indent=2, ensure_ascii=False, default=str)
+    sys.stdout.write("\n")
+
+
+def warn(warnings: tuple[str, ...] | list[str]) -> None:
+    """Warnings, on standard error."""
+    if not warnings:
+        return
+    from rich.text import Text  # noqa: PLC0415 - not needed where nothing is wrong
+
+    console = err()
+    for warning in warnings:
+        console.print(Text.assemble(("warning: ", "bold yellow"), redact(warning)))
+
+
+def stopping() -> None:
+    """Say that Ctrl-C has arrived: the current step may take a moment to end."""
+    err().print("stopping; press Ctrl-C again to stop at once", style="yellow")
+
+
+def _await_line() -> None:
+    """Wait until standard input has a line or ends, or a signal arrives.
+
+    `input` alone would notice a signal that arrives just before it reads only after the answer.
+    Here the signal's number, written to a pipe, ends the wait (`signal.set_wakeup_fd`).
+    """
+    import select  # noqa: PLC0415 - only needed for questions
+    import signal  # noqa: PLC0415
+
+    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    before = signal.set_wakeup_fd(writing)
+    try:
+        while sys.stdin not in select.select([sys.stdin, reading], [], [])[0]:
+            os.read(reading, 1)  # a signal that stops nothing, e.g. that the window was resized
+    finally:
+        signal.set_wakeup_fd(before)
+        os.close(reading)
+        os.close(writing)
+
+
+def confirm(question: str, *, yes: bool, flag: str = "--yes") -> bool:
+    """Ask the user, unless `yes`.
+
+    Raises `SpecError`, which names the flag to use, if standard input is not a terminal.
+    """
+    if yes:
+        return True
+    if not sys.stdin.isatty():
+        raise SpecError(
+            f"cannot ask without a terminal: {question}", hint=f"add {flag} to skip the question"
+        )
+    err().print(f"[bold]{question}[/] Type 'yes' to continue: ", end="")
+    try:
+        _await_line()
+        return input().strip() == "yes"
+    except EOFError:  # Ctrl-D
+        err().print()
+        return False
