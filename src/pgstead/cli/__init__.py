@@ -20,14 +20,12 @@ def main() -> None:
     gc.set_threshold(YOUNG)
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # or it reads every package's metadata
     from pgstead.cli.app import app_for  # noqa: PLC0415 - keeps importing the package cheap
-    from pgstead.cli.compiled import kept_dataclasses  # noqa: PLC0415
     from pgstead.cli.failure import guarded  # noqa: PLC0415
     from pgstead.cli.signals import install  # noqa: PLC0415
 
     install()
     words = _in_front(sys.argv[1:])
-    with kept_dataclasses():
-        code = guarded(lambda: app_for(words)(args=words, standalone_mode=False))
+    code = guarded(lambda: app_for(words)(args=words, standalone_mode=False))
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
     sys.exit(code)
 

@@ -108,13 +108,16 @@ def up(
 def began() -> float:
     """When this process began, by `time.monotonic`: users wait for Python's start, too.
 
-    Now, if the kernel does not say.
+    If the kernel does not say, the current time.
     """
-    from pgstead import procfs  # noqa: PLC0415 - start-up time
+    import psutil  # noqa: PLC0415 - start-up time
 
-    now = time.monotonic()
-    known = procfs.stat("self")
-    return now - procfs.age(known.started) if known else now
+    try:
+        # create_time adds a boot time in whole seconds, so it is up to a second early.
+        after_boot = psutil.Process().create_time() - psutil.boot_time()
+    except (psutil.Error, OSError):
+        return time.monotonic()
+    return time.monotonic() - (time.clock_gettime(time.CLOCK_BOOTTIME) - after_boot)
 
 
 def _show_up(done: Up, console: Console) -> None:

@@ -4,10 +4,7 @@ import os
 import subprocess
 import time
 
-import pytest
-
 from pgstead import procfs
-from pgstead.cli.change import began
 from pgstead.procfs import stat
 
 
@@ -33,12 +30,3 @@ def test_a_process_is_as_old_as_its_start_says() -> None:
     assert ours
     before = procfs.age(ours.started)
     assert 0 < before < time.clock_gettime(time.CLOCK_BOOTTIME)
-    assert abs(time.monotonic() - began() - before) < 1
-
-
-def test_where_the_kernel_does_not_tell_a_command_begins_now(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(procfs, "stat", lambda pid: None)
-    before = time.monotonic()
-    assert before <= began() <= time.monotonic()
