@@ -1,17 +1,21 @@
 # Two commands matter: `make demo` and `make test`. `make help` lists the others.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help demo run dev test long virtual e2e again images lint unit docs bench drill picture lock clean
+.NOTPARALLEL:
+.PHONY: help demo run dev test servers virtual exhaustive machines full again lint unit docs bench drill picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
 # Tests wait for servers part of their time: two more than there are processors.
 WORKERS ?= $(shell echo $$(($$(nproc) + 2)))
 ROUNDS ?= 10
+# Each worker would otherwise compile all tests again.
+PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml
+PARALLEL = -n $(WORKERS) --dist loadgroup --no-loadscope-reorder
 SHELL_FILES := .ci/run $(wildcard scripts/*.sh)
 
 help: ## list these commands
-	@awk -F ':.*## ' '/^[a-z0-9]+:.*## / {printf "make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9]+:.*## / {printf "make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: ## install what is missing and start a cluster on this machine
 	@scripts/demo.sh
@@ -22,35 +26,39 @@ run: ## install what pgstead needs
 dev: ## install what the tests need
 	@scripts/setup.sh dev
 
-test: lint ## linters, types and tests, with real servers
-	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+test: lint ## linters, types, the fast tests, and the life of one real cluster
+	$(PYTEST) $(PARALLEL) -m 'not real or quick'
 
 lint: dev ## ruff, mypy, shellcheck
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
-	MYPYPATH=bench $(BIN)/mypy bench scripts
 	@if command -v shellcheck >/dev/null; then shellcheck $(SHELL_FILES); \
 	else echo "shellcheck is not installed: shell scripts are only parsed"; \
 	for file in $(SHELL_FILES); do bash -n "$$file" || exit 1; done; fi
 
-e2e: long virtual ## long tests: restores, OpenStack, virtual machines that boot; skips what cannot run here
+unit: dev ## only the tests without servers
+	$(PYTEST) $(PARALLEL) -m 'not real'
 
-long: dev
-	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m long
+servers: dev ## every feature with real servers, also on three hosts and on OpenStack
+	$(PYTEST) $(PARALLEL) -m 'real and not (quick or virtual or exhaustive)' tests/{acceptance,contract,e2e}
 
-virtual: dev
-	$(BIN)/pytest -m virtual --timeout 1800 --durations=10 tests/e2e/test_virtual_{systems,cluster,etcd,backup}.py
+# Emulated machines miss their deadlines if anything runs beside them.
+virtual: dev ## one stack of virtual machines with the four libvirt systems
+	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
-again: dev ## run the tests that failed last time, one after another
-	env -u PGSTEAD_LONG_UNTIL -u PGSTEAD_VIRTUAL_UNTIL \
-	$(BIN)/python scripts/again.py --timeout 1800 -m 'long or not long'
+exhaustive: dev ## kills at every step, other releases of Debian, and other variants
+	$(PYTEST) $(PARALLEL) -m 'exhaustive and not virtual'
 
-images: dev ## tests that build images, and run servers from container images on virtual machines
-	$(BIN)/pytest -m virtual --timeout 1200 tests/e2e/test_image.py tests/e2e/test_container_images.py
+machines: dev ## all virtual machines and images, those of `make virtual` included
+	$(PYTEST) -m virtual
 
-unit: dev ## fast tests, without servers
-	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder tests/unit
+full: test servers exhaustive machines ## all tests
+
+again: dev ## repeat the tests with real servers that have just failed, one after another
+	@test -s build/again.txt || { echo "no test can be repeated: see the failures above"; exit 1; }
+	@sed 's/^/REPEATED: /' build/again.txt
+	$(PYTEST) @build/again.txt
 
 docs: dev ## write docs/stack-file.md from the models
 	$(BIN)/python scripts/reference.py

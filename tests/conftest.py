@@ -1,9 +1,7 @@
 """What holds for all tests."""
 
-import os
 import signal
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +15,8 @@ __all__ = [
     "openstack_project",
 ]  # here, and not where they are used: one lab for all
 
+pytest_plugins = ["pytester", "support.suites"]
+
 settings.register_profile("project", deadline=None)
 """No example is judged by its time, which a busy machine makes as long as it likes."""
 
@@ -28,13 +28,6 @@ def pytest_configure() -> None:
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     settings.load_profile("project")
-
-
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Begin no long test that a slow machine would not end within the limit of `.ci/run`."""
-    until = float(os.environ.get("PGSTEAD_LONG_UNTIL", "inf"))
-    if item.get_closest_marker("long") and time.time() > until:
-        pytest.skip("no time is left for long tests (PGSTEAD_LONG_UNTIL); `make e2e` runs them")
 
 
 @pytest.fixture

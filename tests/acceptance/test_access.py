@@ -10,7 +10,7 @@ import yaml
 from support.members import eventually, members
 from support.stack import SMALL, UNCHECKED, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("access"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 CLUSTER = {**SMALL, "load_balancer": {"members": 0}}
 

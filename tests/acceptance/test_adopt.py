@@ -14,7 +14,7 @@ from support.ledger import writing
 from support.members import mains, members
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("adopt")]
+pytestmark = pytest.mark.real
 
 PASSPHRASE = {"PGSTEAD_PASSPHRASE": "correct horse battery"}
 SERVERS = {"postgres-1": "postgres", "postgres-2": "postgres", "etcd-1": "etcd"}

@@ -15,7 +15,7 @@ from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("alerts"), pytest.mark.timeout(420)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 
 COMMAND = "cd '{}' && test ! -e broken && {{ echo \"$PGSTEAD_ALERT\" && cat; }} >> told"
 """It fails while there is a file `broken` in its folder."""

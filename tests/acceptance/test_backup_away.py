@@ -23,7 +23,6 @@ from support.s3 import WEED, s3
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(600),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),

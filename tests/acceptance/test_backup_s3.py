@@ -15,7 +15,6 @@ from support.s3 import WEED, s3
 from support.stack import SMALL, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(600),
     pytest.mark.skipif(WEED is None, reason="weed (SeaweedFS) is not installed"),

@@ -15,7 +15,6 @@ from support.sftp import ADDRESS, SSHD, key, sftp
 from support.stack import Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(600),
     pytest.mark.skipif(SSHD is None, reason="no sshd: apt-get install openssh-server"),

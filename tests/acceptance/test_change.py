@@ -11,7 +11,7 @@ from support.ledger import writing
 from support.members import eventually, mains, members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("change")]
+pytestmark = pytest.mark.real
 
 CLUSTER: dict[str, Any] = {
     "postgres": {"members": 3, "parameters": {"max_connections": 60}},

@@ -39,7 +39,6 @@ from pgstead.waiting import wait
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(missing() is not None, reason=missing() or ""),
-    pytest.mark.xdist_group("lab"),
 ]
 
 ETCD = ("etcd-1", "etcd-2", "etcd-3")

@@ -16,7 +16,6 @@ from support.stack import COMMAND, SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.long,
     pytest.mark.timeout(600),
     pytest.mark.skipif(chromium.PROGRAM is None, reason=chromium.MISSING),
 ]

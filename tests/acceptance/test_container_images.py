@@ -45,7 +45,6 @@ def why_not() -> str | None:
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("container_images"),
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(180),
 ]

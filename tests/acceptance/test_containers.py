@@ -32,9 +32,7 @@ from support.members import eventually, members, serials, session_of
 from support.stack import Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
-    pytest.mark.xdist_group("containers"),
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
     pytest.mark.timeout(900),  # the image may have to be built first
 ]

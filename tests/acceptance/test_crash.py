@@ -20,7 +20,7 @@ from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 DEADLINE = 600.0
 """Seconds for a command that is begun some dozens of times, where others get four minutes."""
@@ -114,7 +114,6 @@ def homes(stack: Stack, processes: list[psutil.Process]) -> list[str]:
     return sorted(parts[0] for parts in inside if parts)
 
 
-@pytest.mark.xdist_group("crash-up")
 def test_up_and_destroy(own_folder: Path) -> None:
     with stack_in(own_folder, "c-up", deadline=DEADLINE) as stack:
         stack.write(SMALL, sentinel=NONE)
@@ -155,7 +154,6 @@ def assert_kept(stack: Stack, root: Path) -> None:
     assert len(list(root.rglob("PG_VERSION"))) >= 2
 
 
-@pytest.mark.xdist_group("crash-change")
 def test_changes_and_destroy_with_data(own_folder: Path) -> None:
     # With some releases of etcd, Debian 13's among them, pgstead adds no member to a single one.
     release = release_of(run(["etcd", "--version"]).stdout) or ""

@@ -11,7 +11,7 @@ import pytest
 
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("databases"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 ROLES: dict[str, Any] = {
     "shop": None,

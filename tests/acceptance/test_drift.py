@@ -14,7 +14,7 @@ from support.ledger import writing
 from support.members import eventually, mains, members
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("drift")]
+pytestmark = pytest.mark.real
 
 
 @pytest.fixture(scope="module")

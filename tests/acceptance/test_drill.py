@@ -23,7 +23,7 @@ from pgstead.operations import drill as operation
 from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("drill")]
+pytestmark = pytest.mark.real
 
 STRUCK = ("postgres-killed", "synchronous-standby-dead")
 """One that costs writes and one that does not; `test_faults.py` has the others."""

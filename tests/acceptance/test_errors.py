@@ -21,7 +21,7 @@ import pytest
 from support.namespaces import holding
 from support.stack import COMMAND, SMALL, UNCHECKED, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("errors"), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
 
 def standalone(**variables: Any) -> dict[str, Any]:

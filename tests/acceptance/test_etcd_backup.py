@@ -16,7 +16,7 @@ from support.debian import programs
 from support.members import kill, mains, members
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 APP = {"name": "app", "password": "${passwords.app}", "prefixes": ["/app/"]}

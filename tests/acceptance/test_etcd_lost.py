@@ -11,7 +11,7 @@ from support.ledger import writing
 from support.members import eventually, kill, members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("etcd-lost")]
+pytestmark = pytest.mark.real
 
 ETCD = ("etcd-1", "etcd-2", "etcd-3")
 

@@ -13,7 +13,7 @@ import pytest
 from pgstead.certificates import Authority, CertificateRequest, issue, make_authority
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("etcd_passwords")]
+pytestmark = pytest.mark.real
 
 ROOT, USER = "only-for-root-here", "only-for-a-user-here"
 

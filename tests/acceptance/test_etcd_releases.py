@@ -16,7 +16,7 @@ from support.debian import programs
 from support.members import eventually, kill, members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 PACKAGES = {"etcd-server": "etcd", "etcd-client": "etcdctl"}
 THREE = {"etcd-1", "etcd-2", "etcd-3"}

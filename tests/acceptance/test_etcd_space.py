@@ -15,7 +15,7 @@ from pgstead.waiting import wait
 from support.members import eventually, members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("etcd-space"), pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
 
 MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 QUOTA = 8 * 1024**2

@@ -18,7 +18,7 @@ from support.ledger import writing
 from support.members import mains, members
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("etcd-stopping")]
+pytestmark = pytest.mark.real
 
 THREE = ("etcd-1", "etcd-2", "etcd-3")
 

@@ -32,7 +32,7 @@ from support.breakable import DATA, Breakable, Way, cluster_of
 from support.members import members, processes, session_of
 from support.stack import QUICKSTART, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("faults"), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
 WHOLE_SECONDS = 60.0
 SOON = 15.0

@@ -24,7 +24,6 @@ from support.stack import stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("first_boot_packages"),
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
     pytest.mark.timeout(900),  # the image may have to be built first
 ]

@@ -17,7 +17,7 @@ import yaml
 from pgstead.platforms.local.interpreter import COPIES
 from support.stack import SMALL, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real]
+pytestmark = pytest.mark.real
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.prefix) / "bin"

@@ -10,7 +10,7 @@ import pytest
 from support.members import eventually, kill, members
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 NEW = Path(sys.prefix) / "postgresql-17"
 POSTGRES = {"members": 2, "parameters": {"wal_level": "logical"}}

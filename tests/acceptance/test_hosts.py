@@ -20,8 +20,6 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.long,
-    pytest.mark.xdist_group("hosts_platform"),
     pytest.mark.timeout(1200),  # the system may have to be made first
 ]
 

@@ -18,8 +18,6 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.long,
-    pytest.mark.xdist_group("hosts_fencing"),
     pytest.mark.timeout(1800),
 ]
 

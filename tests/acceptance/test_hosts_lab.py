@@ -18,7 +18,6 @@ from support.hosts.systems import PASSWORD, Options
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("hosts"),
     pytest.mark.timeout(900),  # the systems may have to be made first
 ]
 

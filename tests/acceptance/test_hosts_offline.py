@@ -13,8 +13,6 @@ from support.stack import Stack
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.long,
-    pytest.mark.xdist_group("hosts"),
     pytest.mark.timeout(1800),
 ]
 

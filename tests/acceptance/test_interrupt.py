@@ -13,7 +13,7 @@ import pytest
 
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("interrupt")]
+pytestmark = pytest.mark.real
 
 STUBBORN = (sys.executable, str(Path(__file__).parents[1] / "support/stubborn.py"))
 AGAIN = "run the same command again to continue"

@@ -14,7 +14,7 @@ from pgstead.caches import cache_folder
 from pgstead.platforms.local.binaries import Binaries
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("major"), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
 THERE = Binaries({}, cache_folder(), None).require("postgresql").version.partition(".")[0]
 """The major version that is installed."""

@@ -29,7 +29,6 @@ from support.stack import SMALL, Stack, stack_in
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(1500),
     pytest.mark.skipif(

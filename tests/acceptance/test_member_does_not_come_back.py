@@ -13,7 +13,7 @@ from support.ledger import writing
 from support.members import members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("refusing"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 TOO_MUCH = "96MB"
 WORDS = "could not map anonymous shared memory: Cannot allocate memory"

@@ -31,8 +31,6 @@ from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.long,
-    pytest.mark.xdist_group("metrics"),
     pytest.mark.timeout(600),
 ]
 

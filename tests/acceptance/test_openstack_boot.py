@@ -35,8 +35,8 @@ from support.openstack.project import NAME, Project, project_in
 from support.stack import Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
+    pytest.mark.xdist_group("openstack"),
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
     pytest.mark.timeout(900),  # the image may have to be built first
 ]

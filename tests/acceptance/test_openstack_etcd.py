@@ -11,9 +11,7 @@ from support.members import mains
 from support.stack import Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
-    pytest.mark.xdist_group("openstack_etcd"),
     pytest.mark.timeout(180),
 ]
 

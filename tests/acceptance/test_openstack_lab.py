@@ -15,7 +15,7 @@ from support.openstack.stack import InProject
 
 openstack = pytest.importorskip("openstack")
 keystoneauth1 = pytest.importorskip("keystoneauth1.exceptions")
-pytestmark = [pytest.mark.long, pytest.mark.real]
+pytestmark = [pytest.mark.real, pytest.mark.xdist_group("openstack")]
 
 QUICK = {"interval": 0.2, "wait": 60}
 USER_DATA = b"#cloud-config\nhostname: one\n"

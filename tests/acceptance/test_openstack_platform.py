@@ -24,7 +24,7 @@ from support.openstack.stack import CloudProject, CloudStack, cloud_in, finish, 
 from support.openstack.stack import digest as hashed
 
 pytest.importorskip("openstack")
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.xdist_group("openstack")]
+pytestmark = [pytest.mark.real, pytest.mark.xdist_group("openstack")]
 
 SERVICES = ("neutron", "cinder", "nova")
 LARGE, HUGE = "large", "huge"

@@ -20,7 +20,11 @@ from support.openstack.services import PASSWORD
 from support.stack import Stack, stack_in
 
 pytest.importorskip("openstack")
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]  # the lab starts in it
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.xdist_group("openstack"),
+    pytest.mark.timeout(600),
+]  # the lab starts in it
 
 PLATFORM = {
     "kind": "openstack",

@@ -12,7 +12,7 @@ import pytest
 from pgstead.spec.parameters.lists import LISTS
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("ordinary_input"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 ROLE, DATABASE = "Shop-App (ä)", "Köln Nord 50%"
 PARAMETERS = {

@@ -22,7 +22,6 @@ from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("pooler"),
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
     pytest.mark.timeout(300),
 ]
@@ -110,7 +109,6 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.long
 def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) -> None:
     stack.becomes_whole(90)
     script = tmp_path / "write.sql"
@@ -143,7 +141,6 @@ def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) ->
                 bench.kill()
 
 
-@pytest.mark.long
 def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) -> None:
     one = members(stack).balancer
     login = Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.operator.ca)
@@ -154,7 +151,6 @@ def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) ->
     assert time.monotonic() - began >= PAUSE_SECONDS
 
 
-@pytest.mark.long
 def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) -> None:
     with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as server:
         for statement in (

@@ -18,7 +18,7 @@ from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("proxy")]
+pytestmark = pytest.mark.real
 
 CUT_SECONDS = 15.0
 """A frozen server is down after three checks that time out, of 2 s each."""

@@ -13,7 +13,7 @@ from support.members import eventually
 from support.stack import Stack
 from support.walking import below
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("quickstart")]
+pytestmark = pytest.mark.real
 
 
 def test_every_member_is_whole(quickstart: Stack) -> None:

@@ -14,7 +14,7 @@ from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.xdist_group("rebuild")]
+pytestmark = pytest.mark.real
 
 CLUSTER: dict[str, Any] = {
     "postgres": {"members": 2, "synchronous": False},

@@ -14,7 +14,6 @@ from pgstead.waiting import wait
 from support.stack import COMMAND, SMALL, Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(600),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),

@@ -17,7 +17,6 @@ from support import killed_restore
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
     pytest.mark.timeout(600),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),

@@ -16,7 +16,7 @@ from support.ledger import writing
 from support.members import eventually, mains, members, serials
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.xdist_group("rotation")]
+pytestmark = pytest.mark.real
 
 NAMES = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
 

@@ -14,7 +14,7 @@ from support.ledger import writing
 from support.members import eventually, kill, members
 from support.stack import QUICKSTART, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("scale")]
+pytestmark = pytest.mark.real
 
 ALONE: dict[str, Any] = {
     "postgres": {"members": 1},

@@ -21,7 +21,7 @@ from support.members import members
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("sentinel"), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
 
 @pytest.fixture(scope="module")

@@ -27,7 +27,6 @@ SSHD = shutil.which("sshd", path="/usr/sbin:/usr/local/sbin:/usr/bin")
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("ssh"),
     pytest.mark.skipif(SSHD is None, reason="no sshd: apt-get install openssh-server"),
 ]
 

@@ -13,9 +13,7 @@ import pytest
 from support.stack import Stack, stack_in
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.real,
-    pytest.mark.xdist_group("standalone-content"),
     pytest.mark.timeout(300),
 ]
 

@@ -13,7 +13,7 @@ import pytest
 
 from support.stack import COMMAND, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("state_url"), pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
 MODULES = {"db": {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}}
 CONTENT: dict[str, Any] = {"certificate_authorities": {"own": {}}, "modules": MODULES}

@@ -12,7 +12,7 @@ from support.ledger import writing
 from support.members import eventually, kill, members
 from support.stack import SMALL, stack_in
 
-pytestmark = [pytest.mark.long, pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 SERVER = {
     "source": "postgres-server",

@@ -18,7 +18,6 @@ from support.walking import below
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("users"),
     pytest.mark.timeout(400),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can become other users"),
 ]

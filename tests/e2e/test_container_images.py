@@ -35,8 +35,9 @@ from support.virtual import EMULATED, PASSWORD, Lab, lab, platform
 REASONS = [why for why in (virtual.why_not(), registries.why_not(), oci.why_not()) if why]
 
 pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.virtual,
-    pytest.mark.xdist_group("virtual_container_images"),
     pytest.mark.skipif(bool(REASONS), reason="; ".join(REASONS)),
     pytest.mark.timeout(1200),
 ]

@@ -18,7 +18,7 @@ from support.libvirt_stack import LibvirtStack, run
 from support.machines import machine
 
 pytestmark = [
-    pytest.mark.xdist_group("libvirt_data"),
+    pytest.mark.real,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(120),
 ]

@@ -31,7 +31,7 @@ from support.machines import CONFIGURATION, SECRET, machine
 from support.talking_disk import SAYS, talking_disk
 
 pytestmark = [
-    pytest.mark.xdist_group("libvirt_platform"),
+    pytest.mark.real,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(120),
 ]

@@ -15,8 +15,9 @@ from pgstead.waiting import wait
 from support.virtual import EMULATED, LATE, PASSWORD, Lab, ground, lab, platform, why_not
 
 pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.virtual,
-    pytest.mark.xdist_group("virtual_backup"),
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(3600),
 ]

@@ -39,8 +39,9 @@ PROCESSORS = 4
 FEW = len(os.sched_getaffinity(0)) < PROCESSORS
 
 pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.virtual,
-    pytest.mark.xdist_group("virtual_cluster"),
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.skipif(FEW, reason=f"seven emulated machines take {PROCESSORS} processors"),
     pytest.mark.timeout(3600),  # of which the first test has `up`: seven machines boot at once

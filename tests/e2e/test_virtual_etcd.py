@@ -24,8 +24,9 @@ from support.virtual import (
 )
 
 pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.virtual,
-    pytest.mark.xdist_group("virtual_etcd"),
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
     pytest.mark.timeout(3600),
 ]

@@ -42,8 +42,8 @@ from support.virtual import Lab, lab
 REASONS = [why for why in (virtual.why_not(), registries.why_not(), oci.why_not()) if why]
 
 pytestmark = [
+    pytest.mark.real,
     pytest.mark.virtual,
-    pytest.mark.xdist_group("virtual_systems"),
     pytest.mark.skipif(bool(REASONS), reason="; ".join(REASONS)),
     pytest.mark.timeout(3600),
 ]

@@ -33,7 +33,7 @@ from pgstead.run import run
 from pgstead.spec import loads
 from pgstead.waiting import wait
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.quick]
 
 # An own network for each process, so that tests side by side do not meet.
 NETWORK = f"127.{100 + os.getpid() % 100}.{os.getpid() // 100 % 200}"

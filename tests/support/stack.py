@@ -95,10 +95,10 @@ class Stack:
     ) -> subprocess.CompletedProcess[str]:
         """Run a command to its end; it must end with that code, unless that is None.
 
-        It is `program`, started warm (`support.warm`), where no `command` is given and the stack
-        has neither a place nor an environment of its own, which imports may have read.
+        It is `program`, started warm (`support.warm`), unless a `command` is given or the stack
+        has a `prefix`.
         """
-        if command is None and not self.prefix and not self.environment:
+        if command is None and not self.prefix:
             environment, seconds = self._environment(), self.deadline
             done = warm.run(
                 program, words, folder=self.folder, environment=environment, seconds=seconds

@@ -1,0 +1,112 @@
+"""The features that tests are marked with: `pytest -m backups` runs all tests of backups."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Feature:
+    """Which tests belong to a feature; both are regular expressions.
+
+    `files` is searched in a file's path below tests/. `words` must match at the start of a word,
+    in that path or in a test's name.
+    """
+
+    about: str
+    words: str
+    files: str = ""
+
+
+FEATURES = {
+    "alerts": Feature("alerts by command or webhook", "alert"),
+    "backups": Feature(
+        "backups, restores, and snapshots of etcd",
+        "backup|restor(?:e|ing)|pgbackrest|archiv",
+        "test_(?:recovery|timelines|etcd_snapshots|stored_state|lifecycle)$",
+    ),
+    "certificates": Feature(
+        "certificates, authorities, TLS and passwords",
+        "certificate|authorit|tls|password|scram",
+        "acceptance/test_rotation|test_(?:trust|materials|vault)$",
+    ),
+    "commands": Feature(
+        "the command line, its errors, and the library",
+        "library",
+        "unit/(?:cli|operations)/|test_(?:errors|first_hour|quickstart|interrupt|lifecycle)$",
+    ),
+    "console": Feature("the cluster in the browser", "console"),
+    "databases": Feature(
+        "roles, databases, extensions, locales and who may connect",
+        "databases|extension|locale|collation|hba|access",
+        "test_(?:postgres_content|standalone_content|ordinary_input)$",
+    ),
+    "drills": Feature("drills and their faults", "drill", "test_faults$|breaking"),
+    "etcd": Feature("etcd's members, users, versions and space", "etcd|quorum"),
+    "failover": Feature(
+        "failover, switchover, fencing and timings",
+        "failover|switchover|fenc(?:e|ing)|sentinel|timings",
+        "test_(?:power|proxy|lifecycle)$",
+    ),
+    "hosts": Feature("the platform of hosts with SSH", "hosts|ssh", "unit/reach/|upgrade_packages"),
+    "images": Feature("machine images and container images", "image|first_boot"),
+    "libvirt": Feature(
+        "the platform libvirt, with virtual machines and containers",
+        "libvirt",
+        "^e2e/|unit/(?:guests|cloud_init|reach)/|acceptance/test_containers",
+    ),
+    "load_balancer": Feature(
+        "HAProxy and the virtual address", "load_balancer|balancer|haproxy|virtual_ip", "test_proxy"
+    ),
+    "local": Feature("the platform of this computer", "local(?!e)", "test_(?:power|users)$"),
+    "logs": Feature("reading and forwarding logs", "logs|fluent", "test_(?:updater|server_log)$"),
+    "members": Feature(
+        "Patroni's members: added, removed, restarted and rebuilt",
+        "patroni|rebuil[dt]|rolling",
+        "unit/(?:clusters|clients)/|test_(?:scale|clients|slow_standby|member_does_not_come_back)$",
+    ),
+    "metrics": Feature("metrics, Prometheus and Grafana", "metric|exporter|monitoring|prometheus"),
+    "modules": Feature(
+        "the modules and the files that they generate",
+        "standalone",
+        "^golden/|unit/(?:modules|agent)/|test_seeds$",
+    ),
+    "openstack": Feature(
+        "the platform OpenStack", "openstack", "unit/(?:guests|cloud_init)/|test_laid_down"
+    ),
+    "parameters": Feature(
+        "PostgreSQL's settings, and how they are checked",
+        "parameter|setting",
+        "test_(?:guc_values|change|in_effect|member_does_not_come_back|ordinary_input)$",
+    ),
+    "plans": Feature(
+        "plan, up and destroy: drift, interruptions, and what every platform must do",
+        "drift",
+        "^contract/|unit/engine/|test_(?:crash|interrupt|change|saved_plan|destroy|lifecycle)$",
+    ),
+    "pooler": Feature("the connection pooler", "pooler|pgbouncer"),
+    "project": Feature("docs, examples, set-up and the rules of the code", "project"),
+    "slots": Feature("replication slots and subscribers", "slot|subscriber"),
+    "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
+    "state": Feature(
+        "the state: its formats, lock, export and adoption",
+        "adopt",
+        "unit/engine_store/|_state|test_reading_back",
+    ),
+    "upgrades": Feature(
+        "newer packages and major versions",
+        "upgrad|major|fallback",
+        "test_(?:versions|etcd_minor|etcd_releases)$",
+    ),
+}
+
+
+def features_of(file: str, test: str = "") -> list[str]:
+    """The features of a test; `file` is its path below tests/, without `.py`."""
+    return [
+        name
+        for name, feature in FEATURES.items()
+        if re.search(rf"(?<![a-z])(?:{feature.words})", f"{file} {test}")
+        or (feature.files and re.search(feature.files, file))
+    ]

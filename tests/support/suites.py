@@ -1,0 +1,78 @@
+"""A plugin of pytest: which tests run, in which order and on which worker, and which are repeated.
+
+The Makefile chooses a suite by the markers that pyproject.toml lists.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from support.features import FEATURES, features_of
+
+QUICK = "not real or quick"
+"""The tests of `make test`, and of a bare `pytest`."""
+
+LONGEST_FIRST = (
+    "openstack",
+    "acceptance.test_hosts",
+)
+"""Groups that start before all others, so that no worker is left alone with one at the end."""
+
+AGAIN = Path("build/again.txt")
+"""The failed tests that `make again` repeats."""
+
+MOST_REPEATED = 8
+"""More failures than this are no accident."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--reverse",
+        action="store_true",
+        help="run the tests last to first, to find one that depends on another",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for name, feature in FEATURES.items():
+        config.addinivalue_line("markers", f"{name}: {feature.about}")
+    chosen = config.option.markexpr or config.option.keyword or config.option.file_or_dir
+    if not chosen:
+        config.option.markexpr = QUICK
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m and xdist read the markers
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark each test with its features. A file's tests share a worker, and so their fixtures."""
+    for item in items:
+        file = item.path.relative_to(config.rootpath / "tests").with_suffix("").as_posix()
+        for name in features_of(file, item.name):
+            item.add_marker(name)
+        if item.get_closest_marker("xdist_group") is None:
+            item.add_marker(pytest.mark.xdist_group(file.replace("/", ".")))
+    if config.option.reverse:
+        items.reverse()
+    items.sort(key=_rank)
+
+
+def _rank(item: pytest.Item) -> int:
+    group = item.get_closest_marker("xdist_group").args[0]
+    return LONGEST_FIRST.index(group) if group in LONGEST_FIRST else len(LONGEST_FIRST)
+
+
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
+) -> None:
+    """List the failed tests for `make again`, if they are few and all use real servers."""
+    file = config.rootpath / AGAIN
+    file.unlink(missing_ok=True)
+    failed = [one for kind in ("failed", "error") for one in terminalreporter.stats.get(kind, ())]
+    if exitstatus != pytest.ExitCode.TESTS_FAILED or not failed:
+        return
+    names = {re.sub(r"@[\w.-]+$", "", one.nodeid) for one in failed}  # xdist appends the group
+    if len(names) <= MOST_REPEATED and all("real" in one.keywords for one in failed):
+        file.parent.mkdir(exist_ok=True)
+        file.write_text("".join(f"{name}\n" for name in sorted(names)))
