@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pgstead.engine.state.reader import read_state
+from pgstead.engine.state.store import State, open_state
 from pgstead.engine.state.url import default_url
 from pgstead.errors import StateError
 
@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pgstead import spec
-    from pgstead.engine.state.store import State
 
 
 def warnings(stack: spec.Stack, file: Path, folder: Path) -> tuple[str, ...]:
@@ -29,7 +28,7 @@ def warnings(stack: spec.Stack, file: Path, folder: Path) -> tuple[str, ...]:
 
 def _told(file: Path, name: str) -> str:
     try:
-        state = read_state(default_url(file, name), name)
+        state = open_state(default_url(file, name), name, create=False)
     except StateError:
         return ""
     try:

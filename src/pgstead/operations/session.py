@@ -21,7 +21,7 @@ from pgstead.engine.secrets.materials import StoredMaterials
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.home import Home, home_of, is_copy
 from pgstead.engine.state.lock import check_held, kind_of, lock
-from pgstead.engine.state.reader import read_state
+from pgstead.engine.state.store import State, open_state
 from pgstead.engine.state.url import url_of
 from pgstead.errors import (
     ClientError,
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.keys import KeyPlace
     from pgstead.engine.state.lock import Lock
-    from pgstead.engine.state.store import State
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember, TlsClient
     from pgstead.modules.build import Blueprint
@@ -124,7 +123,7 @@ class Session:
 
     @cached_property
     def facts(self) -> Facts:
-        """What the modules need to know about the platform, e.g. versions of its software."""
+        """Facts about the platform that the modules need, e.g. versions of its software."""
         found = self.platform.resolve()
         return found if self.stand_ins is None else self.stand_ins.facts(found)
 
@@ -237,7 +236,7 @@ class Session:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Everything that the user should know."""
+        """All warnings about the stack file, the state and unfinished work."""
         from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
 
         mended = (f"repaired what a killed drill had left broken: {w}" for w in self.brought_back)
@@ -304,7 +303,7 @@ class Session:
 
     @cached_property
     def desired(self) -> tuple[Resource, ...]:
-        """What should exist, as resources. Raises `Refused` if an address is no longer free."""
+        """The resources that should exist. Raises `Refused` if an address is no longer free."""
         from pgstead.clusters.resources import annotate, resources_of  # noqa: PLC0415 - start-up time
 
         if self.lacking is not None:
@@ -316,7 +315,7 @@ class Session:
 
     @property
     def providers(self) -> Mapping[str, Provider]:
-        """What creates, checks and changes each kind of resource, given what is recorded now."""
+        """The provider of each kind of resource, based on what is recorded now."""
         return platforms.fake(self.platform) or _providers(self)
 
     @property
@@ -358,17 +357,17 @@ class Session:
 
     @property
     def filling(self) -> Path:
-        """Where it is noted what data still has to come into new machines."""
+        """The file that notes which data still has to be restored into new machines."""
         return self.client_folder / FILLING
 
     @property
     def restoring_etcd(self) -> Path:
-        """The same of a restore of etcd."""
+        """The file in which a restore of etcd notes its goal, until it is done."""
         return self.client_folder / "etcd-restore.json"
 
     @property
     def upgrading(self) -> Path:
-        """The same of an upgrade to another major version of PostgreSQL."""
+        """The file in which a major upgrade notes its progress, until it is done."""
         return self.client_folder / "upgrade.json"
 
     @property
@@ -439,7 +438,7 @@ class Session:
             )
 
     def use_running(self) -> None:
-        """As `must_exist`; an extension or locale that cannot be had then only prevents plans."""
+        """Raise `StateError` unless the stack is up; missing software then only prevents plans."""
         self.must_exist()
         try:
             _ = self.blueprint
@@ -622,12 +621,7 @@ def open_session(
     check(stack)
     with ExitStack() as closing:
         url = url_of(stack.state.url, file, stack.name)
-        if command is None:
-            state = read_state(url, stack.name)
-        else:
-            from pgstead.engine.state.store import open_state  # noqa: PLC0415 - start-up time
-
-            state = open_state(url, stack.name, create=True)
+        state = open_state(url, stack.name, create=command is not None)
         closing.callback(state.close)
         held = closing.enter_context(lock(state, command)) if command else None
         session = Session(file, stack, state, held)

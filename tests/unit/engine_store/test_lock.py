@@ -31,8 +31,8 @@ from pgstead.errors import StateError
 
 HOLD = """
 import sys
-from pgstead.engine.lock import lock
-from pgstead.engine.state import open_state
+from pgstead.engine.state.lock import lock
+from pgstead.engine.state.store import open_state
 with lock(open_state(sys.argv[1], "demo", create=True), "up"):
     print("held", flush=True)
     sys.stdin.read()

@@ -185,7 +185,7 @@ def test_many_threads_write_at_once(state: State) -> None:
     assert len(state.steps(number)) == 200
 
 
-CREATE = "import sys; from pgstead.engine.state import open_state as o; \
+CREATE = "import sys; from pgstead.engine.state.store import open_state as o; \
 print(o(sys.argv[1], 'demo', create=True).stack_id)"
 
 
@@ -335,7 +335,7 @@ def test_a_state_in_memory() -> None:
 
 def test_neither_the_orm_nor_psycopg_is_imported() -> None:
     program = (
-        "import sys\nfrom pgstead.engine.state import open_state\n"
+        "import sys\nfrom pgstead.engine.state.store import open_state\n"
         "open_state('sqlite://', 'a', create=True)\n"
         "sys.exit(any(each in sys.modules for each in ('sqlalchemy.orm', 'psycopg')))"
     )

@@ -195,8 +195,9 @@ def test_rekey_leaves_a_shared_key_file_alone(state: State, url: str, tmp_path: 
 
 KILLED = """
 import os, signal, sys
-from pgstead.engine import keys, state as states
-from pgstead.engine.vault import Vault
+from pgstead.engine.secrets import keys
+from pgstead.engine.state import store as states
+from pgstead.engine.secrets.vault import Vault
 
 def die(*_args, **_options):
     os.kill(os.getpid(), signal.SIGKILL)

@@ -68,6 +68,9 @@ class Database:
         with self.explained():
             _make_folder(self.path.parent)
             os.close(os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600))
+        # The mode is stored in the file, so a command that only reads must not set it.
+        with self.reading() as connection:
+            connection.exec_driver_sql("PRAGMA journal_mode = WAL")
 
     def read(self, statement: sa.Select[Any], **parameters: Any) -> list[sa.Row[Any]]:
         """All rows of a query."""
@@ -166,7 +169,6 @@ def _sqlite(path: Path | None) -> sa.Engine:
 
 def _prepare_sqlite(connection: Any, _record: object) -> None:
     connection.isolation_level = None
-    connection.execute("PRAGMA journal_mode = WAL")
     # With WAL, NORMAL loses no consistency, only the last writes of a machine that lost power;
     # a step whose end was lost is found done, or run again.
     connection.execute("PRAGMA synchronous = NORMAL")

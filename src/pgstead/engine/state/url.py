@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
-from pgstead.errors import StateError
+import sqlalchemy as sa
 
-if TYPE_CHECKING:
-    import sqlalchemy as sa
+from pgstead.errors import StateError
 
 __all__ = ["FOLDER", "default_url", "inside", "parse_url", "sqlite_file", "url_of"]
 
@@ -70,9 +68,7 @@ def _path(text: str, folder: Path) -> str:
 
 
 def parse_url(url: str) -> sa.URL:
-    """What SQLAlchemy connects to. Raises `StateError`, without the URL's secrets."""
-    import sqlalchemy as sa  # noqa: PLC0415 - start-up time
-
+    """The URL for SQLAlchemy. Raises `StateError`, without the URL's secrets."""
     scheme, _, rest = url.partition("://")
     if scheme == "sqlite":
         # A path is taken as it is, since SQLAlchemy would end it at a question mark.

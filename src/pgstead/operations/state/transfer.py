@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pgstead import spec
 from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.export import export_state, import_state, read_passphrase
 from pgstead.engine.state.lock import force_unlock, holder_of, is_free
 from pgstead.engine.state.store import State, open_state, url_of
 from pgstead.errors import StateError
@@ -20,16 +21,12 @@ if TYPE_CHECKING:
 
 def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
     """Write the state, with all keys and passwords, to `target`, encrypted. Raises `StateError`."""
-    from pgstead.engine.state.export import export_state, read_passphrase  # noqa: PLC0415 - seldom
-
     with open_session(file, command="state export") as session:
         export_state(session.state, target, passphrase=read_passphrase(passphrase_file))
 
 
 def restore(file: Path, source: Path, passphrase_file: Path | None, *, force: bool) -> Imported:
     """Restore an exported state, or raise `StateError` and change nothing."""
-    from pgstead.engine.state.export import import_state, read_passphrase  # noqa: PLC0415 - seldom
-
     with open_session(file, command="state import") as session:
         passphrase = read_passphrase(passphrase_file)
         return import_state(session.state, source, passphrase=passphrase, force=force)
