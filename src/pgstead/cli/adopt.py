@@ -17,11 +17,6 @@ if TYPE_CHECKING:
     from pgstead.operations.state.adopt import Adoption
 
 
-def add(app: typer.Typer) -> None:
-    """Add this command."""
-    app.command()(adopt)
-
-
 def adopt(
     file: StackFile = DEFAULT_FILE,
     *,

@@ -1,76 +1,160 @@
-"""The `pgstead` command: every module here adds its own subcommands."""
+"""The `pgstead` command: the table of all its commands, and their list in `--help`."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Mapping
 from copy import copy
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperCommand, TyperGroup
 
 from pgstead.cli import (
     ASK_BECOME_PASS,
     adopt,
     alerts,
     backups,
-    change,
     connect,
     console,
-    describe,
+    destroy,
+    doctor,
     drill,
     etcd,
+    history,
     image,
     init,
-    machines,
+    logs,
+    maintenance,
     metrics,
-    observe,
+    output,
+    plan,
+    power,
+    rebuild,
+    reindex,
     sentinel,
+    stack_file,
     state,
+    status,
+    switchover,
     timings,
+    up,
+    upgrades,
 )
-from pgstead.cli.arguments import use_command
 from pgstead.cli.failure import DEBUG
 
-app = typer.Typer(
-    name="pgstead",
-    help="Highly available PostgreSQL on your own machines.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    pretty_exceptions_enable=False,
-    context_settings={"help_option_names": ["-h", "--help"]},
-)
+COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
+    "Create, change and remove": {
+        "doctor": doctor.doctor,
+        "init": init.init,
+        "plan": plan.plan,
+        "up": up.up,
+        "destroy": destroy.destroy,
+    },
+    "Check a stack file": {
+        "validate": stack_file.validate,
+        "expand": stack_file.expand,
+        "render": stack_file.render,
+        "schema": stack_file.schema,
+        "timings": timings.timings,
+    },
+    "Monitor": {
+        "status": status.status,
+        "console": console.console,
+        "logs": logs.logs,
+        "metrics": metrics.metrics,
+        "alerts": alerts.commands,
+        "history": history.history,
+    },
+    "Connect": {
+        "dsn": connect.dsn,
+        "psql": connect.psql,
+        "access": connect.access,
+        "output": output.output,
+    },
+    "Operate": {
+        "switchover": switchover.switchover,
+        "stop": power.stop,
+        "start": power.start,
+        "maintenance": maintenance.maintenance,
+        "rebuild": rebuild.rebuild,
+        "reindex": reindex.reindex,
+        "upgrade": upgrades.upgrade,
+        "etcd": etcd.commands,
+    },
+    "Back up and restore": {
+        "backup": backups.backup,
+        "backups": backups.backups,
+        "restore-point": backups.restore_point,
+        "restore": backups.restore,
+    },
+    "Test and speed up failover": {
+        "drill": drill.drill,
+        "sentinel": sentinel.sentinel,
+    },
+    "Manage the state and images": {
+        "state": state.commands,
+        "adopt": adopt.adopt,
+        "image": image.commands,
+    },
+}
+"""Every command, by its heading in `--help` and in docs/commands.md, in that order."""
 
-for theme in (
-    init,
-    describe,
-    timings,
-    change,
-    observe,
-    console,
-    connect,
-    machines,
-    metrics,
-    backups,
-    etcd,
-    drill,
-    sentinel,
-    alerts,
-    state,
-    adopt,
-    image,
-):
-    theme.add(app)
-use_command(app)
+
+class Command(TyperCommand):
+    """A command whose usage line shows each argument exactly as its metavar is written."""
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        """`[OPTIONS]`, then the arguments."""
+        del ctx
+        arguments = (param for param in self.params if param.param_type_name == "argument")
+        return [self.options_metavar or "", *(str(each.metavar) for each in arguments)]
+
+
+class Group(TyperGroup):
+    """Lists commands under headings, and wraps long summaries: typer would cut them off."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """Write the first paragraph of each command's help."""
+        sections = {"Commands": self.commands} if ctx.parent else COMMANDS
+        width = max(map(len, self.commands))
+        for heading, names in sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self._summary(name)) for name in names])
+
+    def _summary(self, name: str) -> str:
+        return " ".join((self.commands[name].help or "").partition("\n\n")[0].split())
+
+
+def _with_all_commands() -> typer.Typer:
+    made = typer.Typer(
+        name="pgstead",
+        cls=Group,
+        help="Highly available PostgreSQL on your own machines.",
+        no_args_is_help=True,
+        rich_markup_mode=None,
+        pretty_exceptions_enable=False,
+        context_settings={"help_option_names": ["-h", "--help"]},
+    )
+    for section in COMMANDS.values():
+        for name, command in section.items():
+            if isinstance(command, typer.Typer):
+                for one in command.registered_commands:
+                    one.cls = Command
+                made.add_typer(command, name=name, cls=Group)
+            else:
+                settings = {"ignore_unknown_options": command is connect.psql}
+                made.command(name, cls=Command, context_settings=settings)(command)
+    return made
+
+
+app = _with_all_commands()
 
 
 def app_for(words: list[str]) -> typer.Typer:
     """The app with only the command that these words begin with: typer prepares all that it has."""
-    named = [
-        one
-        for one in app.registered_commands
-        if one.callback and [one.name or one.callback.__name__] == words[:1]
-    ]
+    named = [one for one in app.registered_commands if [one.name] == words[:1]]
     if not named:
         return app
     alone = copy(app)

@@ -10,10 +10,9 @@ import sys
 import time
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
-from typer.core import TyperCommand
 
 from pgstead.cli.terminal import Format
 from pgstead.errors import SpecError
@@ -84,25 +83,6 @@ Recreate = Annotated[
         "(etcd.NAME) stands for its members.",
     ),
 ]
-
-
-class Command(TyperCommand):
-    """A command whose usage tells its arguments as their metavar has them, and no more."""
-
-    def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """`[OPTIONS]`, then the arguments."""
-        del ctx
-        arguments = (param for param in self.params if param.param_type_name == "argument")
-        return [self.options_metavar or "", *(str(each.metavar) for each in arguments)]
-
-
-def use_command(app: typer.Typer) -> None:
-    """Have all of its commands be of that kind."""
-    for command in app.registered_commands:
-        command.cls = Command
-    for group in app.registered_groups:
-        if group.typer_instance:
-            use_command(group.typer_instance)
 
 
 def split_file(words: list[str] | None) -> tuple[Path, list[str]]:

@@ -41,14 +41,6 @@ Server = Annotated[
 ]
 
 
-def add(app: typer.Typer) -> None:
-    """Add these commands."""
-    app.command()(backup)
-    app.command()(backups)
-    app.command()(restore)
-    app.command("restore-point")(restore_point)
-
-
 def backup(
     words: Annotated[
         list[str] | None, typer.Argument(metavar="[verify] [FILE]", hidden=True)

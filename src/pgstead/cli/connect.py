@@ -1,4 +1,4 @@
-"""Commands that connect: dsn, psql, switchover."""
+"""Commands for clients: dsn, psql, access."""
 
 from __future__ import annotations
 
@@ -7,18 +7,9 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, split_file
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, split_file
+from pgstead.cli.terminal import Format, out, print_json
 from pgstead.connection import Target
-
-
-def add(app: typer.Typer) -> None:
-    """Add these commands."""
-    app.command()(dsn)
-    app.command(context_settings={"ignore_unknown_options": True})(psql)
-    app.command()(access)
-    app.command()(switchover)
-
 
 ROLE = Annotated[
     str,
@@ -28,11 +19,19 @@ ROLE = Annotated[
         help="Connect as that role; `replica` leads to a standby, `primary` to the primary.",
     ),
 ]
+
+
 DATABASE = Annotated[
     str | None, typer.Option("--database", help="Connect to that database.", show_default=False)
 ]
+
+
 REPLICA = Annotated[bool, typer.Option("--read-only", help="Connect to a standby.")]
+
+
 POOLED = Annotated[bool, typer.Option("--pooled", help="Connect through the connection pooler.")]
+
+
 ADMIN = Annotated[bool, typer.Option("--admin", help="Connect as the superuser.")]
 
 
@@ -118,35 +117,3 @@ def access(
         print_json(asdict(found))
     else:
         out().print(str(found))
-
-
-def switchover(
-    file: StackFile = DEFAULT_FILE,
-    *,
-    to: Annotated[
-        str | None, typer.Option("--to", metavar="MEMBER", help="The new leader.")
-    ] = None,
-    yes: Yes = False,
-    form: Output = Format.TEXT,
-) -> None:
-    """Make a standby the new leader.
-
-    No data is lost. Writes stop for about 2 s; with --to it is about 2 s more, since the other
-    standbys then wait before they follow the new leader.
-    """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.switchover import switchover as run  # noqa: PLC0415
-
-    def accept(leader: str, candidates: str) -> bool:
-        return confirm(f"Switch from {leader} to {candidates}?", yes=yes)
-
-    with telling():
-        done = run(file, to, accept=accept, tell=stopping)
-    if done is None:
-        err().print("Nothing was changed.")
-    elif form is Format.JSON:
-        print_json({"from": done.before, "to": done.after, "seconds": round(done.seconds, 2)})
-    else:
-        out().print(
-            f"{done.after} is the new leader, after {done.seconds:.1f} s (before: {done.before})"
-        )

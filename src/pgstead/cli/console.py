@@ -15,11 +15,6 @@ from pgstead.cli.terminal import err
 from pgstead.errors import SpecError
 
 
-def add(app: typer.Typer) -> None:
-    """Add it."""
-    app.command()(console)
-
-
 def console(
     files: Annotated[
         list[Path] | None,

@@ -17,11 +17,6 @@ if TYPE_CHECKING:
     from pgstead.drills.result import Drilled
 
 
-def add(app: typer.Typer) -> None:
-    """Add this command."""
-    app.command()(drill)
-
-
 def drill(
     file: StackFile = DEFAULT_FILE,
     *,

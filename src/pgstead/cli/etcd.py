@@ -18,20 +18,12 @@ if TYPE_CHECKING:
     from pgstead.operations.backups.etcd_restore import Restoring
     from pgstead.operations.etcd_defrag import Defragmented
 
-
-def add(app: typer.Typer) -> None:
-    """Add these commands, under `etcd`."""
-    etcd = typer.Typer(name="etcd", help="Maintain a stack's etcd.", no_args_is_help=True)
-    etcd.callback()(_etcd)
-    etcd.command()(defrag)
-    etcd.command()(restore)
-    app.add_typer(etcd)
+commands = typer.Typer(
+    help="Defragment a stack's etcd, or restore a snapshot.", no_args_is_help=True
+)
 
 
-def _etcd() -> None:
-    """Maintain a stack's etcd."""
-
-
+@commands.command()
 def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     """Free space in etcd, and clear its NOSPACE alarm.
 
@@ -72,6 +64,7 @@ def _json(done: Defragmented) -> dict[str, Any]:
     }
 
 
+@commands.command()
 def restore(
     file: StackFile = DEFAULT_FILE,
     *,

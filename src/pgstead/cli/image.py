@@ -12,19 +12,10 @@ from pgstead.cli.terminal import err, out
 
 DEFAULT_IMAGE = Path("pgstead.qcow2")
 
-
-def add(app: typer.Typer) -> None:
-    """Add these commands, under `image`."""
-    image = typer.Typer(name="image", help="Build machine images.", no_args_is_help=True)
-    image.callback()(_image)
-    image.command()(build)
-    app.add_typer(image)
+commands = typer.Typer(help="Build machine images.", no_args_is_help=True)
 
 
-def _image() -> None:
-    """Build machine images."""
-
-
+@commands.command()
 def build(
     *,
     target: Annotated[

@@ -21,11 +21,6 @@ class Kind(StrEnum):
     OPENSTACK = "openstack"
 
 
-def add(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command()(init)
-
-
 def init(
     file: Annotated[
         Path, typer.Argument(metavar="[FILE]", help="The file to write.", show_default=True)

@@ -10,11 +10,6 @@ from pgstead.cli.arguments import DEFAULT_FILE, StackFile
 from pgstead.cli.terminal import say
 
 
-def add(app: typer.Typer) -> None:
-    """Add it."""
-    app.command()(metrics)
-
-
 def metrics(
     file: StackFile = DEFAULT_FILE,
     *,

@@ -15,11 +15,6 @@ if TYPE_CHECKING:
     from pgstead.sentinel.events import Event
 
 
-def add(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command()(sentinel)
-
-
 def sentinel(
     file: StackFile = DEFAULT_FILE,
     *,

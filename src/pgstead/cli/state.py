@@ -10,20 +10,10 @@ import typer
 from pgstead.cli.arguments import DEFAULT_FILE, PassphraseFile, StackFile, Yes
 from pgstead.cli.terminal import confirm, out
 
-
-def add(app: typer.Typer) -> None:
-    """Add these commands, under `state`."""
-    state = typer.Typer(name="state", help="Back up, restore or unlock a stack's state.")
-    state.command("export")(export)
-    state.command("import")(restore)
-    state.command()(passphrase)
-    state.command()(rekey)
-    state.command()(unlock)
-    state.command()(moved)
-    state.command("new")(begin_anew)
-    app.add_typer(state)
+commands = typer.Typer(help="Export, import, re-encrypt or unlock a stack's state.")
 
 
+@commands.command()
 def export(
     file: StackFile = DEFAULT_FILE,
     *,
@@ -37,6 +27,7 @@ def export(
     out().print(f"Exported to {target}. Store the passphrase somewhere else.")
 
 
+@commands.command("import")
 def restore(
     file: StackFile = DEFAULT_FILE,
     *,
@@ -51,6 +42,7 @@ def restore(
     out().print(f"Imported from {source}.")
 
 
+@commands.command()
 def passphrase(file: StackFile = DEFAULT_FILE) -> None:
     """Print the passphrase of the state that is stored beside the backups.
 
@@ -61,6 +53,7 @@ def passphrase(file: StackFile = DEFAULT_FILE) -> None:
     typer.echo(run(file))
 
 
+@commands.command()
 def rekey(file: StackFile = DEFAULT_FILE) -> None:
     """Encrypt the stack's keys and passwords with a new key."""
     from pgstead.operations.state.transfer import rekey as run  # noqa: PLC0415 - start-up time
@@ -68,6 +61,7 @@ def rekey(file: StackFile = DEFAULT_FILE) -> None:
     out().print(f"The new encryption key is in {run(file)}")
 
 
+@commands.command()
 def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
     """Remove the lock of a command that hangs.
 
@@ -81,6 +75,7 @@ def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
     out().print("Unlocked." if run(file, accept=accept) else "Nothing was unlocked.")
 
 
+@commands.command()
 def moved(file: StackFile = DEFAULT_FILE) -> None:
     """Confirm that a stack's folder was moved here, to manage the stack from here."""
     from pgstead.operations.state.transfer import moved as run  # noqa: PLC0415 - start-up time
@@ -89,6 +84,7 @@ def moved(file: StackFile = DEFAULT_FILE) -> None:
     out().print("The stack is now managed from here. Delete the state in its old place.")
 
 
+@commands.command("new")
 def begin_anew(file: StackFile = DEFAULT_FILE) -> None:
     """Start a new stack in a copied folder; the original stack is not touched."""
     from pgstead.operations.state.transfer import begin_anew as run  # noqa: PLC0415 - start-up time

@@ -2,18 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
 from pgstead.cli.terminal import Format, out, print_json, warn
-
-if TYPE_CHECKING:
-    import typer
-
-
-def add(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command()(timings)
 
 
 def timings(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:

@@ -7,7 +7,7 @@ import time
 import psutil
 import pytest
 
-from pgstead.cli.change import began
+from pgstead.cli.up import began
 
 
 def test_the_start_of_the_process_is_known_to_a_fraction_of_a_second() -> None:

@@ -1,12 +1,9 @@
-"""Commands that compare and change: plan, up, destroy."""
+"""The command `up`."""
 
 from __future__ import annotations
 
 import time
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
-
-import typer
+from typing import TYPE_CHECKING, Any
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, Recreate, StackFile, Yes, as_called
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
@@ -16,55 +13,6 @@ if TYPE_CHECKING:
 
     from pgstead.engine.plan import Plan
     from pgstead.operations.results import Up
-
-PENDING = 2
-"""`plan --detailed-exitcode`: changes are pending (Terraform's convention)."""
-
-
-def add(app: typer.Typer) -> None:
-    """Add these commands."""
-    app.command()(plan)
-    app.command()(up)
-    app.command()(destroy)
-
-
-def plan(
-    file: StackFile = DEFAULT_FILE,
-    *,
-    plan_file: Annotated[
-        Path | None, typer.Option("--output", "-o", help="Save the plan; `up` applies it as is.")
-    ] = None,
-    detailed_exitcode: Annotated[
-        bool, typer.Option("--detailed-exitcode", help="Exit with 2 if changes are pending.")
-    ] = False,
-    recreate: Recreate = None,
-    form: Output = Format.TEXT,
-) -> int:
-    """Show what `up` would change, and why.
-
-    This includes drift: whatever was changed without pgstead.
-    """
-    from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.status_view import show_versions  # noqa: PLC0415
-    from pgstead.operations.plan import make, requests, save  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
-    from pgstead.operations.status import older_versions  # noqa: PLC0415
-
-    with open_session(file) as session:
-        made = make(session, recreate=recreate or ())
-        warn(session.warnings)
-        if plan_file:
-            save(session, made, plan_file, recreate=recreate or ())
-        sent = requests(session)
-        versions = older_versions(session)
-    if form is Format.JSON:
-        print_json({**plan_view.as_json(made, sent), "versions": list(versions)})
-    else:
-        plan_view.show(made, out())
-        show_versions(versions, out())
-    if made.refused:
-        return 1
-    return PENDING if detailed_exitcode and (made.pending or made.unknown or made.left_out) else 0
 
 
 def up(
@@ -166,48 +114,3 @@ def _up_as_json(done: Up) -> dict[str, Any]:
         "left_out": done.left_out,
         "left_to_do": list(done.left_to_do),
     }
-
-
-def destroy(
-    file: StackFile = DEFAULT_FILE,
-    *,
-    yes: Yes = False,
-    delete_data: Annotated[
-        bool, typer.Option("--delete-data", help="Delete the data, too. This cannot be undone.")
-    ] = False,
-    delete_backups: Annotated[
-        bool, typer.Option("--delete-backups", help="Delete the backups on this machine as well.")
-    ] = False,
-    former: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help="Remove the machines made when the stack had this name."),
-    ] = None,
-    form: Output = Format.TEXT,
-) -> None:
-    """Remove a stack, but keep its data and backups.
-
-    Shows what will be removed, and asks first.
-    """
-    from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import progress, telling  # noqa: PLC0415
-    from pgstead.operations.callbacks import Asking  # noqa: PLC0415
-    from pgstead.operations.destroy import destroy as run  # noqa: PLC0415
-
-    def accept(made: Plan) -> bool:
-        plan_view.show_removal(made, err(), delete_data=delete_data)
-        what = "and delete its data for good" if delete_data else "but keep its data"
-        what += ", and delete its backups" if delete_backups else ""
-        needed = made.pending or delete_data or delete_backups
-        return not needed or confirm(f"Remove all of this, {what}?", yes=yes)
-
-    asking = Asking(accept, lambda: progress(err()), warn)
-    with telling():
-        gone = run(
-            file, asking, delete_data=delete_data, delete_backups=delete_backups, former=former
-        )
-    if form is Format.JSON:
-        print_json({"removed": gone.removed, "kept": [str(place) for place in gone.kept]})
-        return
-    out().print(f"Removed {len(gone.removed)} resources." if gone.removed else "Nothing to remove.")
-    for place in gone.kept:
-        out().print(f"Data kept in {place}")

@@ -11,14 +11,6 @@ from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
 from pgstead.cli.terminal import Format, out, print_json, warn
 
 
-def add(app: typer.Typer) -> None:
-    """Add these commands."""
-    app.command()(validate)
-    app.command()(expand)
-    app.command()(render)
-    app.command()(schema)
-
-
 def validate(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     """Check a stack file for errors.
 

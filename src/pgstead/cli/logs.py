@@ -1,0 +1,61 @@
+"""The command `logs`."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext, suppress
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import (
+    at_most,
+    moment_or_age,
+    split_file,
+)
+from pgstead.cli.terminal import say
+
+
+def logs(
+    words: Annotated[
+        list[str] | None, typer.Argument(metavar="[FILE] [MACHINE] [SERVICE]", hidden=True)
+    ] = None,
+    *,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new lines.")
+    ] = False,
+    lines: Annotated[
+        int | None,
+        typer.Option(
+            "--lines",
+            "-n",
+            min=0,
+            help="How many lines, from the end: 100, or with --since all.",
+            show_default=False,
+        ),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help="Only lines since then: a time, or how long ago, e.g. 10m or 2h."
+        ),
+    ] = None,
+    grep: Annotated[
+        str | None,
+        typer.Option(metavar="PATTERN", help="Only lines that match this regular expression."),
+    ] = None,
+) -> None:
+    """Print logs: of the whole stack, a machine or one of its services.
+
+    Logs of several services are merged by time.
+    """
+    from pgstead.operations.logs import Wanted, searched  # noqa: PLC0415 - start-up time
+    from pgstead.operations.logs import logs as run  # noqa: PLC0415
+
+    file, rest = split_file(words)
+    machine, service = at_most(rest, "[MACHINE] [SERVICE]")
+    begin = None if since is None else moment_or_age(since)
+    wanted = Wanted(lines, begin, None if grep is None else searched(grep))
+    # Ctrl-C is how following ends.
+    with suppress(KeyboardInterrupt) if follow else nullcontext():
+        for line in run(file, machine, service, follow=follow, wanted=wanted, tell=say):
+            typer.echo(line)

@@ -1,0 +1,53 @@
+"""The command `plan`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import DEFAULT_FILE, Output, Recreate, StackFile
+from pgstead.cli.terminal import Format, out, print_json, warn
+
+PENDING = 2
+"""`plan --detailed-exitcode`: changes are pending (Terraform's convention)."""
+
+
+def plan(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    plan_file: Annotated[
+        Path | None, typer.Option("--output", "-o", help="Save the plan; `up` applies it as is.")
+    ] = None,
+    detailed_exitcode: Annotated[
+        bool, typer.Option("--detailed-exitcode", help="Exit with 2 if changes are pending.")
+    ] = False,
+    recreate: Recreate = None,
+    form: Output = Format.TEXT,
+) -> int:
+    """Show what `up` would change, and why.
+
+    This includes drift: whatever was changed without pgstead.
+    """
+    from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
+    from pgstead.cli.status_view import show_versions  # noqa: PLC0415
+    from pgstead.operations.plan import make, requests, save  # noqa: PLC0415
+    from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.status import older_versions  # noqa: PLC0415
+
+    with open_session(file) as session:
+        made = make(session, recreate=recreate or ())
+        warn(session.warnings)
+        if plan_file:
+            save(session, made, plan_file, recreate=recreate or ())
+        sent = requests(session)
+        versions = older_versions(session)
+    if form is Format.JSON:
+        print_json({**plan_view.as_json(made, sent), "versions": list(versions)})
+    else:
+        plan_view.show(made, out())
+        show_versions(versions, out())
+    if made.refused:
+        return 1
+    return PENDING if detailed_exitcode and (made.pending or made.unknown or made.left_out) else 0

@@ -1,0 +1,43 @@
+"""The commands `stop` and `start`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import (
+    Yes,
+    at_most,
+    split_file,
+)
+from pgstead.cli.terminal import confirm, out, stopping
+
+Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
+
+
+def stop(words: Words = None, *, yes: Yes = False) -> None:
+    """Stop one machine, or the whole stack; data is kept."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.power import stop as run  # noqa: PLC0415
+
+    def accept(names: tuple[str, ...]) -> bool:
+        return confirm(f"Stop {', '.join(names)}?", yes=yes)
+
+    file, rest = split_file(words)
+    (machine,) = at_most(rest, "[MACHINE]")
+    with telling():
+        stopped = run(file, machine, accept=accept, tell=stopping)
+    out().print(f"Stopped {', '.join(stopped)}." if stopped else "Nothing was stopped.")
+
+
+def start(words: Words = None) -> None:
+    """Start one machine, or the whole stack."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.power import start as run  # noqa: PLC0415
+
+    file, rest = split_file(words)
+    (machine,) = at_most(rest, "[MACHINE]")
+    with telling():
+        started = run(file, machine, tell=stopping)
+    out().print(f"Started {', '.join(started)}.")

@@ -1,0 +1,64 @@
+"""The command `status`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    StackFile,
+)
+from pgstead.cli.terminal import Format, out, print_json, warn
+from pgstead.errors import SpecError
+
+
+def status(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    seconds: Annotated[
+        float,
+        typer.Option(
+            "--wait",
+            metavar="SECONDS",
+            min=0,
+            help="Wait up to this long for the stack to be healthy.",
+            show_default=False,
+        ),
+    ] = 0.0,
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", help="Keep showing it, as it changes, until Ctrl-C.")
+    ] = False,
+    form: Output = Format.TEXT,
+) -> int:
+    """Show each machine's role, state and replication lag.
+
+    TL is the timeline, cert the days until the first certificate expires. Exits with 1 if
+    anything is wrong.
+    """
+    if watch:
+        if seconds:
+            raise SpecError("give one of --wait and --watch")
+        from pgstead.cli.status_watch import show_changes  # noqa: PLC0415 - start-up time
+
+        with suppress(KeyboardInterrupt):
+            show_changes(file, form)
+        return 0
+    from pgstead.cli import status_view  # noqa: PLC0415 - start-up time
+    from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.clients.http import keeping_connections  # noqa: PLC0415
+    from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.status import status_once_whole  # noqa: PLC0415
+
+    with telling(), keeping_connections(), open_session(file) as session:
+        seen = status_once_whole(session, seconds)
+    if session.lacking:
+        warn([session.lacking.message])
+    if form is Format.JSON:
+        print_json(status_view.as_json(seen))
+    else:
+        status_view.show(seen, out())
+    return 0 if seen.whole else 1

@@ -1,0 +1,42 @@
+"""The command `switchover`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
+
+
+def switchover(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    to: Annotated[
+        str | None, typer.Option("--to", metavar="MEMBER", help="The new leader.")
+    ] = None,
+    yes: Yes = False,
+    form: Output = Format.TEXT,
+) -> None:
+    """Make a standby the new leader.
+
+    No data is lost. Writes stop for about 2 s; with --to it is about 2 s more, since the other
+    standbys then wait before they follow the new leader.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.switchover import switchover as run  # noqa: PLC0415
+
+    def accept(leader: str, candidates: str) -> bool:
+        return confirm(f"Switch from {leader} to {candidates}?", yes=yes)
+
+    with telling():
+        done = run(file, to, accept=accept, tell=stopping)
+    if done is None:
+        err().print("Nothing was changed.")
+    elif form is Format.JSON:
+        print_json({"from": done.before, "to": done.after, "seconds": round(done.seconds, 2)})
+    else:
+        out().print(
+            f"{done.after} is the new leader, after {done.seconds:.1f} s (before: {done.before})"
+        )

@@ -1,0 +1,174 @@
+"""The command `upgrade`: major versions, their rollback, and newer packages."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    StackFile,
+    Yes,
+)
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
+from pgstead.errors import SpecError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from pgstead.clusters.upgrades.fallback import Following
+    from pgstead.operations.upgrades.major import Checked, Upgraded
+
+UP_TO_DATE = (
+    "PostgreSQL has the major version that the stack file asks for: raise `version` there for"
+    " another one. `pgstead upgrade --packages` brings in minor versions."
+)
+
+
+def upgrade(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    packages: Annotated[
+        bool,
+        typer.Option("--packages", help="Newer minor versions of the servers' packages instead."),
+    ] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Only tell whether it would work, and what it takes.")
+    ] = False,
+    back: Annotated[
+        bool,
+        typer.Option(
+            "--back", help="Return to the old version: of `upgrade.fallback`, or if interrupted."
+        ),
+    ] = False,
+    finish: Annotated[
+        bool, typer.Option("--finish", help="End the way back, and delete the old version's data.")
+    ] = False,
+    yes: Yes = False,
+    form: Output = Format.TEXT,
+) -> int:
+    """Upgrade PostgreSQL to the major version in the stack file, all servers at once.
+
+    Writes stop for some seconds. If anything fails until the new version leads, the old one serves
+    again. With `--packages`, bring in security patches of PostgreSQL, Patroni, etcd and HAProxy:
+    one server at a time, and only while all others are healthy.
+    """
+    if packages + check + back + finish > 1:
+        raise SpecError(
+            "--packages, --check, --back and --finish exclude each other", hint="name one of them"
+        )
+    if packages:
+        _upgrade_packages(file, yes=yes, form=form)
+        return 0
+    if back or finish:
+        _end_way_back(file, back=back, yes=yes, form=form)
+        return 0
+    if check:
+        return _check_upgrade(file, form)
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
+
+    def accept(checked: Checked) -> bool:
+        for line in _told(checked):
+            err().print(line, markup=False)
+        return confirm("Upgrade now?", yes=yes)
+
+    with telling():
+        done = major_upgrade.upgrade(file, accept=accept, say=say, tell=stopping)
+    _show_upgraded(done, form)
+    return 0
+
+
+def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
+    if form is Format.JSON:
+        print_json([asdict(one) for one in done or ()])
+        return
+    if not done:
+        out().print("Nothing was changed." if done is None else UP_TO_DATE)
+    for one in done or ():
+        stood = "" if one.seconds is None else f"; writes stopped for {one.seconds:.1f} s"
+        out().print(f"{one.name} runs PostgreSQL {one.new}{stood}", markup=False)
+        if one.way_back:
+            out().print(one.way_back, markup=False)
+
+
+def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.upgrades import fallback  # noqa: PLC0415
+
+    def accept(name: str, seen: Following) -> bool:
+        way = seen.way
+        returning = (
+            f"Take {name} back to PostgreSQL {way.old}? Writes stop for some seconds; then"
+            f" {way.follower} leads, and standbys and subscribers have to copy all data anew."
+        )
+        staying = f"Delete the data of PostgreSQL {way.old} on {way.follower}, the way back?"
+        return confirm(returning if back else staying, yes=yes)
+
+    with telling():
+        if back:
+            done = fallback.back(file, accept=accept, say=say, tell=stopping)
+        else:
+            done = fallback.finish(file, accept=accept, say=say)
+    _show_upgraded([done] if done else None, form)
+    if done and back:
+        err().print(f"`pgstead up` needs `version: {done.new}` in {file} now.", markup=False)
+    elif done:
+        err().print(f"You can remove `upgrade` from {file} now.", markup=False)
+
+
+def _check_upgrade(file: Path, form: Format) -> int:
+    """Tell what an upgrade would take; 1 if one is not possible."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
+
+    with telling():
+        found = major_upgrade.check(file, say=say)
+    if form is Format.JSON:
+        print_json([asdict(one) for one in found])
+    else:
+        lines = [line for one in found for line in _told(one)]
+        for line in lines or [UP_TO_DATE]:
+            out().print(line, markup=False)
+    return 1 if any(one.problems for one in found) else 0
+
+
+def _told(checked: Checked) -> Iterator[str]:
+    """What an upgrade would do, in sentences."""
+    title = f"{checked.name}: PostgreSQL {checked.old} to {checked.new}"
+    if checked.problems:
+        yield f"{title} is not possible yet:"
+        yield from (f"  {one}" for one in checked.problems)
+        return
+    yield f"{title} is possible: writes will stop for about {checked.seconds:.0f} s"
+    yield from (f"  {one}" for one in checked.notes)
+
+
+def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
+
+    def accept(older: tuple[str, ...]) -> bool:
+        for sentence in older:
+            err().print(sentence, markup=False)
+        question = "Upgrade these, one server at a time? The leader's role moves once."
+        return confirm(question, yes=yes)
+
+    with telling():
+        done = upgrade_packages(file, accept=accept, say=say, tell=stopping)
+    if form is Format.JSON:
+        print_json(asdict(done) if done else {})
+        return
+    if done is None:
+        out().print("Nothing was changed.")
+        return
+    if done.machines:
+        out().print(f"Upgraded {', '.join(done.machines)} in {done.seconds:.0f} s.")
+    elif not done.left:
+        out().print("All servers run the newest versions that can be had.")
+    for sentence in done.left:
+        out().print(sentence, markup=False)
