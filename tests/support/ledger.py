@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from pgstead.drills.judge import gaps, rows
 from pgstead.drills.ledger import Attempt, Work
 from pgstead.drills.table import Table
 from pgstead.drills.workload import Client, Style, numbering
+from pgstead.waiting import wait
 
 WRITER = Style("ledger", Work.WRITE, connect_timeout=3.0, pause=0.02)
 
@@ -45,6 +47,21 @@ class Ledger:
         until = max(each.ended for each in self._attempts if each.acknowledged)
         spans = gaps(self._attempts, self._attempts[0].sent, until)
         return max(end - begin for begin, end in spans)
+
+    @property
+    def interruptions(self) -> int:
+        """How often writes failed; failures in a row count once."""
+        return sum(failed for failed, _ in groupby(bool(each.error) for each in self._attempts))
+
+    def goes_on(self, seconds: float = 120) -> None:
+        """Wait until a row that is sent from now on is acknowledged."""
+        seen = len(self.acknowledged) + 1  # one may be on its way
+        wait(
+            lambda: len(self.acknowledged) > seen,
+            deadline=seconds,
+            what="another acknowledged row",
+            error=lambda: "".join(self.errors[-1:]),
+        )
 
     def lost(self) -> tuple[int, ...]:
         """Acknowledged rows that are not there."""

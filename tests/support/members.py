@@ -95,6 +95,10 @@ class Members:
     def setting(self, machine: str, name: str) -> object:
         return self.one(machine, f"SHOW {name}")
 
+    def timeline(self, primary: str) -> int:
+        """The timeline on which the primary writes: each promotion adds one."""
+        return int(str(self.one(primary, "SELECT pg_walfile_name(pg_current_wal_lsn())"))[:8], 16)
+
     def started(self) -> dict[str, datetime]:
         """When each member's PostgreSQL was started."""
         found = {n: self.one(n, "SELECT pg_postmaster_start_time()") for n in self.postgres}
