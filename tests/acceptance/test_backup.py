@@ -14,7 +14,9 @@ import psutil
 import psycopg
 import pytest
 
-from pgstead.waiting import wait
+from pgstead.run import run as run_program
+from support.backups import backed_up
+from support.members import eventually, members
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in
 
@@ -31,7 +33,7 @@ SOLO: dict[str, Any] = {
 
 
 @pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
+def cluster(folder: Path) -> Iterator[Stack]:
     """A cluster with a first backup."""
     with stack_in(folder, "t-backup") as made:
         made.write(SMALL, backup={"verify": False})
@@ -40,14 +42,12 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
-def backups(stack: Stack) -> list[dict[str, Any]]:
-    (found,) = stack.json("backups", str(stack.file))
-    return list(found["taken"])
-
-
-def backed_up(stack: Stack) -> None:
-    """Taken by the servers themselves, as soon as one leads."""
-    wait(lambda: backups(stack) or None, deadline=90, what="the first backup")
+@pytest.fixture
+def stack(cluster: Stack) -> Stack:
+    """The cluster without the tables of earlier tests; it has two or three members."""
+    if left := tables(cluster):
+        run(cluster, f"DROP TABLE {', '.join(left)}")
+    return cluster
 
 
 def now() -> str:
@@ -75,6 +75,13 @@ def tables(stack: Stack) -> set[str]:
 def restore(stack: Stack, *words: str, code: int = 0) -> str:
     done = stack.run("restore", str(stack.file), *words, "--yes", code=code)
     return done.stdout + done.stderr
+
+
+def refusal(stack: Stack, *goal: str) -> str:
+    with psycopg.connect(stack.dsn()) as session:
+        said = stack.run("restore", str(stack.file), *goal, "--yes", code=1).stderr
+        assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
+    return said
 
 
 def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack) -> None:
@@ -134,6 +141,56 @@ def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> 
         assert session.execute("SELECT count(*) FROM here").fetchone() == (0,)
 
 
+def test_a_wrong_key_is_told(stack: Stack) -> None:
+    file = stack.machine(stack.leader()) / "etc/pgbackrest/pgbackrest.conf"
+    right = file.read_text()
+    file.write_text(right.replace("cipher-pass=", "cipher-pass=wrong"))
+    try:
+        assert "encrypted with another key" in refusal(stack, "--latest")
+    finally:
+        file.write_text(right)
+
+
+def test_another_clusters_backups_are_refused_and_never_overwritten(stack: Stack) -> None:
+    machine = stack.machine(stack.leader())
+    (own,) = (stack.root / "backups").glob("*/backup/*")
+    aside = stack.root / "backups/aside"
+    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    create = (
+        *("pgbackrest", f"--config={machine}/etc/pgbackrest/pgbackrest.conf", "--no-online"),
+        *(f"--stanza={own.name}", f"--repo1-path={aside}/other", f"--pg1-path={aside}/data"),
+        *(f"--lock-path={aside}/locks", "stanza-create"),
+    )
+    run_program((initdb, "--no-sync", aside / "data"), user=own.owner(), cwd=Path("/"), timeout=120)
+    run_program(create, user=own.owner(), cwd=Path("/"))
+    repository = own.parents[1]
+    repository.rename(aside / "own")
+    (aside / "other").rename(repository)
+    before = {one: one.read_bytes() for one in repository.rglob("*") if one.is_file()}
+    try:
+        assert "holds the backups of another cluster" in refusal(stack, "--latest")
+        assert "not match" in stack.run("backup", str(stack.file), code=1).stderr
+        assert before == {one: one.read_bytes() for one in repository.rglob("*") if one.is_file()}
+    finally:
+        repository.rename(aside / "other")
+        (aside / "own").rename(repository)
+    stack.run("backup", str(stack.file))
+
+
+def test_the_drill_restores_a_backup_while_clients_write(stack: Stack) -> None:
+    stack.run("drill", str(stack.file), "--fault", "restore", "--yes")
+    (found,) = stack.json("backups", str(stack.file))
+    assert found["verified"]["ok"]
+    assert re.search(r"lacks (no|\d+) commit", found["verified"]["said"])
+
+
+def test_patronis_own_etcd_has_no_snapshots_and_is_not_restored(stack: Stack) -> None:
+    assert len(stack.json("backups", str(stack.file))) == 1  # PostgreSQL's
+    said = stack.run("etcd", "restore", str(stack.file), "--latest", "--yes", code=1).stderr
+    assert "Patroni cluster" in said
+    assert "--recreate etcd." in said
+
+
 def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     run(stack, "CREATE TABLE kept (id int)")
     moment = now()
@@ -175,9 +232,9 @@ def test_nothing_confirmed_is_missing_after_a_failover_without_the_repository(
         with suppress(psutil.NoSuchProcess):  # it ended with its parent
             one.kill()
     stack.run("stop", str(stack.file), leader, "--yes")
-    others = (machine for machine in stack.roles() if machine != leader)
-    other = next(others)
-    wait(lambda: stack.roles()[other] == "leader" or None, deadline=90, what="another leader")
+    servers = members(stack)
+    others = [servers.api(machine) for machine in servers.postgres if machine != leader]
+    eventually(lambda: any(other.leads() for other in others), 120)
     repository.chmod(mode)
     stack.run("start", str(stack.file), leader)  # commits wait for a standby
     run(stack, "INSERT INTO confirmed VALUES (3)")

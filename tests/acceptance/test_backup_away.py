@@ -1,11 +1,10 @@
-"""A repository that does not take WAL: writes go on, disks do not fill, and holes are told."""
+"""The repository takes no WAL: writes go on, disks do not fill, and gaps are reported."""
 
 import shutil
 import signal
 import subprocess
-import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,6 +15,8 @@ import pytest
 
 from pgstead.render import render
 from pgstead.waiting import wait
+from support.backups import SLOWLY, backed_up, catalog
+from support.ledger import writing
 from support.members import kill
 from support.namespaces import holding
 from support.processes import living, those
@@ -42,22 +43,13 @@ TUNED: dict[str, Any] = {
 }
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-away") as made:
+@pytest.fixture
+def stack(own_folder: Path) -> Iterator[Stack]:
+    with stack_in(own_folder, "t-away") as made:
         made.write(TUNED, backup=BACKUP)
         made.up()
         backed_up(made)
         yield made
-
-
-def backups(stack: Stack) -> dict[str, Any]:
-    (found,) = stack.json("backups", str(stack.file))
-    return dict(found)
-
-
-def backed_up(stack: Stack) -> None:
-    wait(lambda: backups(stack)["taken"] or None, deadline=120, what="the first backup")
 
 
 def now() -> float:
@@ -88,49 +80,36 @@ def size_of_wal(stack: Stack, machine: str) -> int:
     return sum(one.stat().st_size for one in folder.iterdir() if one.is_file())
 
 
-def told(stack: Stack, words: str, seconds: float = 60) -> None:
+def told(stack: Stack, words: str, seconds: float = 120) -> None:
     """Wait until `status` has a problem with those words."""
     wait(
         lambda: any(words in one for one in stack.status()["problems"]),
         deadline=seconds,
         what=f"status to say: {words}",
         error=lambda: "; ".join(stack.status()["problems"]),
+        interval=SLOWLY,
     )
 
 
-@contextmanager
-def writing(stack: Stack) -> Iterator[Callable[[], float]]:
-    """Somebody who writes all the time; tells the longest pause between two confirmed writes."""
-    dsn, pauses, ended = stack.dsn(), [0.0], threading.Event()
-
-    def write() -> None:
-        last = time.monotonic()
-        while not ended.is_set():
-            with suppress(psycopg.Error), psycopg.connect(dsn, connect_timeout=2) as session:
-                while not ended.wait(0.05):
-                    session.execute("SELECT pg_logical_emit_message(true, 'probe', '')")
-                    session.commit()
-                    pauses.append(time.monotonic() - last)
-                    last = time.monotonic()
-        pauses.append(time.monotonic() - last)
-
-    thread = threading.Thread(target=write)
-    thread.start()
-    try:
-        yield lambda: max(pauses)
-    finally:
-        ended.set()
-        thread.join()
+@pytest.mark.timeout(1200)
+def test_gaps_in_the_archive_are_reported_and_closed(stack: Stack) -> None:
+    a_gap_is_reported_and_nothing_is_restored_into_it(stack)
+    without_a_repository_writes_go_on(stack, mode=0o000)
 
 
-def test_a_hole_is_told_and_nothing_is_restored_into_it(stack: Stack) -> None:
+@pytest.mark.exhaustive
+def test_with_a_read_only_repository_writes_go_on(stack: Stack) -> None:
+    without_a_repository_writes_go_on(stack, mode=0o500)
+
+
+def a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
     before = now()
     fill(stack, 4)
-    wait(lambda: backups(stack)["waiting"] <= 1, deadline=60, what="the archive")
-    assert backups(stack)["holes"] == []
+    wait(lambda: catalog(stack)["waiting"] <= 1, deadline=120, what="the archive", interval=SLOWLY)
+    assert catalog(stack)["holes"] == []
     archived = sorted((stack.root / "backups").glob("*/archive/*/*/*/*.zst"))
     archived[-2].unlink()
-    (hole,) = backups(stack)["holes"]
+    (hole,) = catalog(stack)["holes"]
     assert hole["end"] is None
     assert before < hole["begin"] < time.time()
     words = ["restore", str(stack.file), "--yes", "--to"]
@@ -140,8 +119,13 @@ def test_a_hole_is_told_and_nothing_is_restored_into_it(stack: Stack) -> None:
         assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
     for one in stack.root.glob("machines/*/var/lib/pgbackrest/notes/searched"):
         one.unlink()  # as ten minutes later
-    wait(lambda: backups(stack)["holes"][0]["end"], deadline=120, what="a full backup")
-    found = backups(stack)
+    wait(
+        lambda: catalog(stack)["holes"][0]["end"],
+        deadline=180,
+        what="a full backup",
+        interval=SLOWLY,
+    )
+    found = catalog(stack)
     assert [one["end"] for one in found["holes"]] == [found["taken"][-1]["end"]]
     assert "can be restored, but none from" in stack.run("backups", str(stack.file)).stdout
     stack.becomes_whole()
@@ -149,24 +133,25 @@ def test_a_hole_is_told_and_nothing_is_restored_into_it(stack: Stack) -> None:
     stack.run(*words, shown(hole["begin"] - 0.001))
 
 
-@pytest.mark.parametrize("mode", [0o000, 0o500], ids=["away", "read-only"])
-def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
-    """What is too much is dropped, on every member; a full backup closes the hole by itself."""
+def without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
+    """Every member drops the WAL beyond the limit; an automatic full backup closes the gap."""
     repository = stack.root / "backups"
     folders = [repository, *(one for one in repository.rglob("*") if one.is_dir())]
     modes = {one: one.stat().st_mode for one in folders}
     for one in reversed(folders):
         one.chmod(mode)
     try:
-        with writing(stack) as pause:
+        with writing(stack.dsn()) as ledger:
             fill(stack, 4)  # each is a little less than a file, and three must wait
             told(stack, "wait for the repository")
             fill(stack, 20)
+            assert ledger.errors == []
             leader = stack.leader()
             stack.run("switchover", str(stack.file), "--yes")
             assert stack.leader() != leader
+            ledger.goes_on()
             fill(stack, 10)
-        assert pause() < 60
+        assert ledger.interruptions == 1
         told(stack, "WAL was dropped to spare the disk")
         for machine in stack.roles():
             assert size_of_wal(stack, machine) < MOST_WAL
@@ -175,18 +160,10 @@ def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
             one.chmod(former)
     back = time.time()
     stack.becomes_whole(200)
-    found = backups(stack)
+    found = catalog(stack)
     assert found["taken"][-1]["kind"] == "full"
     assert found["taken"][-1]["begin"] > back - 1
     assert found["holes"][-1]["end"] == found["taken"][-1]["end"]
-
-
-def takes_writes(stack: Stack) -> bool:
-    """For a moment, a server that is promoted already counts as the leader."""
-    with suppress(psycopg.Error), psycopg.connect(stack.dsn()) as session:
-        found = session.execute("SELECT NOT pg_is_in_recovery()").fetchone()
-        return found == (True,)
-    return False
 
 
 def standbys(dsn: str) -> int:
@@ -196,6 +173,7 @@ def standbys(dsn: str) -> int:
         return session.execute(query).rowcount
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
 def test_a_repository_that_hangs_holds_up_nothing(own_folder: Path) -> None:
     """With two members, writes would wait for the killed one, whatever the repository does."""
@@ -205,24 +183,25 @@ def test_a_repository_that_hangs_holds_up_nothing(own_folder: Path) -> None:
         stack.up()
         backed_up(stack)
         bucket.process.send_signal(signal.SIGSTOP)
-        with writing(stack) as pause:
+        with writing(stack.dsn()) as ledger:
             fill(stack, 6)
+            assert ledger.errors == []
             stack.run("switchover", str(stack.file), "--yes")
-            wait(lambda: takes_writes(stack), deadline=30, what="the new leader to take writes")
+            ledger.goes_on()
             fill(stack, 10)
             leader, admin = stack.leader(), stack.dsn("--admin")
             wait(lambda: standbys(admin) == 2, deadline=60, what="the former leader to follow")
             kill(stack, leader)
             stack.run("stop", str(stack.file), leader, "--yes")
-            wait(lambda: takes_writes(stack), deadline=60, what="another leader")
+            ledger.goes_on()
             stack.run("start", str(stack.file), leader)
-        assert pause() < 30
+        assert ledger.interruptions == 2  # the switchover and the failover
         told(stack, "did not answer within")
         for machine in stack.roles():
             assert size_of_wal(stack, machine) < MOST_WAL
         bucket.process.send_signal(signal.SIGCONT)
         stack.becomes_whole(300)
-        found = backups(stack)
+        found = catalog(stack)
         assert found["taken"][-1]["kind"] == "full"
 
 
@@ -237,6 +216,7 @@ def disk(folder: Path, size: str) -> Iterator[tuple[str, ...]]:
         yield ("nsenter", "--mount", f"--target={pid}")
 
 
+@pytest.mark.exhaustive
 def test_a_full_repository_stops_nothing_and_room_is_enough_to_go_on(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     place = own_folder / "disk"
@@ -244,15 +224,17 @@ def test_a_full_repository_stops_nothing_and_room_is_enough_to_go_on(own_folder:
         stack.write(TUNED, backup={**BACKUP, "repository": {"folder": str(place)}})
         stack.up()
         backed_up(stack)
-        with writing(stack) as pause:
+        with writing(stack.dsn()) as ledger:
             fill(stack, 15)
-        assert pause() < 15
+            ledger.goes_on()
+        assert ledger.errors == []
         told(stack, "WAL was dropped to spare the disk")
         subprocess.run([*inside, "mount", "-o", "remount,size=1g", str(place)], check=True)
         stack.becomes_whole(200)
-        assert backups(stack)["taken"][-1]["kind"] == "full"
+        assert catalog(stack)["taken"][-1]["kind"] == "full"
 
 
+@pytest.mark.exhaustive
 def test_nothing_begins_below_a_folder_that_is_no_longer_mounted(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     place, elsewhere = own_folder / "disk", own_folder / "elsewhere"
@@ -274,7 +256,7 @@ def test_nothing_begins_below_a_folder_that_is_no_longer_mounted(own_folder: Pat
         assert not list(place.iterdir())
         subprocess.run([*inside, "mount", "--bind", str(elsewhere), str(place)], check=True)
         stack.becomes_whole(200)
-        assert backups(stack)["holes"] == []
+        assert catalog(stack)["holes"] == []
 
 
 def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) -> None:
@@ -318,13 +300,14 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder
             wait(
                 # that they crashed is told for some minutes
                 lambda: all("crashed" in one for one in stack.status()["problems"]),
-                deadline=60,
+                deadline=120,
                 what="the servers to be back",
+                interval=SLOWLY,
             )
             with psycopg.connect(stack.dsn()) as session:
                 (count,) = session.execute("SELECT count(*) FROM kept").fetchone() or (0,)
             assert count >= rows > 0
-            assert backups(stack)["holes"] == []
+            assert catalog(stack)["holes"] == []
 
 
 @contextmanager
@@ -349,10 +332,11 @@ def written_until_it_stops(stack: Stack) -> int:
     with suppress(psycopg.Error), psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE kept (id int)")
         session.execute("SET statement_timeout = '10s'")
+        warnings: list[str | None] = []
+        session.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
         while rows < 50:
-            began = time.monotonic()
             session.execute("INSERT INTO kept VALUES (1)")
-            if time.monotonic() - began > 9:  # no standby has it
+            if warnings:  # the wait for a standby was canceled
                 return rows
             rows += 1
             session.execute(FILL)

@@ -2,17 +2,16 @@
 
 import shutil
 import signal
-import time
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from pgstead.clients.etcd import encoded
-from pgstead.waiting import wait
+from support.backups import backed_up
 from support.members import members
 from support.s3 import WEED, s3
-from support.stack import SMALL, stack_in
+from support.stack import stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -20,27 +19,22 @@ pytestmark = [
     pytest.mark.skipif(WEED is None, reason="weed (SeaweedFS) is not installed"),
 ]
 
+ALONE = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"members": 0}}
+
 
 def test_a_bucket_brings_back_a_stack_that_was_lost(own_folder: Path) -> None:
     with s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-backup-s3") as stack:
-        stack.write(SMALL, backup={"verify": False, "repository": {"s3": bucket.settings}})
+        stack.write(ALONE, backup={"verify": False, "repository": {"s3": bucket.settings}})
         stack.up()
-
-        def taken() -> bool | None:
-            (found,) = stack.json("backups", str(stack.file))
-            return bool(found["taken"]) or None
-
-        wait(taken, deadline=120, what="the first backup")
+        backed_up(stack)
         with psycopg.connect(stack.dsn(), autocommit=True) as session:
             session.execute("CREATE TABLE kept AS SELECT 42 AS id")
             stack.run("restore-point", str(stack.file), "here")
             session.execute("DROP TABLE kept")
         stack.run("backup", str(stack.file))
         bucket.process.send_signal(signal.SIGSTOP)
-        began = time.monotonic()
         said = stack.run("backup", str(stack.file), code=1).stderr
-        assert "timeout" in said
-        assert time.monotonic() - began < 45
+        assert "timeout after 3000ms" in said  # the short check, not the backup's own timeout
         with psycopg.connect(stack.dsn()) as session:
             said = stack.run("restore", str(stack.file), "--latest", "--yes", code=1).stderr
             assert "the repository did not answer" in said

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from pgstead.clients.etcd import encoded
-from pgstead.waiting import wait
+from support.backups import backed_up
 from support.debian import programs
 from support.members import members
 from support.sftp import ADDRESS, SSHD, key, sftp
@@ -53,7 +53,7 @@ def test_only_the_known_server_gets_backups_and_it_brings_all_back(own_folder: P
         file = str(stack.file)
         write(stack, server, binaries)
         stack.up()
-        wait(lambda: stack.json("backups", file)[0]["taken"], deadline=180, what="the first backup")
+        backed_up(stack)
         with psycopg.connect(stack.dsn()) as session:
             session.execute("CREATE TABLE kept AS SELECT 42 AS id")
         members(stack).etcd.call("/v3/kv/put", {"key": encoded("/kept"), "value": encoded("here")})

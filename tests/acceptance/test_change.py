@@ -41,7 +41,17 @@ def steps(stack: Stack) -> list[str]:
     return [line.partition(": ")[2] for line in lines if ": " in line]
 
 
-def test_what_a_reload_changes_restarts_nothing(stack: Stack) -> None:
+@pytest.mark.timeout(900)
+def test_settings_change_by_reload_or_by_a_rolling_restart_with_one_switchover(
+    stack: Stack,
+) -> None:
+    what_a_reload_changes_restarts_nothing(stack)
+    what_postgresql_does_not_start_with_changes_nothing(stack)
+    a_restart_takes_standbys_first_and_the_leader_after_a_switchover(stack)
+    max_connections_is_lowered_on_the_primary_first(stack)
+
+
+def what_a_reload_changes_restarts_nothing(stack: Stack) -> None:
     """A parameter, a timing, pg_hba and the load balancer's timeouts, and back again."""
     before = members(stack).started()
     patroni = {name: mains(stack, name, "patroni") for name in before}
@@ -74,16 +84,16 @@ def test_what_a_reload_changes_restarts_nothing(stack: Stack) -> None:
         stack.up()
         found = members(stack)
         # Members take up in rounds of their own what has been changed.
-        eventually(lambda: {found.setting(name, "work_mem") for name in before} == {"7MB"})
+        eventually(lambda: {found.setting(name, "work_mem") for name in before} == {"7MB"}, 60)
         config = found.api("postgres-1").config()
         assert (config["ttl"], config["loop_wait"], config["retry_timeout"]) == (31, 2, 10)
         assert stack.dsn().endswith("connect_timeout=9")
         lines = "SELECT count(*) FROM pg_hba_file_rules WHERE address = '10.9.8.0'"
-        eventually(lambda: {found.one(name, lines) for name in before} == {1})
+        eventually(lambda: {found.one(name, lines) for name in before} == {1}, 60)
         assert stack.plan() == {}
         stack.write(CLUSTER)
         stack.up()
-        eventually(lambda: found.setting("postgres-1", "work_mem") == default)
+        eventually(lambda: found.setting("postgres-1", "work_mem") == default, 60)
         assert found.api("postgres-1").config()["ttl"] == 20
     assert stack.plan() == {}
     assert ledger.errors == []
@@ -92,7 +102,7 @@ def test_what_a_reload_changes_restarts_nothing(stack: Stack) -> None:
     assert haproxy in mains(stack, "load-balancer-1", "haproxy")
 
 
-def test_what_postgresql_does_not_start_with_changes_nothing(stack: Stack) -> None:
+def what_postgresql_does_not_start_with_changes_nothing(stack: Stack) -> None:
     """It is asked beside the servers that run, which do not notice."""
     before = members(stack).started()
     parameters = {"max_connections": 60, "shared_preload_libraries": "no_such", "work_mem": "9MB"}
@@ -108,12 +118,13 @@ def test_what_postgresql_does_not_start_with_changes_nothing(stack: Stack) -> No
     assert members(stack).started() == before
 
 
-def test_a_restart_takes_standbys_first_and_the_leader_after_a_switchover(stack: Stack) -> None:
+def a_restart_takes_standbys_first_and_the_leader_after_a_switchover(stack: Stack) -> None:
     leader = stack.leader()
-    before = members(stack).started()
+    before, timeline = members(stack).started(), members(stack).timeline(leader)
     stack.write(changed(postgres={"parameters": {"max_connections": 70}}))
     with writing(stack.dsn()) as ledger:
         done = steps(stack)
+        ledger.goes_on()
     order = [title.split()[-1] for title in done if title.startswith("restart PostgreSQL")]
     over = [title for title in done if title.startswith("switch over from")]
     assert sorted(order) == sorted(set(before) - {leader})
@@ -126,10 +137,11 @@ def test_a_restart_takes_standbys_first_and_the_leader_after_a_switchover(stack:
     assert all(after[name] > before[name] for name in before)
     assert {members(stack).setting(name, "max_connections") for name in before} == {"70"}
     assert stack.plan() == {}
-    assert ledger.longest_gap < 15
+    assert ledger.interruptions == 1  # the switchover
+    assert members(stack).timeline(stack.leader()) == timeline + 1
 
 
-def test_max_connections_is_lowered_on_the_primary_first(stack: Stack) -> None:
+def max_connections_is_lowered_on_the_primary_first(stack: Stack) -> None:
     leader = stack.leader()
     stack.write(changed(postgres={"parameters": {"max_connections": 50}}))
     with writing(stack.dsn()):

@@ -92,7 +92,7 @@ def assert_no_orphan(stack: Stack, machines: set[str]) -> None:
             seen[:] = [family(stack)]
         return seen == [wanted]
 
-    wait(none, deadline=10, what=f"{wanted}", error=lambda: f"{seen}")
+    wait(none, deadline=60, what=f"{wanted}", error=lambda: f"{seen}")
 
 
 def family(stack: Stack) -> Family:

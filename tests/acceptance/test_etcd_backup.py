@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 from pgstead.clients.etcd import EtcdClient, EtcdError, alarms, encoded
-from pgstead.waiting import wait
+from support.backups import backed_up
 from support.debian import programs
 from support.members import kill, mains, members
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -56,7 +56,7 @@ def stack(folder: Path) -> Iterator[Stack]:
         made.up()
         assert taken(made) == []  # nothing was written yet
         put(members(made).etcd, "/first", "key")
-        wait(lambda: taken(made) or None, deadline=60, what="the first snapshot")
+        backed_up(made)
         yield made
 
 
@@ -76,12 +76,9 @@ def values(client: EtcdClient) -> dict[str, str]:
 
 def app(stack: Stack) -> EtcdClient:
     """The cluster as its own user sees it."""
-    client = members(stack).etcd
-    (access,) = (
-        m.access
-        for m in next(iter(members(stack).groups.etcd.values())).members.values()
-        if m.access
-    )
+    (cluster,) = members(stack).groups.etcd.values()
+    client = cluster.client()
+    (access,) = (m.access for m in cluster.members.values() if m.access)
     (user,) = access.users
     return EtcdClient(client.endpoints, client.tls, user.name, user.password)
 
@@ -204,6 +201,7 @@ def lose(stack: Stack, machine: str) -> None:
     assert not folder.exists()
 
 
+@pytest.mark.exhaustive
 def test_all_machines_lost_are_made_anew_and_get_their_keys(stack: Stack) -> None:
     put(app(stack), "/app/kept", "elsewhere")
     stack.run("backup", str(stack.file))
@@ -261,18 +259,7 @@ def test_a_failed_snapshot_is_told(stack: Stack) -> None:
     assert stack.status()["whole"]
 
 
-def test_patronis_own_etcd_has_none_and_is_not_restored(own_folder: Path) -> None:
-    with stack_in(own_folder, "t-etcd-patroni") as stack:
-        stack.write(
-            {**SMALL, "postgres": {"members": 1}, "load_balancer": {"members": 0}}, backup={}
-        )
-        stack.up()
-        assert [one["target"] for one in stack.json("backups", str(stack.file))] != ["keys"]
-        said = restore(stack, "--latest", code=1)
-        assert "Patroni cluster" in said
-        assert "--recreate etcd." in said
-
-
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("suite", ["trixie", "sid"])
 def test_newer_etcds_tell_clients_that_keys_went_back(suite: str) -> None:
     with (

@@ -1,6 +1,5 @@
 """All of etcd is lost: refused at once, made anew when told, and PostgreSQL never notices."""
 
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from shutil import rmtree
@@ -8,7 +7,7 @@ from shutil import rmtree
 import pytest
 
 from support.ledger import writing
-from support.members import eventually, kill, members
+from support.members import kill, members
 from support.stack import Stack, stack_in
 
 pytestmark = pytest.mark.real
@@ -36,10 +35,10 @@ def lose(stack: Stack, *machines: str) -> None:
 
 
 def refused(stack: Stack) -> str:
-    """What `up` says, at once."""
-    began = time.monotonic()
+    """The refusal of `up`, which comes from the plan: no step has run or timed out."""
     told = stack.run("up", str(stack.file), "--yes", code=1).stderr
-    assert time.monotonic() - began < 12  # Patroni's API itself waits for etcd
+    assert "nothing was changed" in told
+    assert "timed out" not in told
     return " ".join(told.split())
 
 
@@ -47,6 +46,7 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     name = f"etcd.{stack.name}"
     stack_members = members(stack)
     leader, started = stack.leader(), stack_members.started()
+    timeline = stack_members.timeline(leader)
     with writing(stack.dsn()) as ledger:
         lose(stack, *ETCD)
         said = refused(stack)
@@ -58,12 +58,12 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
         changed = stack.up("--recreate", name)["changed"]
         assert {name, *(f"machine.{each}" for each in ETCD)} <= set(changed)
         assert stack.status()["whole"]
-        seen = len(ledger.acknowledged)
-        eventually(lambda: len(ledger.acknowledged) > seen)
+        ledger.goes_on()
     assert stack.plan() == {}
     assert stack_members.started() == started
     assert stack.leader() == leader
     assert stack_members.api("postgres-1").config()["ttl"] == 20
     assert {m.name for m in stack_members.etcd.members()} == set(ETCD)
     assert stack_members.etcd.authentication_enabled()
-    assert ledger.longest_gap < 5
+    assert stack_members.timeline(leader) == timeline
+    assert ledger.errors == []

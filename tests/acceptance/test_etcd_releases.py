@@ -16,7 +16,7 @@ from support.debian import programs
 from support.members import eventually, kill, members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 PACKAGES = {"etcd-server": "etcd", "etcd-client": "etcdctl"}
 THREE = {"etcd-1", "etcd-2", "etcd-3"}
@@ -95,7 +95,15 @@ def passwords() -> Mapping[str, Any]:
     return {name: {"value": secrets.token_urlsafe(24)} for name in ("etcd-root", "etcd-patroni")}
 
 
-def test_members_tell_users_alone(newest: Life) -> None:
+def test_the_life_of_the_newest_etcd(newest: Life) -> None:
+    members_tell_users_alone(newest)
+    an_alarm_is_seen_and_taken_back(newest)
+    a_lost_member_is_made_anew_while_passwords_change(newest)
+    a_patroni_that_does_not_log_in_is_refused(newest)
+    members_leave(newest)
+
+
+def members_tell_users_alone(newest: Life) -> None:
     newest.is_whole(THREE)
     client = newest.etcd
     nobody = EtcdClient(client.endpoints, client.tls)
@@ -103,7 +111,7 @@ def test_members_tell_users_alone(newest: Life) -> None:
         nobody.members()
 
 
-def test_an_alarm_is_seen_and_taken_back(newest: Life) -> None:
+def an_alarm_is_seen_and_taken_back(newest: Life) -> None:
     client = newest.etcd
     first = client.members()[0]
     raised = {"action": "ACTIVATE", "memberID": str(first.id), "alarm": "NOSPACE"}
@@ -112,13 +120,13 @@ def test_an_alarm_is_seen_and_taken_back(newest: Life) -> None:
     def seen() -> set[str]:
         return {one["state"] for one in newest.stack.status()["members"] if "etcd" in one["role"]}
 
-    eventually(lambda: seen() == {"no space"}, seen=seen)
+    eventually(lambda: seen() == {"no space"}, 60, seen=seen)
     newest.stack.run("etcd", "defrag", str(newest.stack.file))
     assert alarms(client) == ()
     newest.is_whole(THREE)
 
 
-def test_a_lost_member_is_made_anew_while_passwords_change(newest: Life) -> None:
+def a_lost_member_is_made_anew_while_passwords_change(newest: Life) -> None:
     """It comes back before the passwords change: who is listed is asked with the former one."""
     newest.lose("etcd-2")
     newest.write(3, passwords=passwords())
@@ -126,7 +134,7 @@ def test_a_lost_member_is_made_anew_while_passwords_change(newest: Life) -> None
     newest.is_whole(THREE)
 
 
-def test_a_patroni_that_does_not_log_in_is_refused(newest: Life) -> None:
+def a_patroni_that_does_not_log_in_is_refused(newest: Life) -> None:
     """As Debian 13 has it, beside an etcd from elsewhere."""
     older = newest.stack.folder / "patroni"
     older.write_text("#!/bin/sh\necho patroni 4.0.7\n")
@@ -138,13 +146,18 @@ def test_a_patroni_that_does_not_log_in_is_refused(newest: Life) -> None:
     assert "install Patroni 4.1.1 or newer" in said
 
 
-def test_members_leave(newest: Life) -> None:
+def members_leave(newest: Life) -> None:
     newest.write(1)
     newest.stack.up()
     newest.is_whole({"etcd-1"})
 
 
-def test_where_promotions_are_forgotten_members_come_as_voters(older: Life) -> None:
+def test_the_life_of_an_etcd_that_forgets_promotions(older: Life) -> None:
+    where_promotions_are_forgotten_members_come_as_voters(older)
+    an_only_member_would_stop_there_and_gets_no_others(older)
+
+
+def where_promotions_are_forgotten_members_come_as_voters(older: Life) -> None:
     older.write(3)
     said = older.stack.run("up", str(older.stack.file), "--yes").stderr
     assert "as a voting member" in said
@@ -154,7 +167,7 @@ def test_where_promotions_are_forgotten_members_come_as_voters(older: Life) -> N
     older.is_whole(THREE)
 
 
-def test_an_only_member_would_stop_there_and_gets_no_others(older: Life) -> None:
+def an_only_member_would_stop_there_and_gets_no_others(older: Life) -> None:
     older.write(1)
     older.stack.up()
     older.write(3)

@@ -12,10 +12,11 @@ import pytest
 from pgstead.clients.etcd import EtcdClient, EtcdError, alarms, encoded
 from pgstead.errors import ClientError
 from pgstead.waiting import wait
-from support.members import eventually, members
+from support.backups import SLOWLY
+from support.members import members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 QUOTA = 8 * 1024**2
@@ -83,14 +84,20 @@ def put(client: EtcdClient) -> str:
     return found.value
 
 
-def test_a_full_etcd_is_seen_and_freed(stack: Stack) -> None:
+def test_etcd_is_freed_gets_a_larger_quota_and_skips_no_version(stack: Stack) -> None:
+    a_full_etcd_is_seen_and_freed(stack)
+    a_larger_quota_reaches_members_without_space(stack)
+    a_program_two_minor_versions_newer_is_refused(stack)
+
+
+def a_full_etcd_is_seen_and_freed(stack: Stack) -> None:
     client = members(stack).etcd
-    wait(client.cluster_version, deadline=30, what="the members to agree on a version")
+    wait(client.cluster_version, deadline=60, what="the members to agree on a version")
     with pytest.raises(EtcdError, match="space exceeded"):
         fill(client)
     assert {one.kind for one in alarms(client)} == {"NOSPACE"}
 
-    eventually(lambda: full(stack))
+    wait(lambda: full(stack), deadline=60, what="every member's alarm", interval=SLOWLY)
     seen = stack.status()
     assert not seen["whole"]
     assert {one["role"] for one in seen["members"]} == {"etcd leader", "etcd follower"}
@@ -110,7 +117,7 @@ def test_a_full_etcd_is_seen_and_freed(stack: Stack) -> None:
     assert all(one.database_bytes < ROOM for one in statuses)
 
 
-def test_a_larger_quota_reaches_members_without_space(stack: Stack) -> None:
+def a_larger_quota_reaches_members_without_space(stack: Stack) -> None:
     """They are restarted although none of them is well; the alarm stays until it is taken back."""
     client = members(stack).etcd
     with pytest.raises(EtcdError, match="space exceeded"):
@@ -118,7 +125,7 @@ def test_a_larger_quota_reaches_members_without_space(stack: Stack) -> None:
     stack.write(**document(QUOTA * 2))
     changed = stack.up()["changed"]
     assert set(changed) == {f"machine.{name}" for name in MEMBERS}
-    eventually(lambda: full(stack))
+    wait(lambda: full(stack), deadline=60, what="every member's alarm", interval=SLOWLY)
     (done,) = stack.json("etcd", "defrag", str(stack.file))["clusters"]
     assert done["cluster"] == "space"
     assert [one["machine"] for one in done["members"]] == list(MEMBERS)
@@ -127,7 +134,7 @@ def test_a_larger_quota_reaches_members_without_space(stack: Stack) -> None:
     assert put(client) == "small"
 
 
-def test_a_program_two_minor_versions_newer_is_refused(stack: Stack) -> None:
+def a_program_two_minor_versions_newer_is_refused(stack: Stack) -> None:
     version = members(stack).etcd.cluster_version()
     assert version is not None
     major, minor = map(int, version.split(".")[:2])

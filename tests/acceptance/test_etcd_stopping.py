@@ -61,7 +61,14 @@ def renewing(stack: Stack) -> Iterator[None]:
         assert answers.keys() - {HTTPStatus.SERVICE_UNAVAILABLE} == {HTTPStatus.OK}, answers
 
 
-def test_up_restarts_all_members(stack: Stack) -> None:
+@pytest.mark.timeout(600)
+def test_etcd_members_restart_stop_and_leave_and_no_write_fails(stack: Stack) -> None:
+    up_restarts_all_members(stack)
+    a_leader_that_is_stopped_hands_over(stack)
+    members_leave(stack)
+
+
+def up_restarts_all_members(stack: Stack) -> None:
     before = {name: mains(stack, name, "etcd") for name in THREE}
     with writing(stack.dsn()) as ledger, renewing(stack):
         stack.write({**SMALL, "etcd": {"members": 3, "space_quota": 1 << 30}})
@@ -71,7 +78,7 @@ def test_up_restarts_all_members(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-def test_a_leader_that_is_stopped_hands_over(stack: Stack) -> None:
+def a_leader_that_is_stopped_hands_over(stack: Stack) -> None:
     found = stack.status()["members"]
     (leader,) = (one["machine"] for one in found if one["role"] == "etcd leader")
     log = stack.machine(leader) / "log/etcd.log"
@@ -84,7 +91,7 @@ def test_a_leader_that_is_stopped_hands_over(stack: Stack) -> None:
     assert b"leadership transfer finished" in log.read_bytes()[before:]
 
 
-def test_members_leave(stack: Stack) -> None:
+def members_leave(stack: Stack) -> None:
     with writing(stack.dsn()) as ledger, renewing(stack):
         stack.write(SMALL)
         stack.up()

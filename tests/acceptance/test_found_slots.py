@@ -40,7 +40,7 @@ def test_they_outlive_every_change_of_the_primary_until_they_are_dropped(own_fol
         assert "n[integer]:1" in changes(stack, "own")
 
         kill(stack, stack.leader())
-        eventually(lambda: stack.roles()[first] == "leader", 90)
+        eventually(servers.api(first).leads, 120)
         stack.becomes_whole(120)
         assert "n[integer]:1" in changes(stack, "own")
         servers.execute(first, CREATE.format("late", ""))
@@ -57,6 +57,7 @@ def test_they_outlive_every_change_of_the_primary_until_they_are_dropped(own_fol
         assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(not NEW.is_dir(), reason="PostgreSQL 17 is not installed")
 def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder: Path) -> None:
     with stack_in(own_folder, "t-failover-slot") as stack:
@@ -90,6 +91,6 @@ def test_postgresql_copies_failover_slots_also_to_the_former_primary(own_folder:
         eventually(lambda: copied(second, first), 150)
         servers.execute(second, "insert into orders values (2)")
         kill(stack, second)
-        eventually(lambda: stack.roles()[first] == "leader", 90)
-        eventually(lambda: servers.one(first, "select pg_is_in_recovery()") is False)
+        eventually(servers.api(first).leads, 120)
+        eventually(lambda: servers.one(first, "select pg_is_in_recovery()") is False, 60)
         assert "n[integer]:2" in changes(stack, "own")

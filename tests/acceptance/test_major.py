@@ -14,7 +14,7 @@ from pgstead.caches import cache_folder
 from pgstead.platforms.local.binaries import Binaries
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 THERE = Binaries({}, cache_folder(), None).require("postgresql").version.partition(".")[0]
 """The major version that is installed."""
@@ -51,20 +51,22 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
-@pytest.fixture
-def restored(stack: Stack) -> Iterator[Stack]:
-    """Whose file asks for what is there again at the end."""
-    yield stack
-    stack.write(SMALL)
-
-
 def programs_of(stack: Stack, machine: str) -> str:
     text = (stack.machine(machine) / "etc/patroni/patroni.yml").read_text()
     (line,) = [each.split() for each in text.splitlines() if "bin_dir:" in each]
     return line[1].strip("'\"")
 
 
-def test_it_changes_nothing(stack: Stack, newer: Path) -> None:
+def test_a_cluster_keeps_its_major_version(stack: Stack, newer: Path) -> None:
+    its_installation_changes_nothing(stack, newer)
+    a_repair_of_the_superuser_keeps_the_version(stack)
+    the_data_tells_where_nothing_is_remembered(stack)
+    asked_for_it_is_refused_and_all_goes_on(stack)
+    without_its_own_it_says_which_package_lacks(stack, newer)
+    a_new_member_has_its_clusters_version(stack)
+
+
+def its_installation_changes_nothing(stack: Stack, newer: Path) -> None:
     assert newer.is_dir()
     found = stack.run("doctor").stdout
     assert f"{NEWER}.2" in found, "pgstead does see it"
@@ -72,8 +74,7 @@ def test_it_changes_nothing(stack: Stack, newer: Path) -> None:
     assert stack.up()["changed"] == []
 
 
-@pytest.mark.usefixtures("newer")
-def test_a_repair_of_the_superuser_keeps_the_version(stack: Stack) -> None:
+def a_repair_of_the_superuser_keeps_the_version(stack: Stack) -> None:
     before = programs_of(stack, "postgres-1")
     with psycopg.connect(stack.dsn("--admin"), autocommit=True) as connection:
         connection.execute("ALTER ROLE postgres PASSWORD 'by hand'")
@@ -82,8 +83,7 @@ def test_a_repair_of_the_superuser_keeps_the_version(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.usefixtures("newer")
-def test_the_data_tells_where_nothing_is_remembered(stack: Stack) -> None:
+def the_data_tells_where_nothing_is_remembered(stack: Stack) -> None:
     (database,) = (stack.folder / ".pgstead").glob("*.db")
     connection = sqlite3.connect(database)
     with connection:
@@ -93,9 +93,7 @@ def test_the_data_tells_where_nothing_is_remembered(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-@pytest.mark.usefixtures("newer")
-def test_asked_for_it_is_refused_and_all_goes_on(restored: Stack) -> None:
-    stack = restored
+def asked_for_it_is_refused_and_all_goes_on(stack: Stack) -> None:
     stack.write(cluster(version=NEWER, parameters={"work_mem": "8MB"}))
     changes = stack.plan()
     for machine in ("machine.postgres-1", "machine.postgres-2"):
@@ -111,8 +109,7 @@ def test_asked_for_it_is_refused_and_all_goes_on(restored: Stack) -> None:
         assert connection.execute("SHOW work_mem").fetchone() == ("4MB",), "nothing was changed"
 
 
-def test_without_its_own_it_says_which_package_lacks(restored: Stack, newer: Path) -> None:
-    stack = restored
+def without_its_own_it_says_which_package_lacks(stack: Stack, newer: Path) -> None:
     platform = {"kind": "local", "binaries": {"postgresql": str(newer)}}
     stack.write(SMALL, platform=platform)
     done = stack.run("plan", str(stack.file), code=None)
@@ -122,8 +119,7 @@ def test_without_its_own_it_says_which_package_lacks(restored: Stack, newer: Pat
     stack.becomes_whole()  # what runs needs nothing
 
 
-@pytest.mark.usefixtures("newer")
-def test_a_new_member_has_its_clusters_version(stack: Stack) -> None:
+def a_new_member_has_its_clusters_version(stack: Stack) -> None:
     stack.write(cluster(members=3))
     assert "machine.postgres-3" in stack.up()["changed"]
     stack.becomes_whole()

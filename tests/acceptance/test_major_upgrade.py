@@ -21,6 +21,7 @@ from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.session import open_session
 from pgstead.operations.upgrades.fallback import back
 from pgstead.waiting import wait
+from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.members import kill, members
@@ -118,7 +119,7 @@ def subscriber(stack: Stack) -> Iterator[Callable[[], set[int]]]:
     reads = "SELECT bool_or(state = 'streaming') FROM pg_stat_replication WHERE usename = user"
     with subprocess.Popen([*words, "-d", dsn]) as process:
         try:
-            wait(lambda: ask(stack, reads), deadline=60, what="the subscriber")
+            wait(lambda: ask(stack, reads), deadline=120, what="the subscriber", interval=SLOWLY)
             yield lambda: set(map(int, re.findall(r"id\[bigint\]:(\d+)", got.read_text())))
         finally:
             process.kill()
@@ -168,6 +169,7 @@ def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "stack", [{"parameters": {"max_prepared_transactions": 2}}], indirect=True, ids=["two-phase"]
 )
@@ -195,6 +197,7 @@ def test_what_stands_in_the_way_is_told_before_anything_stops(stack: Stack) -> N
         assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
 
 
+@pytest.mark.exhaustive
 def test_killed_at_any_step_it_is_finished_or_taken_back(stack: Stack) -> None:
     before = sums(stack)
     write(stack, 17)
@@ -246,8 +249,24 @@ def leaves_nothing(stack: Stack) -> None:
     stack.becomes_whole()
 
 
-def test_the_way_back_has_every_row_although_it_is_killed_at_every_step(three: Stack) -> None:
-    stack, file = three, str(three.file)
+def test_a_fallback_keeps_every_row_or_is_refused(three: Stack) -> None:
+    with rolled_back_with_every_row(three):
+        three.run("upgrade", str(three.file), "--back", "--yes")
+    write(three, 17, **FALLBACK)
+    no_rollback_is_made_that_would_lose_something(three)
+
+
+@pytest.mark.exhaustive
+def test_a_fallback_keeps_every_row_although_it_is_killed_at_every_step(three: Stack) -> None:
+    with rolled_back_with_every_row(three):
+        killed = killed_at_every_step(three, "upgrade", "--back")
+    assert {"after carry the sequences over", "after start PostgreSQL 15"} <= killed
+
+
+@contextmanager
+def rolled_back_with_every_row(stack: Stack) -> Iterator[None]:
+    """Upgrade and change rows; the block rolls back while a client writes; no row may be lost."""
+    file = str(stack.file)
     another = """INSERT INTO "o'%s" DEFAULT VALUES RETURNING id"""
     with writing(stack.dsn()):
         (done,) = stack.json("upgrade", file, "--yes")
@@ -258,11 +277,15 @@ def test_the_way_back_has_every_row_although_it_is_killed_at_every_step(three: S
         stack.run("switchover", file, "--yes")
         stack.becomes_whole()
         assert ask(stack, another, ODD) == 1
-        wait(lambda: "is open" in way_back(stack), deadline=60, what="the old version to follow")
+        wait(
+            lambda: "is open" in way_back(stack),
+            deadline=120,
+            what="the old version to follow",
+            interval=SLOWLY,
+        )
         ((version, *rows),) = sums(stack)
         assert version == 17
-        killed = killed_at_every_step(stack, "upgrade", "--back")
-    assert {"after carry the sequences over", "after start PostgreSQL 15"} <= killed
+        yield
     assert sums(stack) == {(15, *rows)}
     assert ask(stack, another, ODD) > 1
     assert ask(stack, """SELECT count(*) FROM "o'%s\"""", ODD) == 2
@@ -272,8 +295,8 @@ def test_the_way_back_has_every_row_although_it_is_killed_at_every_step(three: S
     leaves_nothing(stack)
 
 
-def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
-    stack, file = three, str(three.file)
+def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
+    file = str(stack.file)
     assert "no old version" in stack.run("upgrade", file, "--back", "--yes", code=1).stderr
     ask(stack, "CREATE TABLE documents (body json)")
     (found,) = stack.json("upgrade", file, "--check", code=1)
@@ -298,7 +321,12 @@ def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
         ):
             back(stack.file, accept=accept, say=print)
     assert ask(stack, "SELECT text FROM kept WHERE id = 0") == "last"
-    wait(lambda: "is open" in way_back(stack), deadline=60, what="the old version to follow")
+    wait(
+        lambda: "is open" in way_back(stack),
+        deadline=120,
+        what="the old version to follow",
+        interval=SLOWLY,
+    )
 
     ask(stack, "SELECT lo_put(4711, 0, 'L')")
     assert "large objects of database app were changed" in way_back(stack)
@@ -306,7 +334,12 @@ def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
     refused = stack.run("upgrade", file, "--back", "--yes", code=1).stderr
     assert "the schema of database app was changed (CREATE TABLE AS)" in refused
     slots = "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_type = 'logical'"
-    wait(lambda: ask(stack, slots), deadline=60, what="the slots to go by themselves")
+    wait(
+        lambda: ask(stack, slots),
+        deadline=120,
+        what="the slots to go by themselves",
+        interval=SLOWLY,
+    )
     with patch.dict(os.environ, HOME=str(stack.folder / "home")), open_session(stack.file) as seen:
         view = View(watched(seen.stack, seen.file, seen.machines), seen.platform)
         assert "way back to PostgreSQL 15 has ended" in str(of_conditions(view, Filling()))
@@ -318,6 +351,7 @@ def test_no_way_back_is_taken_that_would_lose_something(three: Stack) -> None:
     leaves_nothing(stack)
 
 
+@pytest.mark.exhaustive
 def test_a_server_of_its_own(both: Path) -> None:
     """Debian 12's pgBackRest does not know PostgreSQL 17: better no upgrade than no backups."""
     server = {

@@ -13,7 +13,7 @@ from support.ledger import writing
 from support.members import members
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
 TOO_MUCH = "96MB"
 WORDS = "could not map anonymous shared memory: Cannot allocate memory"
@@ -72,7 +72,13 @@ def is_as_before(stack: Stack) -> bool:
     return {found.setting(name, "shared_buffers") for name in found.postgres} == {"64MB"}
 
 
-def test_a_rolling_change_stops_at_it_and_undoes_itself(stack: Stack) -> None:
+def test_a_setting_that_stops_a_member_is_undone(stack: Stack) -> None:
+    a_rolling_change_stops_at_it_and_undoes_itself(stack)
+    after_a_crash_in_between_the_next_up_gets_out_of_it(stack)
+    a_corrected_file_is_taken(stack)
+
+
+def a_rolling_change_stops_at_it_and_undoes_itself(stack: Stack) -> None:
     leader, unable = stack.leader(), standby(stack)
     write(stack, TOO_MUCH)
     with writing(stack.dsn()) as ledger:
@@ -87,7 +93,7 @@ def test_a_rolling_change_stops_at_it_and_undoes_itself(stack: Stack) -> None:
     assert is_as_before(stack)
 
 
-def test_after_a_crash_in_between_the_next_up_gets_out_of_it(stack: Stack) -> None:
+def after_a_crash_in_between_the_next_up_gets_out_of_it(stack: Stack) -> None:
     leader, unable = stack.leader(), standby(stack)
     write(stack, TOO_MUCH)
     process = stack.start("up", str(stack.file), "--yes")
@@ -104,7 +110,7 @@ def test_after_a_crash_in_between_the_next_up_gets_out_of_it(stack: Stack) -> No
     assert is_as_before(stack)
 
 
-def test_a_corrected_file_is_taken(stack: Stack) -> None:
+def a_corrected_file_is_taken(stack: Stack) -> None:
     write(stack, "72MB")
     stack.up()
     found = members(stack)

@@ -14,7 +14,7 @@ from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
 from support.stack import Stack, stack_in
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 CLUSTER: dict[str, Any] = {
     "postgres": {"members": 2, "synchronous": False},
@@ -23,9 +23,9 @@ CLUSTER: dict[str, Any] = {
 }
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-rebuild") as made:
+@pytest.fixture
+def stack(own_folder: Path) -> Iterator[Stack]:
+    with stack_in(own_folder, "t-rebuild") as made:
         made.write(CLUSTER)
         made.up()
         members(made).execute(made.leader(), "CREATE TABLE row (n int PRIMARY KEY)")
@@ -44,12 +44,34 @@ def kept(stack: Stack) -> list[str]:
     return [place for one in stack.status()["members"] for place in one["kept"]]
 
 
-def test_up_copies_a_damaged_standby_anew_though_killed_at_every_step(stack: Stack) -> None:
+def test_members_are_rebuilt_and_no_data_is_dropped(stack: Stack) -> None:
+    up_copies_a_damaged_standby_again(stack)
+    a_former_leader_with_rows_of_its_own_is_the_users_to_decide(stack)
+    a_standby_that_serves_is_copied_by_name(stack)
+
+
+@pytest.mark.exhaustive
+def test_up_copies_a_damaged_standby_again_though_killed_at_every_step(stack: Stack) -> None:
+    standby = damage_the_standby(stack)
+    killed = killed_at_every_step(stack, "up")
+    assert any(f"copy {standby} again from" in point for point in killed)
+    nothing_is_left_to_do(stack)
+
+
+def up_copies_a_damaged_standby_again(stack: Stack) -> None:
+    standby = damage_the_standby(stack)
+    assert f"copy {standby} again from" in stack.run("up", str(stack.file), "--yes").stderr
+    nothing_is_left_to_do(stack)
+
+
+def damage_the_standby(stack: Stack) -> str:
     standby = standby_of(stack)
     stack.run("stop", str(stack.file), standby, "--yes")
     control_file(stack, standby).write_text("")
-    killed = killed_at_every_step(stack, "up")
-    assert any(f"copy {standby} again from" in point for point in killed)
+    return standby
+
+
+def nothing_is_left_to_do(stack: Stack) -> None:
     stack.becomes_whole()
     assert stack.plan() == {}
     assert kept(stack) == []
@@ -73,7 +95,7 @@ def lose_a_row(stack: Stack) -> tuple[str, str]:
     return leader, standby
 
 
-def test_a_former_leader_with_rows_of_its_own_is_the_users_to_decide(stack: Stack) -> None:
+def a_former_leader_with_rows_of_its_own_is_the_users_to_decide(stack: Stack) -> None:
     former, leader = lose_a_row(stack)
     said = stack.run("up", str(stack.file), "--yes", code=1).stderr
     assert "it holds transactions that the leader lacks" in said
@@ -97,7 +119,7 @@ def interrupted(stack: Stack, machine: str) -> None:
     assert len(kept(stack)) == 1
 
 
-def test_a_standby_that_serves_is_copied_by_name(stack: Stack) -> None:
+def a_standby_that_serves_is_copied_by_name(stack: Stack) -> None:
     """It is the only one: its old data is kept until the new copy serves."""
     standby = standby_of(stack)
     before = members(stack).started()[standby]

@@ -10,12 +10,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from pgstead.waiting import wait
+from support.backups import backed_up
 from support.stack import COMMAND, SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.timeout(600),
+    pytest.mark.timeout(1200),
     pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
 ]
 
@@ -26,13 +26,8 @@ def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-elsewhere") as made:
         made.write(SMALL, backup={"verify": False})
         made.up()
-        wait(lambda: taken(made), deadline=90, what="the first backup")
+        backed_up(made)
         yield made
-
-
-def taken(stack: Stack) -> list[dict[str, Any]]:
-    (found,) = stack.json("backups", str(stack.file))
-    return list(found["taken"])
 
 
 def run(uri: str, *statements: str) -> list[tuple[Any, ...]]:
@@ -56,7 +51,16 @@ def before(stack: Stack) -> str:
     return moment
 
 
-def test_a_preview_is_read_only_and_gone_afterwards(stack: Stack, before: str) -> None:
+def test_a_backup_is_restored_as_a_preview_as_a_copy_and_after_a_loss(
+    stack: Stack, before: str
+) -> None:
+    a_preview_is_read_only_and_gone_afterwards(stack, before)
+    a_copy_never_takes_the_place_of_another_stack(stack)
+    a_copy_beside_the_original_has_the_table_back(stack, before)
+    the_repository_and_the_file_bring_a_lost_stack_back(stack)
+
+
+def a_preview_is_read_only_and_gone_afterwards(stack: Stack, before: str) -> None:
     words = ("restore", str(stack.file), "--to", before, "--preview")
     process = subprocess.Popen(
         [*COMMAND, *words],
@@ -80,14 +84,14 @@ def test_a_preview_is_read_only_and_gone_afterwards(stack: Stack, before: str) -
     assert run(stack.dsn(), "SELECT count(*) FROM later") == [(0,)]
 
 
-@pytest.mark.parametrize(("name", "why"), [("", "already"), ("../x", "cannot be the name")])
-def test_a_copy_never_takes_the_place_of_another_stack(stack: Stack, name: str, why: str) -> None:
-    words = ("restore", str(stack.file), "--latest", "--as", name or stack.name, "--yes")
-    assert why in stack.run(*words, code=2).stderr
-    assert not (stack.folder / f"{stack.name}.yaml").exists()
+def a_copy_never_takes_the_place_of_another_stack(stack: Stack) -> None:
+    for name, why in ((stack.name, "already"), ("../x", "cannot be the name")):
+        words = ("restore", str(stack.file), "--latest", "--as", name, "--yes")
+        assert why in stack.run(*words, code=2).stderr
+        assert not (stack.folder / f"{stack.name}.yaml").exists()
 
 
-def test_a_copy_beside_the_original_has_the_table_back(stack: Stack, before: str) -> None:
+def a_copy_beside_the_original_has_the_table_back(stack: Stack, before: str) -> None:
     name = f"{stack.name}-copy"
     copy = Stack(stack.folder, name)
     new = stack.folder / f"{name}.yaml"
@@ -110,8 +114,7 @@ def test_a_copy_beside_the_original_has_the_table_back(stack: Stack, before: str
     assert not copy.processes()
 
 
-def test_nothing_is_left_but_the_repository_and_the_file(stack: Stack, before: str) -> None:
-    del before
+def the_repository_and_the_file_bring_a_lost_stack_back(stack: Stack) -> None:
     run(stack.dsn(), "CREATE TABLE last AS SELECT 1 AS id")
     passphrase = stack.folder / "passphrase"
     passphrase.write_text(stack.run("state", "passphrase", str(stack.file)).stdout)

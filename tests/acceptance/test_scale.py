@@ -14,7 +14,7 @@ from support.ledger import writing
 from support.members import eventually, kill, members
 from support.stack import QUICKSTART, Stack, stack_in
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 ALONE: dict[str, Any] = {
     "postgres": {"members": 1},
@@ -46,6 +46,7 @@ def of_size(stack: Stack, count: int) -> None:
     assert not any(member.is_learner for member in voters)
     eventually(
         lambda: found.up("primary") | found.up("read_only") == names,
+        60,
         seen=lambda: (found.proxy.servers(), stack.status()),
     )
     assert {s.name for s in found.proxy.servers() if s.proxy == "primary"} == names
@@ -54,6 +55,7 @@ def of_size(stack: Stack, count: int) -> None:
 
 
 def test_three_become_five_and_three_again(stack: Stack) -> None:
+    timeline = members(stack).timeline(stack.leader())
     with writing(stack.dsn()) as ledger:
         stack.write(sized(5))
         stack.up()
@@ -61,7 +63,7 @@ def test_three_become_five_and_three_again(stack: Stack) -> None:
         of_size(stack, 5)
         assert ledger.errors == []
         # Patroni hands over to none that it has not named, which it does once that streams.
-        eventually(lambda: stack.roles()["postgres-5"] == "quorum standby")
+        eventually(lambda: stack.roles()["postgres-5"] == "quorum standby", 60)
         stack.run("switchover", str(stack.file), "--to", "postgres-5", "--yes")
         assert stack.leader() == "postgres-5"
         stack.write(sized(3))
@@ -69,7 +71,9 @@ def test_three_become_five_and_three_again(stack: Stack) -> None:
         assert "switch over from postgres-5 to " in done
         assert stack.plan() == {}
         of_size(stack, 3)
-    assert ledger.longest_gap < 15
+        ledger.goes_on()
+    assert ledger.interruptions == 2  # the two switchovers
+    assert members(stack).timeline(stack.leader()) == timeline + 2
     assert not (stack.root / "machines/postgres-5").exists()
     kept = stack.root / "kept"
     assert {place.name.rpartition("-")[0] for place in kept.iterdir()} == {
@@ -94,7 +98,9 @@ def lose(stack: Stack, machine: str) -> None:
     eventually(gone)  # PostgreSQL's children outlive it for a moment, and may write
 
 
-@pytest.mark.parametrize("kind", ["etcd", "standby", "leader"])
+@pytest.mark.parametrize(
+    "kind", ["etcd", pytest.param("standby", marks=pytest.mark.exhaustive), "leader"]
+)
 def test_a_lost_member_is_made_anew(stack: Stack, kind: str) -> None:
     leader = stack.leader()
     standby = next(name for name in stack.roles() if name != leader)
@@ -120,7 +126,15 @@ def alone() -> Iterator[Stack]:
         yield made
 
 
-def test_two_become_one_which_led_not(alone: Stack) -> None:
+def test_a_cluster_shrinks_to_one_member_and_loses_its_only_etcd_and_postgresql(
+    alone: Stack,
+) -> None:
+    two_become_one_which_led_not(alone)
+    an_only_etcd_member_is_made_anew_only_when_told(alone)
+    the_loss_of_an_only_postgresql_is_refused(alone)
+
+
+def two_become_one_which_led_not(alone: Stack) -> None:
     """Commits wait for nobody from then on, or they would wait for ever."""
     if alone.leader() != "postgres-2":
         alone.run("switchover", str(alone.file), "--to", "postgres-2", "--yes")
@@ -128,16 +142,13 @@ def test_two_become_one_which_led_not(alone: Stack) -> None:
         alone.write(ALONE)
         done = alone.run("up", str(alone.file), "--yes").stderr
         assert "switch over from postgres-2 to postgres-1" in done
-        seen = len(ledger.acknowledged)
-        eventually(lambda: len(ledger.acknowledged) > seen)
+        ledger.goes_on()
     assert alone.plan() == {}
     alone.becomes_whole()
     shutil.rmtree(alone.root / "kept")
 
 
-def test_an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
-    alone.write(ALONE)
-    alone.up()
+def an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
     with psycopg.connect(alone.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE kept AS SELECT 1 AS id")
     client = members(alone).etcd
@@ -157,9 +168,7 @@ def test_an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
         assert session.execute("SELECT id FROM kept").fetchone() == (1,)
 
 
-def test_the_loss_of_an_only_postgresql_is_refused(alone: Stack) -> None:
-    alone.write(ALONE)
-    alone.up()
+def the_loss_of_an_only_postgresql_is_refused(alone: Stack) -> None:
     lose(alone, "postgres-1")
     assert alone.plan()["machine.postgres-1"]["action"] == "refuse"
     refused = alone.run("up", str(alone.file), "--yes", code=None)

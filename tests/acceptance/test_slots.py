@@ -38,7 +38,8 @@ def test_no_change_is_lost_when_the_primary_changes(stack: Stack) -> None:
     before = stack.leader()
     (standby,) = {"postgres-1", "postgres-2"} - {before}
     there = "select count(*) from pg_replication_slots where slot_name = 'cdc'"
-    eventually(lambda: members(stack).one(standby, there) == 1)
+    servers = members(stack)
+    eventually(lambda: servers.one(standby, there) == 1, 60)
     stack.run("switchover", str(stack.file), "--yes")
     ask(stack, "insert into orders values (2)")
     read = "select data from pg_logical_slot_get_changes('cdc', null, null)"

@@ -12,7 +12,7 @@ from support.ledger import writing
 from support.members import eventually, kill, members
 from support.stack import SMALL, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 SERVER = {
     "source": "postgres-server",
@@ -53,7 +53,7 @@ def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
                     " WITH (create_slot = false, slot_name = 'archive', copy_data = false)"
                 ).format(way)
             )
-            number = 0
+            servers, number = members(shop), 0
 
             def order() -> None:
                 nonlocal number
@@ -66,24 +66,24 @@ def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
 
             with writing(shop.dsn()):
                 order()
-                eventually(arrived)
+                eventually(arrived, 60)
                 before = shop.leader()
                 (standby,) = {"postgres-1", "postgres-2"} - {before}
                 there = "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'"
-                eventually(lambda: members(shop).one(standby, there) == 1)
+                eventually(lambda: servers.one(standby, there) == 1, 60)
                 shop.run("switchover", str(shop.file), "--yes")
                 order()
-                eventually(arrived)
+                eventually(arrived, 60)
                 bench = ["pgbench", "-i", "-q", shop.dsn()]
                 subprocess.run(bench, check=True, capture_output=True)
-                eventually(lambda: members(shop).one(before, there) == 1)
+                eventually(lambda: servers.one(before, there) == 1, 60)
                 # Only a standby that Patroni has named may take over.
-                eventually(lambda: shop.roles()[before] in ("quorum standby", "sync standby"))
+                eventually(lambda: shop.roles()[before] in ("quorum standby", "sync standby"), 60)
                 kill(shop, standby)
-                eventually(lambda: shop.roles()[before] == "leader")
-                eventually(lambda: members(shop).up("primary") == {before})
+                eventually(servers.api(before).leads, 120)
+                eventually(lambda: servers.up("primary") == {before}, 60)
                 order()
-                eventually(arrived)
+                eventually(arrived, 60)
                 bench = ["pgbench", "-c", "4", "-T", "5", shop.dsn()]
                 subprocess.run(bench, check=True, capture_output=True)
             shop.run("start", str(shop.file), standby)
