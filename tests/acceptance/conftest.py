@@ -6,10 +6,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from support.hosts.fixtures import three_hosts
 from support.stack import QUICKSTART, Stack, stack_in
-
-__all__ = ["three_hosts"]
 
 
 @pytest.fixture(scope="module")

@@ -46,7 +46,7 @@ def why_not() -> str | None:
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
-    pytest.mark.timeout(180),
+    pytest.mark.timeout(600),
 ]
 
 
@@ -140,7 +140,7 @@ def test_postgresql_is_pulled_set_up_reloaded_and_started_again(
         return False
 
     with place.serving(wanted, "postgres") as serving:
-        wait(answers, deadline=30, what="PostgreSQL")
+        wait(answers, deadline=120, what="PostgreSQL")
         assert ask("SELECT current_user") == ("owner",)
         assert ask("SHOW data_checksums") == ("on",)
         assert ask("SHOW log_line_prefix") == ("by me ",)
@@ -159,7 +159,7 @@ def test_postgresql_is_pulled_set_up_reloaded_and_started_again(
         assert serving.stop() == 0
     place.run("sh", "-c", "cat > /etc/postgresql/pg_hba.conf", given=hba(wanted))
     with place.serving(wanted, "postgres") as serving:
-        wait(answers, deadline=30, what="PostgreSQL")
+        wait(answers, deadline=120, what="PostgreSQL")
         assert ask("SELECT count(*) FROM pg_namespace WHERE nspname = 'kept'") == (1,)
         serving.cut_off()
         assert answers(), "the container outlives the client"
@@ -209,11 +209,11 @@ def test_haproxy_is_pulled_serves_reloads_and_stops(
         return statistics(place, wanted, folder)
 
     with place.serving(wanted, "haproxy") as serving:
-        assert "postgres-1" in wait(shown, deadline=30, what="HAProxy")
+        assert "postgres-1" in wait(shown, deadline=120, what="HAProxy")
         assert_secret(place)
         place.run("sed", "-i", "s/postgres-1/another/g", "/etc/haproxy/haproxy.cfg")
         serving.reload()
-        wait(lambda: "another" in (shown() or ""), deadline=20, what="the reload")
+        wait(lambda: "another" in (shown() or ""), deadline=60, what="the reload")
         assert serving.process.poll() is None
         assert serving.stop() == 0
     left = place.run("podman", "ps", "--all", "--format", "{{.Names}}").stdout

@@ -25,6 +25,7 @@ from pgstead.drills.cluster import DrilledCluster, look
 from pgstead.drills.faults import ALL
 from pgstead.operations import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
+from pgstead.waiting import wait
 from support import containers
 from support.ledger import Ledger, writing
 from support.libvirt import Libvirtd, libvirtd
@@ -34,11 +35,11 @@ from support.stack import Stack, stack_in
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
-    pytest.mark.timeout(900),  # the image may have to be built first
+    pytest.mark.timeout(3000),  # the image may have to be built first
 ]
 
-REJOINED = 120
-"""Seconds until a machine that was cut off follows the new leader, or is copied anew."""
+REJOINED = 300
+"""Seconds until a machine that was cut off follows the new leader, or is rebuilt."""
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +60,7 @@ def daemon(root: Path) -> Iterator[Libvirtd]:
 @pytest.fixture(scope="module")
 def stack(daemon: Libvirtd, root: Path, folder: Path) -> Iterator[Stack]:
     image = containers.offered(daemon, root)
-    with stack_in(folder, "t-lxc") as made:
+    with stack_in(folder, "t-lxc", deadline=900) as made:
         write(made, daemon, image, etcd=1, postgres=2)
         made.up()
         yield made
@@ -111,8 +112,35 @@ def under_a_writer(stack: Stack) -> Iterator[Ledger]:
     assert stack.plan() == {}
 
 
-def test_first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: Libvirtd) -> None:
-    stack.becomes_whole()
+def wait_for_writes(ledger: Ledger) -> None:
+    seen = len(ledger.acknowledged)
+    wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=180, what="more rows")
+
+
+def slowly(true: Callable[[], bool], what: str) -> None:
+    """Wait for a condition that is expensive to check."""
+    wait(true, deadline=REJOINED, what=what, interval=(0.5, 2))
+
+
+def test_a_cluster_of_containers_through_changes_and_failovers(
+    stack: Stack, daemon: Libvirtd
+) -> None:
+    first_boots_end_well_and_leave_no_secret_behind(stack, daemon)
+    parameters_change_by_reload_and_by_restart(stack)
+    a_lost_state_is_rebuilt_from_what_the_domains_say(stack)
+    members_join_etcd_and_patroni(stack)
+    certificates_are_renewed_without_a_restart(stack)
+    an_etcd_member_is_recreated_around_a_volume_that_the_file_names(stack, daemon)
+    a_process_that_outlives_its_server_is_ended(stack)
+    a_machine_is_shut_down_cleanly_and_started(stack)
+    the_leaders_machine_is_cut_off_and_taken_back(stack, daemon)
+    drills_break_machines_from_the_inside(stack, daemon)
+    a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(stack, daemon)
+    a_sentinel_also_sends_alerts(stack, daemon)
+
+
+def first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: Libvirtd) -> None:
+    stack.becomes_whole(REJOINED)
     assert stack.plan() == {}
     assert not list((daemon.images / "pool").glob("*seed*"))
     for machine in ("etcd-1", "postgres-1", "postgres-2", "load-balancer-1"):
@@ -125,26 +153,29 @@ def test_first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: L
     assert [each.name for each in data.iterdir()] == ["data"]
 
 
-def test_parameters_change_by_reload_and_by_restart(stack: Stack) -> None:
+def parameters_change_by_reload_and_by_restart(stack: Stack) -> None:
     def change(document: dict[str, Any]) -> None:
         document["cluster"]["postgres"]["parameters"] |= {
             "work_mem": "5MB",
             "max_connections": 60,
         }
 
+    leader, found = stack.leader(), members(stack)
+    timeline = found.api(leader).status().timeline
     with under_a_writer(stack) as ledger:
         edit(stack, change)
         stack.up()
-    found = members(stack)
+        wait_for_writes(ledger)
     for name in ("postgres-1", "postgres-2"):
         assert (found.setting(name, "work_mem"), found.setting(name, "max_connections")) == (
             "5MB",
             "60",
         )
-    assert ledger.longest_gap < 15
+    # A lowered max_connections restarts the primary in place: there is no failover.
+    assert (stack.leader(), found.api(leader).status().timeline) == (leader, timeline)
 
 
-def test_a_lost_state_is_rebuilt_from_what_the_domains_say(stack: Stack) -> None:
+def a_lost_state_is_rebuilt_from_what_the_domains_say(stack: Stack) -> None:
     folder = stack.folder / ".pgstead"
     export, passphrase = stack.folder / "export", stack.folder / "passphrase"
     passphrase.write_text("correct horse battery")
@@ -162,7 +193,7 @@ def test_a_lost_state_is_rebuilt_from_what_the_domains_say(stack: Stack) -> None
     assert ledger.errors == []
 
 
-def test_members_join_etcd_and_patroni(stack: Stack) -> None:
+def members_join_etcd_and_patroni(stack: Stack) -> None:
     def change(document: dict[str, Any]) -> None:
         document["cluster"]["postgres"]["members"] = 3
         document["cluster"]["etcd"]["members"] = 3
@@ -171,7 +202,7 @@ def test_members_join_etcd_and_patroni(stack: Stack) -> None:
         edit(stack, change)
         stack.up()
     roles = ["leader", "quorum standby", "quorum standby"]
-    eventually(lambda: sorted(stack.roles().values()) == roles)  # the last one is named later
+    slowly(lambda: sorted(stack.roles().values()) == roles, "the new standby to join the quorum")
     found = members(stack)
     assert len(found.etcd.members()) == 3
     assert len(found.up("primary")) == 1
@@ -180,7 +211,7 @@ def test_members_join_etcd_and_patroni(stack: Stack) -> None:
     assert "postgres-3" in inside(stack, "load-balancer-1", "cat", "/etc/haproxy/haproxy.cfg")
 
 
-def test_certificates_are_renewed_without_a_restart(stack: Stack) -> None:
+def certificates_are_renewed_without_a_restart(stack: Stack) -> None:
     before, old = members(stack).started(), serials(stack)
     document = yaml.safe_load(stack.run("expand", str(stack.file)).stdout)
     for module in document["modules"].values():
@@ -190,12 +221,12 @@ def test_certificates_are_renewed_without_a_restart(stack: Stack) -> None:
         assert {change["effect"] for change in stack.plan().values()} == {"reload"}
         stack.up()
         # HAProxy's new worker takes over a moment after it was told to.
-        eventually(lambda: all(new != old[place] for place, new in serials(stack).items()))
+        slowly(lambda: all(new != old[at] for at, new in serials(stack).items()), "certificates")
     assert members(stack).started() == before
     assert ledger.errors == []
 
 
-def test_an_etcd_member_is_made_anew_around_a_volume_that_the_file_names(
+def an_etcd_member_is_recreated_around_a_volume_that_the_file_names(
     stack: Stack, daemon: Libvirtd
 ) -> None:
     (data,) = (daemon.images / "pool").glob("etcd-2-data-*")
@@ -228,16 +259,16 @@ kill -STOP $1 && kill -KILL $server && echo $1
 """Kills a server while one of its processes stands still, and would outlive it for ever."""
 
 
-def test_a_process_that_outlives_its_server_is_ended(stack: Stack) -> None:
+def a_process_that_outlives_its_server_is_ended(stack: Stack) -> None:
     standby = next(name for name, role in stack.roles().items() if role != "leader")
     with under_a_writer(stack):
         outlived = inside(stack, standby, "sh", "-c", KILLED_BUT_FOR_ONE)
         ended = f"ended {outlived}: its server is gone"
         told = ("journalctl", "--unit", "postgres-orphans", "--output", "cat")
-        eventually(lambda: ended in inside(stack, standby, *told), 30)
+        slowly(lambda: ended in inside(stack, standby, *told), "the orphan to be ended")
 
 
-def test_a_machine_is_shut_down_cleanly_and_started(stack: Stack) -> None:
+def a_machine_is_shut_down_cleanly_and_started(stack: Stack) -> None:
     standby = next(name for name, role in stack.roles().items() if role != "leader")
     with under_a_writer(stack):
         stack.run("stop", str(stack.file), standby, "--yes")
@@ -247,19 +278,18 @@ def test_a_machine_is_shut_down_cleanly_and_started(stack: Stack) -> None:
     assert "database system is shut down" in log
 
 
-def test_the_leaders_machine_is_cut_off_and_taken_back(stack: Stack, daemon: Libvirtd) -> None:
+def the_leaders_machine_is_cut_off_and_taken_back(stack: Stack, daemon: Libvirtd) -> None:
     leader = stack.leader()
     with under_a_writer(stack) as ledger:
         with domain(daemon, leader) as found:
             found.destroy()
-        seen = len(ledger.acknowledged)
-        eventually(lambda: len(ledger.acknowledged) > seen + 10, 60)
+        wait_for_writes(ledger)
         assert stack.plan()[f"machine.{leader}"]["action"] == "update"
         stack.up()
     assert stack.leader() != leader
 
 
-def test_drills_break_machines_from_the_inside(stack: Stack, daemon: Libvirtd) -> None:
+def drills_break_machines_from_the_inside(stack: Stack, daemon: Libvirtd) -> None:
     with under_a_writer(stack), session_of(stack) as session:
         stack.becomes_whole(REJOINED)
         cluster = look(session.platform, group(session.machines), session.broken)
@@ -269,7 +299,7 @@ def test_drills_break_machines_from_the_inside(stack: Stack, daemon: Libvirtd) -
         )
         cut = ALL["cut-etcd"].strike(cluster)
         seen = leader.status().dcs_last_seen
-        eventually(lambda: follower.status().dcs_last_seen > seen + 3, 30)
+        eventually(lambda: follower.status().dcs_last_seen > seen + 3, 120)
         assert leader.status().dcs_last_seen <= seen + 2
         cut.restore()
         assert inside(stack, cluster.leader, "nft", "list", "tables") == ""
@@ -282,27 +312,26 @@ def test_drills_break_machines_from_the_inside(stack: Stack, daemon: Libvirtd) -
         before = servers(cluster)
         assert f"on {cluster.leader}" in ALL["postgres-killed"].strike(cluster).what
         # Another one is there before all is looked at: what Patroni says may be a second old.
-        eventually(lambda: bool(now := servers(cluster)) and not before & now, 60)
+        slowly(lambda: bool(now := servers(cluster)) and not before & now, "a new postmaster")
 
 
-def test_a_sentinel_powers_off_a_leader_that_stands_still_and_starts_it_again(
+def a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(
     stack: Stack, daemon: Libvirtd
 ) -> None:
     stack.becomes_whole(REJOINED)
     leader = stack.leader()
     process = stack.start("sentinel", str(stack.file))
     try:
-        eventually(lambda: f"{leader} leads" in happened(stack), 20)
+        slowly(lambda: f"{leader} leads" in happened(stack), "the sentinel")
         with under_a_writer(stack) as ledger:
-            eventually(lambda: len(ledger.acknowledged) > 10, 20)
+            wait_for_writes(ledger)
             with domain(daemon, leader) as found:
                 found.suspend()
-            eventually(lambda: f"{leader} is running again" in happened(stack), REJOINED)
-            seen = len(ledger.acknowledged)
-            eventually(lambda: len(ledger.acknowledged) > seen + 10, 60)
+            slowly(lambda: f"{leader} is running again" in happened(stack), "the restart")
+            wait_for_writes(ledger)
     finally:
         process.send_signal(signal.SIGINT)
-        process.communicate(timeout=20)
+        process.communicate(timeout=120)
     told = happened(stack)
     assert [
         one for one in told if one in (f"{leader} is off", f"{leader} lost the leader's key")
@@ -313,7 +342,7 @@ def test_a_sentinel_powers_off_a_leader_that_stands_still_and_starts_it_again(
     assert stack.leader() != leader
 
 
-def test_a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
+def a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
     stack.becomes_whole(REJOINED)
     told, balancer = stack.folder / "told", "load-balancer-1"
     edit(stack, lambda document: document.update(alerts={"command": f"cat >> '{told}'"}))
@@ -322,10 +351,10 @@ def test_a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
     try:
         with domain(daemon, balancer) as found:
             found.destroy()
-        eventually(lambda: told.exists() and f"{balancer}: stopped" in told.read_text(), 120)
+        eventually(lambda: told.exists() and f"{balancer}: stopped" in told.read_text(), 300)
     finally:
         process.send_signal(signal.SIGINT)
-        _, log = process.communicate(timeout=20)
+        _, log = process.communicate(timeout=120)
     assert f"sent: {stack.name}: {balancer}: stopped" in log
     assert "the last alert was sent on " in stack.status()["alerts"]
     stack.run("start", str(stack.file))

@@ -1,6 +1,6 @@
 """A cluster on three hosts that exist already, from the first `up` to `destroy`.
 
-The tests go on from each other: packages are installed once.
+It is one scenario, so that packages are installed once.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.timeout(1200),  # the system may have to be made first
+    pytest.mark.timeout(3000),  # the system may have to be made first
 ]
 
-SPARE = "db4"
+REPLACED, SPARE = "db3", "db4"
 DATABASES = {
     "archive": {"locale": "sv_SE.UTF-8", "extensions": ["hypopg"]},
     "jobs": {"locale": "da_DK.UTF-8", "extensions": ["pg_cron", "pg_stat_statements"]},
@@ -47,15 +47,13 @@ def lab() -> Iterator[Lab]:
 @pytest.fixture(scope="module")
 def before(lab: Lab) -> dict[str, dict[str, str]]:
     """What was on the hosts before pgstead came."""
-    return {name: host.snapshot() for name, host in lab.hosts.items()}
+    return {name: host.snapshot() for name, host in lab.hosts.items() if name != REPLACED}
 
 
 @pytest.fixture(scope="module")
 def stack(lab: Lab, before: dict[str, dict[str, str]], folder: Path) -> Iterator[Stack]:
     assert before
-    with stack_in(
-        folder, "t-hosts", environment={"XDG_RUNTIME_DIR": str(lab.folder)}, deadline=900
-    ) as made:
+    with stack_in(folder, "t-hosts", deadline=1200) as made:
         made.write(cluster(), platform=platform(lab, "db1", "db2", "db3"))
         yield made
 
@@ -73,18 +71,35 @@ def logins(lab: Lab, host: str) -> int:
     return said.stdout.count("Accepted publickey")
 
 
-def test_a_port_that_is_in_use_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+def test_a_cluster_on_three_hosts_from_up_to_destroy(
+    lab: Lab, stack: Stack, before: dict[str, dict[str, str]]
+) -> None:
+    a_port_that_is_in_use_is_named_before_anything_changes(lab, stack)
+    a_closed_firewall_is_named_before_anything_changes(lab, stack)
+    a_missing_package_is_named_before_anything_changes(lab, stack)
+    three_hosts_become_a_cluster(lab, stack)
+    needrestart_leaves_the_servers_alone(lab)
+    a_running_cluster_gets_extensions_and_a_locale(lab, stack)
+    drift_is_repaired(lab, stack)
+    a_host_that_is_down_is_left_out_and_comes_back(lab, stack)
+    a_host_that_was_reinstalled_gets_its_members_back(lab, stack)
+    a_host_is_replaced_by_another(lab, stack)
+    scheduled_jobs_have_run_meanwhile(stack)
+    nothing_is_left_but_packages(lab, stack, before)
+
+
+def a_port_that_is_in_use_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
     host.run("systemd-run", "--unit=other", "python3", "-m", "http.server", "5432")
     look = ("ss", "--listening", "--tcp", "--no-header", "sport = 5432")
-    wait(lambda: bool(host.run(*look).stdout), deadline=30, what="its port")
+    wait(lambda: bool(host.run(*look).stdout), deadline=60, what="its port")
     said = stack.run("up", str(stack.file), "--yes", code=1).stderr
     assert "port 5432 of host db2 is used by python3" in said
     assert not host.run("sh", "-c", "ls /var/lib/pgstead 2>/dev/null || true").stdout
     host.run("systemctl", "stop", "other")
 
 
-def test_a_closed_firewall_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+def a_closed_firewall_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db3"]
     ways = host.run("ip", "route", "add", "blackhole", lab.hosts["db1"].address)
     assert ways.returncode == 0
@@ -93,7 +108,7 @@ def test_a_closed_firewall_is_named_before_anything_changes(lab: Lab, stack: Sta
     host.run("ip", "route", "delete", "blackhole", lab.hosts["db1"].address)
 
 
-def test_a_missing_package_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
+def a_missing_package_is_named_before_anything_changes(lab: Lab, stack: Stack) -> None:
     three = platform(lab, "db1", "db2", "db3")
     stack.write(cluster(app={"extensions": ["hypopg", "vector"]}), platform=three)
     said = stack.run("up", str(stack.file), "--yes", code=1).stderr
@@ -102,13 +117,13 @@ def test_a_missing_package_is_named_before_anything_changes(lab: Lab, stack: Sta
     lab.hosts["db1"].run("test", "-e", "/var/lib/pgstead", code=1)
 
 
-def test_three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
+def three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
     stack.write(cluster(archive=DATABASES["archive"]), platform=platform(lab, "db1", "db2", "db3"))
     known = {name: logins(lab, name) for name in ("db1", "db2", "db3")}
     stack.up()
     assert min(known.values()) > 0
     assert max(logins(lab, name) - known[name] for name in known) <= 1
-    stack.becomes_whole()
+    stack.becomes_whole(180)
     assert stack.plan() == {}
     places = {m["machine"]: m["address"].partition(":")[0] for m in stack.status()["members"]}
     for number, name in enumerate(("db1", "db2", "db3"), 1):
@@ -123,7 +138,12 @@ def test_three_hosts_become_a_cluster(lab: Lab, stack: Stack) -> None:
         assert client.execute("select count(*) from hypopg()").fetchone() == (0,)
 
 
-def test_a_running_cluster_gets_extensions_and_a_locale(lab: Lab, stack: Stack) -> None:
+def needrestart_leaves_the_servers_alone(lab: Lab) -> None:
+    rule = lab.hosts["db1"].run("cat", "/etc/needrestart/conf.d/pgstead.conf").stdout
+    assert "qr(^pgstead_)" in rule
+
+
+def a_running_cluster_gets_extensions_and_a_locale(lab: Lab, stack: Stack) -> None:
     three = platform(lab, "db1", "db2", "db3")
     stack.write(cluster(app={"extensions": ["pg_tgrm"]}), platform=three)
     said = stack.run("plan", str(stack.file), code=1).stderr
@@ -138,7 +158,7 @@ def test_a_running_cluster_gets_extensions_and_a_locale(lab: Lab, stack: Stack) 
         client.execute("select cron.schedule('* * * * *', 'select 1')")
 
 
-def test_what_somebody_changed_is_put_back(lab: Lab, stack: Stack) -> None:
+def drift_is_repaired(lab: Lab, stack: Stack) -> None:
     stack_folder = f"/var/lib/pgstead/{stack.name}"
     host = lab.hosts["db2"]
     host.run("sh", "-c", f"echo '# mine' >> {stack_folder}/load-balancer-2/etc/haproxy/haproxy.cfg")
@@ -150,10 +170,10 @@ def test_what_somebody_changed_is_put_back(lab: Lab, stack: Stack) -> None:
     said = stack.run("up", str(stack.file), "--yes").stderr
     assert "check that HAProxy of load-balancer-3 runs with its new files" in said
     assert stack.plan() == {}
-    stack.becomes_whole()
+    stack.becomes_whole(180)
 
 
-def test_a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> None:
+def a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db1"]
     with writing(stack.dsn("--with-password")) as ledger:
         host.power_off()
@@ -162,42 +182,41 @@ def test_a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) 
         stack.run("status", str(stack.file), code=None)
         host.power_on()
         host.wait_until_up()
-        stack.becomes_whole(180)
+        stack.becomes_whole(300)
         assert len(ledger.acknowledged) > seen
 
 
-def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:
+def a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:
     with writing(stack.dsn("--with-password")):
         lab.hosts["db2"].reinstall()
         missing = {f"machine.{kind}-2" for kind in ("etcd", "postgres", "load-balancer")}
         assert missing <= set(stack.plan())
         stack.up()
-        stack.becomes_whole(180)
+        stack.becomes_whole(300)
     assert stack.plan() == {}
 
 
-def test_a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
-    lab.hosts["db3"].power_off()
+def a_host_is_replaced_by_another(lab: Lab, stack: Stack) -> None:
+    lab.hosts[REPLACED].power_off()
     stack.write(cluster(**DATABASES), platform=platform(lab, "db1", "db2", SPARE))
     with writing(stack.dsn("--with-password")):
         stack.up()
-        stack.becomes_whole(180)
+        stack.becomes_whole(300)
     assert stack.plan() == {}
     there = {m["machine"]: m["address"].partition(":")[0] for m in stack.status()["members"]}
     assert there["postgres-3"] == lab.hosts[SPARE].address
 
 
-def test_scheduled_jobs_have_run_meanwhile(stack: Stack) -> None:
+def scheduled_jobs_have_run_meanwhile(stack: Stack) -> None:
     ran = "select from cron.job_run_details where status = 'succeeded'"
     with psycopg.connect(stack.dsn("--admin", "--database", "jobs"), autocommit=True) as client:
-        wait(lambda: client.execute(ran).rowcount > 0, deadline=90, what="a job")
+        wait(lambda: client.execute(ran).rowcount > 0, deadline=180, what="a job")
 
 
-def test_nothing_is_left_but_packages(
-    lab: Lab, stack: Stack, before: dict[str, dict[str, str]]
-) -> None:
+def nothing_is_left_but_packages(lab: Lab, stack: Stack, before: dict[str, dict[str, str]]) -> None:
     stack.destroy()
     stack.file.unlink()
-    for name in ("db1", "db2", SPARE):
+    for name, first in before.items():
+        lab.hosts[name].run("test", "-e", "/etc/needrestart", code=1)
         after = lab.hosts[name].snapshot()
-        assert {key: one for key, one in after.items() if before[name].get(key) != one} == {}
+        assert {key: one for key, one in after.items() if first.get(key) != one} == {}

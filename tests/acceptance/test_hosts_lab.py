@@ -18,6 +18,7 @@ from support.hosts.systems import PASSWORD, Options
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,  # they test no part of pgstead
     pytest.mark.timeout(900),  # the systems may have to be made first
 ]
 
@@ -68,7 +69,7 @@ def test_a_host_reboots(lab: Lab) -> None:
     boot = host.ssh("cat", "/proc/sys/kernel/random/boot_id").stdout
     host.ssh("sudo", "touch", "/srv/kept")
     host.ssh("sudo", "reboot", code=None)
-    wait(lambda: host.boot_id not in boot, deadline=60, what="another boot")
+    wait(lambda: host.boot_id not in boot, deadline=180, what="another boot")
     host.wait_until_up()
     host.ssh("ls", "/srv/kept")
 
@@ -121,4 +122,4 @@ def test_nothing_is_left_of_hosts_whose_test_was_killed(lab: Lab, open_folder: P
         folder = Path(process.stdout.readline().strip())
         assert folder.parent == open_folder
         process.kill()
-    wait(lambda: not folder.exists(), deadline=30, what="the hosts to be gone")
+    wait(lambda: not folder.exists(), deadline=120, what="the hosts to be gone")

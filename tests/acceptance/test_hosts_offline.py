@@ -23,18 +23,18 @@ ONE = {
 }
 
 
-@pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with hosts({"db1": "trixie"}) as made, made.inside():
+@pytest.fixture(params=["bookworm", pytest.param("trixie", marks=pytest.mark.exhaustive)])
+def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+    with hosts({"db1": request.param}) as made, made.inside():
         yield made
 
 
-def test_packages_are_pushed_from_here(lab: Lab, folder: Path) -> None:
-    """Only this side knows the proxy, and Debian's release there is another one than here."""
+def test_packages_are_pushed_from_here(lab: Lab, own_folder: Path) -> None:
+    """Only this side knows the proxy. At least one of the releases is not this machine's."""
     (host,) = lab.hosts.values()
     host.ssh("sudo", "apt-get", "-oAPT::Update::Error-Mode=any", "update", code=100)
     own = {"http_proxy": PROXY, "https_proxy": PROXY, "XDG_RUNTIME_DIR": str(lab.folder)}
-    stack = Stack(folder, "offline", environment=own, deadline=1200.0)
+    stack = Stack(own_folder, "offline", environment=own, deadline=1200.0)
     platform = {"kind": "hosts", "user": "admin", "hosts": {"db1": host.address}}
     stack.write(ONE, platform={**platform, "packages": "push"})
     stack.up()

@@ -29,7 +29,6 @@ pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(cell.why_not() is not None, reason=str(cell.why_not())),
     pytest.mark.skipif(shutil.which("etcd") is None, reason="not installed: etcd"),
-    pytest.mark.timeout(60),
 ]
 
 
@@ -100,7 +99,7 @@ def test_etcd_serves_on_a_machine_that_got_all_by_its_way_in(place: Cell) -> Non
         health = ["etcdctl", f"--endpoints=https://{machine.address}:2379", *tls]
         words = ["env", "ETCDCTL_API=3", *health, "endpoint", "health"]
         # It listens before it leads.
-        wait(lambda: _is_healthy(place, words), deadline=20, what="etcd to be healthy")
+        wait(lambda: _is_healthy(place, words), deadline=60, what="etcd to be healthy")
 
 
 def _is_healthy(place: Cell, words: list[str]) -> bool:

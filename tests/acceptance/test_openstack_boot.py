@@ -38,7 +38,7 @@ pytestmark = [
     pytest.mark.real,
     pytest.mark.xdist_group("openstack"),
     pytest.mark.skipif(containers.why_not() is not None, reason=str(containers.why_not())),
-    pytest.mark.timeout(900),  # the image may have to be built first
+    pytest.mark.timeout(1800),  # the image may have to be built first
 ]
 
 MEMBER = "etcd-1-dev"

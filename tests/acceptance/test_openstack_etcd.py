@@ -12,7 +12,7 @@ from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.timeout(180),
+    pytest.mark.timeout(600),
 ]
 
 MEMBERS = ("etcd-1", "etcd-2")
@@ -48,7 +48,13 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
-def test_root_is_reached_by_its_certificate_and_nobody_else_is_root(stack: Stack) -> None:
+def test_members_backup_and_restore_work_with_roots_certificate(stack: Stack) -> None:
+    root_is_reached_by_its_certificate_and_nobody_else_is_root(stack)
+    members_come_and_go_although_root_has_no_password(stack)
+    a_deleted_key_comes_back_although_root_has_no_password(stack)
+
+
+def root_is_reached_by_its_certificate_and_nobody_else_is_root(stack: Stack) -> None:
     users = etcdctl(stack, "user", "list")
     assert users.stdout.split() == ["pgstead-operator", "root"], users.stderr
     assert etcdctl(stack, "put", "/a", "b").returncode == 0
@@ -58,7 +64,7 @@ def test_root_is_reached_by_its_certificate_and_nobody_else_is_root(stack: Stack
     assert stack.plan() == {}
 
 
-def test_members_come_and_go_although_root_has_no_password(stack: Stack) -> None:
+def members_come_and_go_although_root_has_no_password(stack: Stack) -> None:
     stack.write(**modules(*MEMBERS, "etcd-3"))
     stack.up()
     members = etcdctl(stack, "member", "list").stdout
@@ -72,7 +78,7 @@ def test_members_come_and_go_although_root_has_no_password(stack: Stack) -> None
     assert stack.plan() == {}
 
 
-def test_a_deleted_key_comes_back_although_root_has_no_password(stack: Stack) -> None:
+def a_deleted_key_comes_back_although_root_has_no_password(stack: Stack) -> None:
     before = {name: mains(stack, f"{name}-dev", "etcd") for name in MEMBERS}
     stack.write(**modules(*MEMBERS), backup={})
     stack.up()

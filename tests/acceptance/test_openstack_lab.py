@@ -15,7 +15,12 @@ from support.openstack.stack import InProject
 
 openstack = pytest.importorskip("openstack")
 keystoneauth1 = pytest.importorskip("keystoneauth1.exceptions")
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("openstack")]
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,  # they test no part of pgstead
+    pytest.mark.xdist_group("openstack"),
+    pytest.mark.timeout(900),  # the cloud may have to be installed first
+]
 
 QUICK = {"interval": 0.2, "wait": 60}
 USER_DATA = b"#cloud-config\nhostname: one\n"

@@ -24,7 +24,11 @@ from support.openstack.stack import CloudProject, CloudStack, cloud_in, finish, 
 from support.openstack.stack import digest as hashed
 
 pytest.importorskip("openstack")
-pytestmark = [pytest.mark.real, pytest.mark.xdist_group("openstack")]
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.xdist_group("openstack"),
+    pytest.mark.timeout(900),  # the cloud may have to be installed first
+]
 
 SERVICES = ("neutron", "cinder", "nova")
 LARGE, HUGE = "large", "huge"
@@ -177,7 +181,16 @@ def test_power_is_told_boot_by_boot(cloud: CloudProject) -> None:
     stack.destroy()
 
 
-@pytest.mark.parametrize("state", ["PAUSED", "SUSPENDED", "VERIFY_RESIZE"])
+@pytest.mark.parametrize(
+    "state",
+    [
+        "PAUSED",
+        *(
+            pytest.param(one, marks=pytest.mark.exhaustive)
+            for one in ("SUSPENDED", "VERIFY_RESIZE")
+        ),
+    ],
+)
 def test_a_server_that_nova_refuses_to_stop_can_be_fenced(cloud: CloudProject, state: str) -> None:
     stack, wanted = cloud.stack(), plain(data_disk=None)
     stack.up(wanted)
@@ -198,6 +211,7 @@ def test_a_server_that_nova_refuses_to_stop_can_be_fenced(cloud: CloudProject, s
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_every_answer_is_lost_once_and_nothing_is_made_twice(cloud: CloudProject) -> None:
     stack, wanted = cloud.stack(boot_from_volume=True), plain()
     paths = ("security-groups", "security-group-rules", "volumes", "ports", "os-server-groups")

@@ -23,8 +23,8 @@ pytest.importorskip("openstack")
 pytestmark = [
     pytest.mark.real,
     pytest.mark.xdist_group("openstack"),
-    pytest.mark.timeout(600),
-]  # the lab starts in it
+    pytest.mark.timeout(900),  # the cloud may have to be installed first
+]
 
 PLATFORM = {
     "kind": "openstack",

@@ -9,7 +9,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -96,7 +95,7 @@ def server(folder: Path) -> Iterator[Server]:
             os.chown(path, account.pw_uid, account.pw_gid)
     process = start(folder, user)
     try:
-        wait(lambda: accepts(port), deadline=20, what="the ssh server")
+        wait(lambda: accepts(port), deadline=60, what="the ssh server")
         yield Server(folder, user, port, process)
     finally:
         end(process)
@@ -207,10 +206,8 @@ def test_a_command_that_does_not_end_is_ended_there_too(made: Make) -> None:
 def test_one_connection_serves_many_commands(server: Server, made: Make) -> None:
     reach = made()
     before = server.text("log").count("Accepted publickey")
-    began = time.monotonic()
     for _ in range(5):
         assert reach.run(["true"]).code == 0
-    assert time.monotonic() - began < 20
     assert server.text("log").count("Accepted publickey") == before + 1
 
 

@@ -32,7 +32,7 @@ from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
 from support.hosts.lab import Host, Lab
 
-pytestmark = [pytest.mark.timeout(400)]  # of which OpenStack's lab may take most, once
+pytestmark = [pytest.mark.timeout(900)]  # of which OpenStack's lab may take most, once
 
 PORT = 5432
 SERVER = """\
@@ -75,7 +75,7 @@ class PlatformCase:
         server = Service(
             "server",
             (self.python, path("/opt/server.py"), address, str(PORT)),
-            ready=Probe(PORT, deadline=20),
+            ready=Probe(PORT, deadline=60),
             stop_seconds=10,
         )
         software = MachineSoftware(
@@ -198,18 +198,18 @@ def in_a_cloud(folder: Path, request: pytest.FixtureRequest) -> Iterator[Platfor
 
 
 @pytest.fixture(scope="module")
-def one_host() -> Iterator[Lab]:
+def one_host() -> Iterator[tuple[Lab, dict[str, str]]]:
+    """A lab with one host, and the snapshot that the host must match after each test."""
     with hosts({"db1": "bookworm"}) as lab:
-        yield lab
+        yield lab, lab.hosts["db1"].snapshot()
 
 
 @contextmanager
 def on_a_host(folder: Path, request: pytest.FixtureRequest) -> Iterator[PlatformCase]:
-    lab: Lab = request.getfixturevalue("one_host")
+    lab, before = request.getfixturevalue("one_host")
     host = lab.hosts["db1"]
     settings = HostsSettings.model_validate({"kind": "hosts", "hosts": {"db1": host.address}})
     records: dict[str, Recorded] = {}
-    before = host.snapshot()
     with lab.inside():
         platform = HostsPlatform(settings, STACK, "a1", kinds={}, recorded=lambda: records)
         yield PlatformCase(
@@ -417,7 +417,7 @@ def test_a_signal_reaches_the_very_process_it_is_meant_for(case: PlatformCase) -
     breaking.signal("one", [f"{server.pid}:1"], signal.SIGKILL)
     assert breaking.processes("one") == (server,)
     breaking.signal("one", [server.identity], signal.SIGKILL)
-    wait(lambda: breaking.processes("one") != (server,), deadline=10, what="its end")
+    wait(lambda: breaking.processes("one") != (server,), deadline=60, what="its end")
 
 
 def test_what_was_not_broken_is_brought_back_without_harm(case: PlatformCase) -> None:

@@ -20,7 +20,6 @@ from support.machines import machine
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
-    pytest.mark.timeout(120),
 ]
 
 

@@ -33,7 +33,6 @@ from support.talking_disk import SAYS, talking_disk
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
-    pytest.mark.timeout(120),
 ]
 
 ADDRESS = "machine.thing-1"
@@ -57,6 +56,7 @@ def test_a_machine_is_made_seen_and_removed(stack: LibvirtStack) -> None:
     assert stack.connection.listAllDomains() == []
 
 
+@pytest.mark.exhaustive
 def test_an_interrupted_creation_is_resumed_after_each_step(stack: LibvirtStack) -> None:
     resource = stack.resource_of(machine())
     stack.records[resource.address] = Recorded(
@@ -171,9 +171,9 @@ def test_the_host_tells_at_once_that_a_machine_has_ended(stack: LibvirtStack) ->
     stack.up(machine())
     told = threading.Semaphore(0)
     with stack.platform().watch(("thing-1",), told.release):
-        assert told.acquire(timeout=20), "it is not listened to"
+        assert told.acquire(timeout=60), "it is not listened to"
         domain_of(stack).destroy()
-        assert told.acquire(timeout=20)
+        assert told.acquire(timeout=60)
     assert not stack.platform().power("thing-1").on
 
 

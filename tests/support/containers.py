@@ -62,6 +62,6 @@ def platform(daemon: Libvirtd, image: str) -> dict[str, Any]:
         "network": "things",
         "networks": {"things": {"subnet": NETWORK, "mode": "isolated"}},
         "pools": {"default": {"path": str(daemon.images / "pool")}},
-        "boot_deadline": 90,
-        "cloud_init_deadline": 120,
+        "boot_deadline": 240,
+        "cloud_init_deadline": 300,
     }

@@ -49,7 +49,7 @@ FEATURES = {
         "failover|switchover|fenc(?:e|ing)|sentinel|timings",
         "test_(?:power|proxy|lifecycle)$",
     ),
-    "hosts": Feature("the platform of hosts with SSH", "hosts|ssh", "unit/reach/|upgrade_packages"),
+    "hosts": Feature("the platform of hosts with SSH", "hosts|ssh", "unit/reach/"),
     "images": Feature("machine images and container images", "image|first_boot"),
     "libvirt": Feature(
         "the platform libvirt, with virtual machines and containers",

@@ -54,8 +54,8 @@ class LibvirtStack:
             "network": "things",
             "networks": {"things": {"subnet": "10.99.0.0/24", "mode": "isolated"}},
             "pools": {"default": {"path": str(self.daemon.images / "pool")}},
-            "boot_deadline": 20,
-            "cloud_init_deadline": 30,
+            "boot_deadline": 90,
+            "cloud_init_deadline": 120,
             **self.settings,
         }
         return LibvirtPlatform(

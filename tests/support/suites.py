@@ -18,6 +18,8 @@ QUICK = "not real or quick"
 LONGEST_FIRST = (
     "openstack",
     "acceptance.test_hosts",
+    "acceptance.test_hosts_operations",
+    "acceptance.test_containers",
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""
 

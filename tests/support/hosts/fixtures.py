@@ -12,16 +12,9 @@ from support.hosts.lab import NO_OPTIONS, THREE, Lab, running, why_not
 from support.hosts.systems import Options, fresh_system
 
 
-@pytest.fixture(scope="module")
-def three_hosts() -> Iterator[Lab]:
-    """New Debian servers db1, db2 and db3, shared by the tests of one file."""
-    with hosts() as lab:
-        yield lab
-
-
 @contextmanager
 def hosts(systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS) -> Iterator[Lab]:
-    """Other ones: each name with the release of Debian that it has."""
+    """New servers; `systems` gives each name its release of Debian."""
     if reason := why_not():
         pytest.skip(reason)
     try:

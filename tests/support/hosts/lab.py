@@ -41,7 +41,7 @@ FIRST = 11
 PROXY = f"http://{GATEWAY}:{PORT}"
 """For programs on the hosts and beside them."""
 
-BOOT_SECONDS = 60.0
+BOOT_SECONDS = 180.0
 COMMAND_SECONDS = 300.0
 
 NO_OPTIONS = Options()

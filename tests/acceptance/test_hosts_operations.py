@@ -1,0 +1,267 @@
+"""A running cluster on three hosts: fencing, maintenance, the virtual IP and package upgrades.
+
+The tests share the cluster, since installing its packages costs more than any of them. Each one
+starts from a healthy cluster, whichever member leads.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pgstead.waiting import wait
+from support.hosts.__main__ import provide_command
+from support.hosts.fixtures import hosts
+from support.hosts.lab import PROXY, Host, Lab
+from support.ledger import Ledger, writing
+from support.stack import Stack, stack_in
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.timeout(2400),  # the first test installs the hosts
+]
+
+TTL = 55
+"""Seconds that a lease lasts: long enough for the sentinel to act first on a slow machine."""
+
+VIRTUAL = "10.99.0.100"
+
+OLDER = "/etc/apt/preferences.d/older"
+SOURCE = "/etc/apt/sources.list.d/silent.list"
+DIRECT = "/etc/apt/apt.conf.d/90silent"
+
+SILENT = """
+import signal, socket, sys
+server = socket.create_server((sys.argv[1], 8099))
+signal.pause()
+"""
+"""A server that accepts connections and never answers."""
+
+# Debian's point release is older than its security archive.
+PREFERENCE = """\
+Package: postgresql-15 postgresql-client-15 libpq5 haproxy
+Pin: release l=Debian
+Pin-Priority: 1001
+"""
+
+Events = Callable[[], list[str]]
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with hosts(dict.fromkeys(("db1", "db2", "db3"), "bookworm")) as made, made.inside():
+        for host in made.hosts.values():
+            host.run("tee", OLDER, given=PREFERENCE)
+        yield made
+
+
+@pytest.fixture(scope="module")
+def cluster(lab: Lab, folder: Path) -> Iterator[Stack]:
+    has_power = f"flock --nonblock {lab.folder}/{{host}}/power true && echo off || echo on"
+    platform = {
+        "kind": "hosts",
+        "user": "admin",
+        "hosts": {name: host.address for name, host in lab.hosts.items()},
+        "http_proxy": PROXY,
+        "power": {
+            "state": f"sh -c '{has_power}'",
+            "off": "hosts off {host}",
+            "on": "hosts on {host}",
+            "may_stop_everything": True,
+        },
+    }
+    wanted = {
+        "postgres": {"allowed_networks": ["10.99.0.0/24"]},
+        "load_balancer": {"virtual_ip": VIRTUAL},
+        "timings": {"ttl": TTL},
+    }
+    with stack_in(folder, "t-hosts-ops", environment=provide_command(lab), deadline=1200) as made:
+        made.write(wanted, platform=platform)
+        made.up()
+        yield made
+
+
+@pytest.fixture
+def stack(cluster: Stack) -> Stack:
+    cluster.becomes_whole(300)
+    return cluster
+
+
+@pytest.fixture
+def sentinel(stack: Stack) -> Iterator[Events]:
+    """A running sentinel; the function returns its events, without those of earlier ones."""
+
+    def all_events() -> list[str]:
+        said = stack.json("sentinel", str(stack.file), "--events", "-n", "1000")
+        return [one["text"] for one in said]
+
+    earlier = len(all_events())
+
+    def events() -> list[str]:
+        return all_events()[earlier:]
+
+    process = stack.start("sentinel", str(stack.file))
+    try:
+        leads = f"{stack.leader()} leads"
+        wait(lambda: leads in events(), deadline=120, what="the sentinel", interval=(1, 2))
+        yield events
+    finally:
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=120)
+
+
+def of_leader(lab: Lab, stack: Stack) -> tuple[str, Host]:
+    """The leader and its host: members are numbered as the hosts are."""
+    leader = stack.leader()
+    return leader, lab.hosts[f"db{leader[-1]}"]
+
+
+def wait_for_writes(ledger: Ledger) -> None:
+    seen = len(ledger.acknowledged)
+    wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=180, what="more rows")
+
+
+def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Events) -> None:
+    leader, host = of_leader(lab, stack)
+    boot = host.boot_id
+    with writing(stack.dsn()) as ledger:
+        wait_for_writes(ledger)
+        host.run("systemctl", "kill", "--signal=STOP", f"pgstead_{stack.name}_{leader}_patroni")
+        wait_for_writes(ledger)
+    assert f"{leader} lost the leader's key" in sentinel(), "the lease expired instead"
+    stack.becomes_whole(300)
+    assert stack.leader() != leader
+    assert host.boot_id == boot
+
+
+def test_a_host_that_does_not_answer_is_fenced_by_its_power(
+    lab: Lab, stack: Stack, sentinel: Events
+) -> None:
+    leader, host = of_leader(lab, stack)
+    boot = host.boot_id
+    with writing(stack.dsn()) as ledger:
+        wait_for_writes(ledger)
+        host.unplug()
+        wait_for_writes(ledger)
+    assert stack.leader() != leader
+    said = sentinel()
+    assert said.index(f"host {host.name} is off") < said.index(f"{leader} lost the leader's key")
+    stack.becomes_whole(300)
+    assert host.boot_id != boot
+    assert stack.leader() != leader
+
+
+def states(stack: Stack, machines: list[str]) -> list[Any]:
+    found = {one["machine"]: one["state"] for one in stack.status()["members"]}
+    return [found[name] for name in machines]
+
+
+def switchovers(host: Host) -> int:
+    """How often Patroni on that host has handed over its lead, by its own log."""
+    log = host.run("journalctl", "--no-pager", "--output=cat", "--unit=pgstead_*_patroni").stdout
+    return log.count("switchover: demoting myself")
+
+
+def test_maintenance_reboots_the_leaders_host_after_a_switchover(lab: Lab, stack: Stack) -> None:
+    leader, host = of_leader(lab, stack)
+    boot, before = host.boot_id, switchovers(host)
+    with writing(stack.dsn()) as ledger:
+        stack.run("maintenance", str(stack.file), host.name, "--reboot", "--yes")
+        wait_for_writes(ledger)
+    assert host.boot_id != boot
+    assert switchovers(host) == before + 1
+    assert stack.leader() != leader
+    assert stack.status(code=0)["whole"]
+
+
+def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stack) -> None:
+    leader, host = of_leader(lab, stack)
+    file, name, before = str(stack.file), host.name, switchovers(host)
+    mine = [f"{kind}-{name[-1]}" for kind in ("etcd", "postgres", "load-balancer")]
+    with writing(stack.dsn()) as ledger:
+        for _ in range(2):  # a repeated command changes nothing
+            stack.run("maintenance", file, name, "--yes")
+        assert switchovers(host) == before + 1
+        successor = stack.leader()
+        host.power_off()
+        wait_for_writes(ledger)
+        assert states(stack, mine) == ["in maintenance"] * 3
+        assert any(f"host {name} is in maintenance" in one for one in stack.status()["problems"])
+        other = next(one for one in lab.hosts if one != name)
+        assert f"{name} is in maintenance" in stack.run("maintenance", file, other, code=1).stderr
+        host.power_on()
+        host.wait_until_up()
+        assert "in maintenance" in stack.run("up", file, "--yes", code=1).stderr
+        assert "in maintenance" in stack.run("start", file, leader, code=1).stderr
+        assert states(stack, mine) == ["in maintenance"] * 3
+        stack.run("maintenance", file, name, "--end")
+        wait_for_writes(ledger)
+    assert stack.leader() == successor != leader
+    assert stack.status(code=0)["whole"]
+
+
+def holder(lab: Lab) -> str | None:
+    """The host that has the virtual IP; None unless it is exactly one."""
+    look = ("ip", "-oneline", "address", "show", "to", VIRTUAL)
+    found = [name for name, host in lab.hosts.items() if host.run(*look).stdout]
+    return found[0] if len(found) == 1 else None
+
+
+def test_writes_go_on_when_the_virtual_ip_moves(lab: Lab, stack: Stack) -> None:
+    assert f"@{VIRTUAL}:5000/" in stack.dsn()
+    assert stack.plan() == {}
+    with writing(stack.dsn("--with-password")) as ledger:
+        first = wait(lambda: holder(lab), deadline=60, what="one host to have the address")
+        unit = f"pgstead_{stack.name}_load-balancer-{first[-1]}_haproxy"
+        lab.hosts[first].run("systemctl", "stop", unit)
+        wait(lambda: holder(lab) not in (None, first), deadline=120, what="the address to move")
+        wait_for_writes(ledger)
+    stack.up()
+    assert holder(lab) != first
+
+
+def releases(lab: Lab) -> set[str]:
+    """The releases of PostgreSQL that run, as the files of their processes tell."""
+    ask = "for p in $(pgrep -x postgres); do /proc/$p/exe --version; done | sort -u"
+    return {
+        line
+        for host in lab.hosts.values()
+        for line in host.run("sh", "-c", ask).stdout.splitlines()
+    }
+
+
+def test_no_package_is_upgraded_while_a_source_does_not_answer(lab: Lab, stack: Stack) -> None:
+    host = lab.hosts["db2"]
+    direct = f'Acquire::http::Proxy::{host.address} "DIRECT";\n'
+    host.run("tee", DIRECT, given=direct)
+    host.run("tee", SOURCE, given=f"deb http://{host.address}:8099/debian bookworm main\n")
+    host.run("systemd-run", "--unit=silent", "python3", "-c", SILENT, host.address)
+    try:
+        said = stack.run("upgrade", str(stack.file), "--packages", "--yes", code=1).stderr
+    finally:
+        host.run("systemctl", "stop", "silent")
+        host.run("rm", SOURCE, DIRECT)
+    assert "nothing was changed" in said
+    assert f"{host.address}:8099" in said
+
+
+def test_the_leader_is_upgraded_last_and_a_held_package_stays(lab: Lab, stack: Stack) -> None:
+    before, leader = releases(lab), stack.leader()
+    for host in lab.hosts.values():
+        host.run("rm", OLDER)
+    lab.hosts["db1"].run("apt-mark", "hold", "haproxy")
+    told = stack.status(code=0)["versions"]
+    assert any("postgres-1, postgres-2, postgres-3: PostgreSQL" in one for one in told), told
+    done = stack.json("upgrade", str(stack.file), "--packages", "--yes")
+    assert done["machines"][-1] == leader
+    assert [one for one in done["left"] if "is held" in one], done
+    assert len(releases(lab)) == 1
+    assert releases(lab) != before
+    stack.becomes_whole(180)
+    assert stack.leader() != leader
+    again = stack.json("upgrade", str(stack.file), "--packages", "--yes")
+    assert again["machines"] == []
