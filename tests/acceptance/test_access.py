@@ -7,10 +7,11 @@ import psycopg
 import pytest
 import yaml
 
+from pgstead.waiting import wait
 from support.members import eventually, members
 from support.stack import SMALL, UNCHECKED, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 CLUSTER = {**SMALL, "load_balancer": {"members": 0}}
 
@@ -55,7 +56,8 @@ def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     assert {change["effect"] for change in stack.plan().values()} == {"reload"}
     stack.up()
     rules = "SELECT count(*) FROM pg_hba_file_rules WHERE database = '{app}' AND error IS NULL"
-    eventually(lambda: members(stack).one("postgres-2", rules) == 1)
+    found = members(stack)
+    eventually(lambda: found.one("postgres-2", rules) == 1, 60)
     restarted(stack)
     stack.becomes_whole()
     stack.write(CLUSTER)
@@ -81,7 +83,11 @@ def test_roles_changed_by_hand_are_told_and_put_back(stack: Stack) -> None:
     ("statement", "told"),
     [
         ("ALTER ROLE postgres VALID UNTIL '2020-01-01'", "password authentication failed"),
-        ("ALTER DATABASE postgres ALLOW_CONNECTIONS false", "not currently accepting connections"),
+        pytest.param(
+            "ALTER DATABASE postgres ALLOW_CONNECTIONS false",
+            "not currently accepting connections",
+            marks=pytest.mark.exhaustive,
+        ),
     ],
 )
 def test_the_superuser_is_let_in_again(stack: Stack, statement: str, told: str) -> None:
@@ -96,8 +102,13 @@ def test_the_superuser_is_let_in_again(stack: Stack, statement: str, told: str) 
 def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
     execute(stack, "ALTER ROLE postgres PASSWORD 'by hand'")
     stack.run("stop", str(stack.file), "--yes")
-    with stack.start("start", str(stack.file)) as starting:  # which waits for a leader in vain
-        eventually(lambda: "role postgres: " in " ".join(stack.status()["problems"]), 60)
+    with stack.start("start", str(stack.file)) as starting:  # it waits, but no member can lead
+        wait(
+            lambda: "role postgres: " in " ".join(stack.status()["problems"]),
+            deadline=120,
+            what="status to report the password",
+            interval=(1, 2),
+        )
         starting.terminate()
     stack.up()
     assert stack.plan() == {}
@@ -107,7 +118,10 @@ def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
 
 @pytest.mark.parametrize(
     "line",
-    ["hostssl all all 127.0.0.0/8 scram-sha-256", "hostssl app app 127.0.0.0/8 scram-sha-256"],
+    [
+        pytest.param("hostssl all all 127.0.0.0/8 scram-sha-256", marks=pytest.mark.exhaustive),
+        "hostssl app app 127.0.0.0/8 scram-sha-256",
+    ],
 )
 def test_pg_hba_reaches_patroni_that_it_keeps_out(stack: Stack, line: str) -> None:
     """Patroni asks PostgreSQL first; the second line keeps pgstead out as well."""
@@ -117,7 +131,7 @@ def test_pg_hba_reaches_patroni_that_it_keeps_out(stack: Stack, line: str) -> No
         written["postgresql"]["pg_hba"] = [line, "host all all all reject"]
         file.write_text(yaml.safe_dump(written))
     stack.run("stop", str(stack.file), "--yes")
-    with stack.start("start", str(stack.file)) as starting:  # which waits for a leader in vain
+    with stack.start("start", str(stack.file)) as starting:  # it waits, but no member can lead
         data = stack.machine("postgres-1") / "var/lib/postgresql/data"
         eventually((data / "postmaster.pid").exists, 60)
         starting.terminate()

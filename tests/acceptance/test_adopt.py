@@ -72,8 +72,17 @@ def stack(folder: Path) -> Iterator[Stack]:
                 adopt(made, "--export", str(export(made)), "--yes")
 
 
-@pytest.mark.timeout(180)
-def test_a_lost_state_is_rebuilt_while_the_cluster_serves(stack: Stack) -> None:
+@pytest.mark.certificates
+@pytest.mark.timeout(900)
+def test_a_lost_state_is_adopted_with_an_export_and_without(stack: Stack) -> None:
+    """Each step loses more. After the last, the export's secrets are no longer valid."""
+    a_lost_state_is_rebuilt_while_the_cluster_serves(stack)
+    an_export_is_taken_and_a_state_never_replaced(stack)
+    a_stack_file_that_holds_all_secrets_needs_no_export(stack)
+    without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(stack)
+
+
+def a_lost_state_is_rebuilt_while_the_cluster_serves(stack: Stack) -> None:
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     dsn = stack.dsn("--with-password")
     with writing(stack.dsn()) as ledger:
@@ -92,16 +101,14 @@ def test_a_lost_state_is_rebuilt_while_the_cluster_serves(stack: Stack) -> None:
     assert "adopt" in stack.run("history", str(stack.file)).stdout
 
 
-@pytest.mark.timeout(120)
-def test_an_export_is_taken_and_a_state_never_replaced(stack: Stack) -> None:
+def an_export_is_taken_and_a_state_never_replaced(stack: Stack) -> None:
     lose(stack)
     adopt(stack, "--export", str(export(stack)), "--yes")
     assert stack.plan() == {}
     assert "already has a state" in adopt(stack, "--export", str(export(stack)), code=1)
 
 
-@pytest.mark.timeout(120)
-def test_a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> None:
+def a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> None:
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     with writing(stack.dsn()) as ledger:
         lose(stack)
@@ -119,9 +126,7 @@ def test_a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> No
     assert {machine: mains(stack, machine, name) for machine, name in SERVERS.items()} == servers
 
 
-@pytest.mark.timeout(400)
-def test_without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(stack: Stack) -> None:
-    """The last one: its export opens nothing any more."""
+def without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(stack: Stack) -> None:
     stack.write(CLUSTER)
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     superuser = stack.dsn("--admin", "--with-password")

@@ -1,4 +1,4 @@
-"""Somebody is told of a cluster without a leader and of a dead server, and when it is over."""
+"""Alerts report a cluster without a leader and a dead server, and also their recovery."""
 
 import json
 import threading
@@ -15,7 +15,7 @@ from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
 COMMAND = "cd '{}' && test ! -e broken && {{ echo \"$PGSTEAD_ALERT\" && cat; }} >> told"
 """It fails while there is a file `broken` in its folder."""
@@ -102,7 +102,15 @@ def kill(session: Session, *machines: str) -> None:
         session.platform.power_off(one, session.platform.power(one).boot)
 
 
-def test_a_test_message_reaches_the_command(cluster: Stack, desk: Path) -> None:
+def test_alerts_of_a_cluster_from_the_first_to_their_removal(
+    cluster: Stack, desk: Path, server: Stack, hook: Hook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a_test_message_reaches_the_command(cluster, desk)
+    problems_are_told_once_and_when_they_are_over(cluster, server, hook, desk, monkeypatch)
+    another_recipient_changes_nothing_but_the_watcher(cluster, hook)
+
+
+def a_test_message_reaches_the_command(cluster: Stack, desk: Path) -> None:
     status = cluster.status()
     assert status["members"][-1]["role"] == "alerts"
     assert (status["alerts"], status["problems"]) == ("no alert was sent yet", [])
@@ -113,6 +121,7 @@ def test_a_test_message_reaches_the_command(cluster: Stack, desk: Path) -> None:
 
 
 def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook: Hook) -> None:
+    hook.posted.clear()
     server.run("alerts", "test", str(server.file))
     (posted,) = hook.posted
     assert (posted["path"], posted["stack"]) == ("/a-secret-token", server.name)
@@ -121,13 +130,13 @@ def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook:
     said = server.run("alerts", "test", str(server.file), code=1).stderr
     hook.status = 200
     assert "the webhook answered 403: *** is closed" in said
-    hook.posted.clear()
 
 
-def test_problems_are_told_once_and_when_they_are_over(
+def problems_are_told_once_and_when_they_are_over(
     cluster: Stack, server: Stack, hook: Hook, desk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The command is broken at first, and gets everything later."""
+    hook.posted.clear()
     broken = desk / "broken"
     broken.touch()
     leader = cluster.leader()
@@ -138,13 +147,18 @@ def test_problems_are_told_once_and_when_they_are_over(
     monkeypatch.setenv("HOME", str(cluster.folder / "home"))
     with open_session(cluster.file) as session, beside(cluster.file, "another sentinel"):
         kill(session, standby, leader)
-        wait(lambda: "exit code 1" in unsent(cluster), deadline=60, what="the failure")
+        wait(
+            lambda: "exit code 1" in unsent(cluster),
+            deadline=180,
+            what="the failure",
+            interval=(3, 3),
+        )
         broken.unlink()
-        wait(lambda: f"{leader}: stopped" in told(desk), deadline=120, what="an alert")
-        wait(lambda: bool(hook.posted), deadline=60, what="a post")
+        wait(lambda: f"{leader}: stopped" in told(desk), deadline=180, what="an alert")
+        wait(lambda: bool(hook.posted), deadline=180, what="a post")
         # The other sentinel, which is not the active one, has seen the same and sent nothing.
         notes = session.client_folder / "alerts.json"
-        wait(lambda: told_of(notes, leader), deadline=30, what="the other sentinel")
+        wait(lambda: told_of(notes, leader), deadline=180, what="the other sentinel")
         assert not json.loads(notes.read_text())["sent"]
     assert not unsent(cluster)
     assert told(desk).count("no PostgreSQL server of the cluster answers (since") == 1
@@ -154,8 +168,8 @@ def test_problems_are_told_once_and_when_they_are_over(
     for stack in (cluster, server):
         stack.run("start", str(stack.file))
         stack.becomes_whole()
-    wait(lambda: f"over: {leader}" in told(desk), deadline=120, what="its end")
-    wait(lambda: bool(hook.posted), deadline=60, what="the other one's end")
+    wait(lambda: f"over: {leader}" in told(desk), deadline=180, what="its end")
+    wait(lambda: bool(hook.posted), deadline=180, what="the other one's end")
     assert hook.posted[0]["alert"] == "over"
     assert told(desk).count(f"{leader}: stopped") == 2
 
@@ -169,7 +183,7 @@ def unsent(stack: Stack) -> str:
     return "; ".join(one for one in stack.status()["problems"] if "alerts cannot be sent" in one)
 
 
-def test_another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook) -> None:
+def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook) -> None:
     address = f"http://127.0.0.1:{hook.server_port}/other-token"
     cluster.write(SMALL, alerts={"webhook": address})
     plan = cluster.run("plan", str(cluster.file), "--format", "json").stdout

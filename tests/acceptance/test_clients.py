@@ -1,7 +1,4 @@
-"""Clients and cluster providers against real etcd, Patroni, PostgreSQL and HAProxy.
-
-The tests share one set of servers and run in the order in which they stand.
-"""
+"""Clients and cluster providers against real etcd, Patroni, PostgreSQL and HAProxy."""
 
 from __future__ import annotations
 
@@ -162,7 +159,27 @@ def stack() -> Iterator[Stack]:
         lab.close()
 
 
-def test_etcd_bootstraps_and_takes_a_member_that_was_interrupted(stack: Stack) -> None:
+@pytest.mark.certificates
+@pytest.mark.parameters
+@pytest.mark.timeout(900)
+def test_providers_build_change_and_shrink_etcd_and_patroni_behind_haproxy(stack: Stack) -> None:
+    """Each step works on the servers that the steps before it have left."""
+    etcd_bootstraps_and_takes_a_member_that_was_interrupted(stack)
+    etcd_users_are_created_and_repaired(stack)
+    roots_password_changes_from_the_one_applied_last(stack)
+    patroni_cluster_becomes_complete(stack)
+    haproxy_tells_who_is_the_primary(stack)
+    errors_of_postgres_hold_no_secret(stack)
+    what_was_changed_by_hand_is_seen_and_repaired(stack)
+    parameters_roll_through_standbys_first_lowered_ones_leader_first(stack)
+    superusers_password_changes_from_the_one_applied_last(stack)
+    etcd_member_joins_though_killed_after_every_step(stack)
+    restarts_wait_for_health_and_move_the_leader(stack)
+    growing_and_shrinking_keeps_a_synchronous_standby(stack)
+    a_cluster_that_lost_all_data_is_not_begun_anew(stack)
+
+
+def etcd_bootstraps_and_takes_a_member_that_was_interrupted(stack: Stack) -> None:
     stack.want(*ETCD, "pg-1", "pg-2")
     address = "etcd.lab"
     assert stack.provider(address).observe({address: stack.resources[address]}) == {address: None}
@@ -170,7 +187,7 @@ def test_etcd_bootstraps_and_takes_a_member_that_was_interrupted(stack: Stack) -
         stack.etcd.status()
     for name in ETCD[:2]:
         stack.lab.start(name)
-    wait(lambda: stack.etcd.health(stack.lab.address("etcd-1"), 2379).ok, deadline=30, what="etcd")
+    wait(lambda: stack.etcd.health(stack.lab.address("etcd-1"), 2379).ok, deadline=60, what="etcd")
     for name in ETCD:
         stack.record(f"machine.{name}", "creating")
     stack.create("machine.etcd-3")
@@ -184,7 +201,7 @@ def test_etcd_bootstraps_and_takes_a_member_that_was_interrupted(stack: Stack) -
     assert status.version == stack.etcd.version()
 
 
-def test_etcd_users(stack: Stack) -> None:
+def etcd_users_are_created_and_repaired(stack: Stack) -> None:
     assert not stack.etcd.authentication_enabled()
     assert stack.wrong("etcd.lab")["authentication"] == "off"
     stack.create("etcd.lab")
@@ -204,7 +221,7 @@ def test_etcd_users(stack: Stack) -> None:
     assert stack.wrong("etcd.lab") == {}
 
 
-def test_roots_password_changes_from_the_one_applied_last(stack: Stack) -> None:
+def roots_password_changes_from_the_one_applied_last(stack: Stack) -> None:
     stack.etcd.user_change_password("root", "former-secret")
     assert stack.wrong("etcd.lab")["administrator"] == "denied"
     with pytest.raises(SpecError, match="nobody could sign"):
@@ -216,7 +233,7 @@ def test_roots_password_changes_from_the_one_applied_last(stack: Stack) -> None:
     stack.previous.clear()
 
 
-def test_patroni_cluster_becomes_complete(stack: Stack) -> None:
+def patroni_cluster_becomes_complete(stack: Stack) -> None:
     for address in ("machine.pg-1", "machine.pg-2", "postgres.lab", "patroni.lab"):
         stack.create(address)
     assert stack.wrong("patroni.lab") == {}
@@ -229,7 +246,7 @@ def test_patroni_cluster_becomes_complete(stack: Stack) -> None:
     assert stack.patroni("pg-2").ready()
 
 
-def test_haproxy_tells_who_is_the_primary(stack: Stack) -> None:
+def haproxy_tells_who_is_the_primary(stack: Stack) -> None:
     stack.lab.start("lb-1")
     client = HaproxyClient(stack.lab.address("lb-1"), 8404, stack.lab.operator)
 
@@ -239,20 +256,20 @@ def test_haproxy_tells_who_is_the_primary(stack: Stack) -> None:
         except Unreachable:
             return None
 
-    found = wait(lambda: up() == [stack.primary] or None, deadline=20, what="one server to be up")
+    found = wait(lambda: up() == [stack.primary] or None, deadline=60, what="one server to be up")
     assert found
     with stack.postgres("lb-1", "app", "app-secret") as server:
         assert not server.in_recovery()
     stack.lab.end("lb-1")
 
 
-def test_errors_of_postgres_hold_no_secret(stack: Stack) -> None:
+def errors_of_postgres_hold_no_secret(stack: Stack) -> None:
     with pytest.raises(WrongPassword) as raised, stack.postgres(stack.primary, "app", "nope-nope"):
         pass
     assert "nope" not in raised.value.message
 
 
-def test_what_was_changed_by_hand_is_seen_and_repaired(stack: Stack) -> None:
+def what_was_changed_by_hand_is_seen_and_repaired(stack: Stack) -> None:
     with stack.postgres(stack.primary) as server:
         server.set_password("app", "by-hand")
         server.rows("alter role app superuser")
@@ -266,14 +283,14 @@ def test_what_was_changed_by_hand_is_seen_and_repaired(stack: Stack) -> None:
     }
     by_hand = {"setting:maximum_lag_on_failover": 5, "setting:ttl": 33}
     # A member tells of the configuration as it was in its last round.
-    wait(lambda: stack.wrong("patroni.lab") == by_hand, deadline=10, what="the news")
+    wait(lambda: stack.wrong("patroni.lab") == by_hand, deadline=60, what="the news")
     stack.update("postgres.lab", **{"password:app": RELOAD, "guc:pg-2:work_mem": RELOAD})
     stack.update("patroni.lab")
     assert stack.wrong("postgres.lab") == {}
     assert stack.wrong("patroni.lab") == {}
 
 
-def test_parameters_roll_through_standbys_first_lowered_ones_leader_first(stack: Stack) -> None:
+def parameters_roll_through_standbys_first_lowered_ones_leader_first(stack: Stack) -> None:
     settings: dict[str, Any] = copy.deepcopy(SETTINGS)
     changed = {"max_connections": 40, "max_worker_processes": 12, "work_mem": "5MB"}
     settings["postgresql"]["parameters"] |= changed
@@ -305,7 +322,7 @@ def test_parameters_roll_through_standbys_first_lowered_ones_leader_first(stack:
             assert (found["max_connections"].value, found["work_mem"].value) == ("40", "5120")
 
 
-def test_superusers_password_changes_from_the_one_applied_last(stack: Stack) -> None:
+def superusers_password_changes_from_the_one_applied_last(stack: Stack) -> None:
     before = resources.passwords(stack.machines.values())
     wanted = dict(stack.machines)
     settings = stack.machines["pg-1"].membership.settings  # type: ignore[union-attr]
@@ -320,7 +337,7 @@ def test_superusers_password_changes_from_the_one_applied_last(stack: Stack) -> 
     assert stack.wrong("postgres.lab") == {}
 
 
-def test_etcd_member_joins_though_killed_after_every_step(stack: Stack) -> None:
+def etcd_member_joins_though_killed_after_every_step(stack: Stack) -> None:
     before = dict(stack.machines)
     stack.machines["etcd-4"] = stack.platform.machine("etcd-4")
     resource = stack.resources["machine.etcd-4"]
@@ -353,12 +370,12 @@ def test_etcd_member_joins_though_killed_after_every_step(stack: Stack) -> None:
     assert len(stack.etcd.members()) == 3
 
 
-def test_restarts_wait_for_health_and_move_the_leader(stack: Stack) -> None:
+def restarts_wait_for_health_and_move_the_leader(stack: Stack) -> None:
     leader = stack.primary
     stack.lab.end("etcd-2")
     assert not health(stack.machines.values()).ok
     machines = stack.machines.values()
-    wait(lambda: health(machines, without="etcd-2").ok, deadline=20, what="the others to go on")
+    wait(lambda: health(machines, without="etcd-2").ok, deadline=60, what="the others to go on")
     stack.update("machine.etcd-2", **{"running:etcd": RESTART})
     assert health(stack.machines.values()).ok
     titles = stack.update(f"machine.{leader}", **{"file:/etc/patroni/patroni.yml": RESTART})
@@ -367,7 +384,7 @@ def test_restarts_wait_for_health_and_move_the_leader(stack: Stack) -> None:
     assert health(stack.machines.values()).ok
 
 
-def test_growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None:
+def growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None:
     both = dict(stack.machines)
     del stack.machines["pg-2"]
     with pytest.raises(Refused, match="no synchronous standby would be left"):
@@ -385,7 +402,7 @@ def test_growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None
         assert leader.replace("-", "_") not in {slot.name for slot in server.slots()}
 
 
-def test_a_cluster_that_lost_all_data_is_not_begun_anew(stack: Stack) -> None:
+def a_cluster_that_lost_all_data_is_not_begun_anew(stack: Stack) -> None:
     names = [name for name in stack.machines if name.startswith("pg")]
     for name in names:
         stack.lab.end(name, 9)

@@ -12,7 +12,7 @@ from pgstead.engine.state.lock import lock
 from pgstead.operations.session import open_session
 from support import chromium
 from support.chromium import Chromium, Page
-from support.stack import COMMAND, SMALL, Stack, stack_in
+from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -32,9 +32,17 @@ def stack(folder: Path) -> Iterator[Stack]:
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Chromium]:
+def running_browser() -> Iterator[Chromium]:
     with chromium.chromium() as made:
         yield made
+
+
+@pytest.fixture
+def browser(running_browser: Chromium) -> Iterator[Chromium]:
+    """The test's pages are closed after it, or they would go on drawing and reconnecting."""
+    yield running_browser
+    for context in running_browser.call("Target.getBrowserContexts")["browserContextIds"]:
+        running_browser.call("Target.disposeBrowserContext", browserContextId=context)
 
 
 class Served:
@@ -56,6 +64,7 @@ class Served:
 
 @pytest.fixture
 def console(stack: Stack) -> Iterator[Served]:
+    stack.becomes_whole(120)
     served = Served(stack, "--port", "0", "--allow-changes", "--measure-writes")
     yield served
     served.end()
@@ -107,6 +116,7 @@ new MutationObserver(note).observe(document.body, {subtree: true, childList: tru
 """Notes where the parts of the page begin, after each change."""
 
 
+@pytest.mark.exhaustive
 def test_nothing_jumps_while_servers_fail_and_change_roles(
     stack: Stack, console: Served, browser: Chromium
 ) -> None:
@@ -154,7 +164,7 @@ def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
 
 def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Page) -> None:
     change = "ALTER SYSTEM SET work_mem = '99MB'"
-    stack.run("psql", str(stack.file), "--admin", "--", "-c", change, command=COMMAND)
+    stack.run("psql", str(stack.file), "--admin", "--", "-c", change)
     page.shows("#picture", "changed by hand")
     page.shows("#plan", "work_mem")
     page.click("[data-ask=ask-up]")

@@ -11,7 +11,7 @@ import pytest
 
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
 ROLES: dict[str, Any] = {
     "shop": None,
@@ -43,7 +43,21 @@ def ask(stack: Stack, statement: str, *options: str) -> list[tuple[Any, ...]]:
         return cursor.fetchall() if cursor.description else []
 
 
-def test_everything_declared_is_there(stack: Stack) -> None:
+@pytest.mark.pooler
+def test_roles_databases_and_rules_follow_the_stack_file(stack: Stack) -> None:
+    """Later steps use, and then drop, what earlier ones have made."""
+    everything_declared_is_there(stack)
+    what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack)
+    indexes_are_rebuilt_when_the_system_sorts_otherwise(stack)
+    another_locale_is_refused(stack)
+    a_role_that_is_nowhere_is_refused(stack)
+    a_mistyped_extension_is_named_where_it_stands(stack)
+    a_pooler_that_is_only_in_the_file_is_no_problem(stack)
+    what_leaves_the_file_stays_until_it_is_dropped_by_name(stack)
+    rules_decide_who_connects(stack)
+
+
+def everything_declared_is_there(stack: Stack) -> None:
     assert stack.plan() == {}
     who = "select current_user::text, current_database()::text"
     assert ask(stack, who) == [("app", "app")]
@@ -61,7 +75,7 @@ def test_everything_declared_is_there(stack: Stack) -> None:
     assert ask(stack, "select similarity('word', 'words') > 0.5", "--role=shop") == [(True,)]
 
 
-def test_what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack: Stack) -> None:
+def what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack: Stack) -> None:
     for statement in (
         'alter role "report-reader" connection limit 50',
         'grant "Büro" to "report-reader"',
@@ -84,7 +98,7 @@ def test_what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack: Sta
     assert ask(stack, "select 1 from pg_database where datname = 'somebodys'", "--admin")
 
 
-def test_indexes_are_rebuilt_when_the_system_sorts_otherwise(stack: Stack) -> None:
+def indexes_are_rebuilt_when_the_system_sorts_otherwise(stack: Stack) -> None:
     archive = ("--admin", "--database", "Shop-Archiv")
     ask(stack, 'create table names ("Name" text primary key, n int unique)', *archive)
     former = "update pg_database set datcollversion = '1' where datname = 'Shop-Archiv'"
@@ -97,14 +111,14 @@ def test_indexes_are_rebuilt_when_the_system_sorts_otherwise(stack: Stack) -> No
     stack.becomes_whole()
 
 
-def test_another_locale_is_refused(stack: Stack) -> None:
+def another_locale_is_refused(stack: Stack) -> None:
     changed = {**DATABASES, "Shop-Archiv": {"owner": "Büro", "locale": "icu:de"}}
     stack_file(stack, ROLES, changed)
     said = stack.run("plan", str(stack.file), code=1).stderr
     assert "locale of database Shop-Archiv is icu:sv, which cannot become icu:de" in said
 
 
-def test_a_role_that_is_nowhere_is_refused(stack: Stack) -> None:
+def a_role_that_is_nowhere_is_refused(stack: Stack) -> None:
     roles = {**ROLES, "shop": {"member_of": ["pg_read_al_data"]}}
     stack_file(stack, roles, {"one": {"owner": "shpo"}, "two": {"owner": "somebody"}})
     said = stack.run("plan", str(stack.file), code=2).stderr
@@ -113,7 +127,7 @@ def test_a_role_that_is_nowhere_is_refused(stack: Stack) -> None:
     assert "somebody" not in said  # made by hand
 
 
-def test_a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
+def a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
     stack_file(stack, ROLES, {"shop": {"extensions": ["pg_trmg"]}})
     said = stack.run("plan", str(stack.file), code=1).stderr
     assert "databases.shop.extensions: there is no extension pg_trmg" in said
@@ -126,7 +140,7 @@ def test_a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
     assert "no extension pg_trmg" in stack.run("up", str(stack.file), "--yes", code=1).stderr
 
 
-def test_a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:
+def a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:
     stack.write({**SMALL, "load_balancer": {"pooler": {}}})
     seen = stack.status()
     assert seen["problems"] == []
@@ -134,7 +148,7 @@ def test_a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:
     assert seen["postgresql"] == version.split()[:1]
 
 
-def test_what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
+def what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
     roles = {name: one for name, one in ROLES.items() if name != "report-reader"}
     databases = {"shop": DATABASES["shop"]}
     stack_file(stack, roles, databases)
@@ -155,7 +169,7 @@ def test_what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) ->
     assert not ask(stack, "select 1 from pg_database where datname = 'Shop-Archiv'", "--admin")
 
 
-def test_rules_decide_who_connects(stack: Stack) -> None:
+def rules_decide_who_connects(stack: Stack) -> None:
     postgres = {**SMALL["postgres"], "roles": {"shop": None, "report-reader": None}}
     rules = [{"roles": ["app", "shop"], "from": "127.0.0.0/8"}]
     postgres |= {"databases": {"shop": None}, "access": rules}

@@ -6,12 +6,16 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from pgstead.clients.etcd import Permission
+from pgstead.operations import plan
+from pgstead.operations.status import status
+from pgstead.waiting import interruption
 from support.ledger import writing
-from support.members import eventually, mains, members
+from support.members import eventually, mains, members, session_of
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = pytest.mark.real
@@ -25,6 +29,12 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def healthy(stack: Stack) -> None:
+    """Each test begins with a healthy cluster, whichever test ran before it."""
+    stack.becomes_whole(120)
+
+
 def words(stack: Stack) -> str:
     """What the plan says."""
     return stack.run("plan", str(stack.file)).stdout
@@ -34,7 +44,7 @@ def patched(stack: Stack, change: dict[str, Any]) -> None:
     """Patroni's settings, changed by hand; a member tells of them as of its last round."""
     found = members(stack)
     changed = found.api("postgres-1").patch_config(change)
-    eventually(lambda: all(found.api(name).config() == changed for name in found.postgres))
+    eventually(lambda: all(found.api(name).config() == changed for name in found.postgres), 60)
 
 
 def repaired(stack: Stack) -> None:
@@ -78,7 +88,7 @@ def test_killed_services_start_again_by_themselves(stack: Stack) -> None:
     for pid in set().union(*before.values()):
         os.kill(pid, signal.SIGKILL)
     for machine, name in names.items():
-        eventually(partial(new, stack, machine, name, before[machine]), 30)
+        eventually(partial(new, stack, machine, name, before[machine]), 60)
     stack.becomes_whole()
     assert stack.plan() == {}
 
@@ -172,15 +182,19 @@ def test_patroni_paused_by_hand_is_said_and_left(stack: Stack) -> None:
     assert "paused" not in words(stack)
 
 
-def test_without_etcd_answers_come_in_seconds(stack: Stack) -> None:
+def test_status_and_plan_do_not_wait_for_a_stopped_etcd(stack: Stack) -> None:
     stack.run("stop", str(stack.file), "etcd-1", "--yes")
     try:
-        began = os.times().elapsed
-        assert not stack.status()["whole"]
-        between = os.times().elapsed
+        # Every pause between two attempts goes through this event.
+        paused = AssertionError("the command paused to try again")
+        with (
+            session_of(stack) as session,
+            patch.object(interruption, "wait", side_effect=paused) as pauses,
+        ):
+            assert not status(session).whole
+            plan.make(session)
+        pauses.assert_not_called()
         assert "machine.etcd-1" in stack.plan()
-        assert between - began < 8
-        assert os.times().elapsed - between < 8
     finally:
         stack.up()
     stack.becomes_whole()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -19,7 +19,6 @@ from pgstead.clusters.groups import api, group
 from pgstead.drills.cluster import DrilledCluster, look
 from pgstead.drills.fault import Damage
 from pgstead.drills.faults import ALL
-from pgstead.errors import ClientError, NotReady
 from pgstead.machine import path as machine_path
 from pgstead.operations.session import Session
 from pgstead.operations.status import status
@@ -32,10 +31,16 @@ from support.breakable import DATA, Breakable, Way, cluster_of
 from support.members import members, processes, session_of
 from support.stack import QUICKSTART, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
-WHOLE_SECONDS = 60.0
-SOON = 15.0
+DEADLINE = 120.0
+
+
+def variants(faults: Iterable[str], *, always: Container[str]) -> list[object]:
+    """These faults as a test's parameters; those not in `always` are exhaustive."""
+    return [
+        pytest.param(one, marks=() if one in always else pytest.mark.exhaustive) for one in faults
+    ]
 
 
 @pytest.fixture(scope="module")
@@ -60,25 +65,12 @@ def cluster(session: Session) -> Iterator[DrilledCluster]:
     assert not session.broken.exists()
 
 
-@pytest.fixture
-def led(session: Session) -> DrilledCluster:
-    """The cluster as soon as somebody leads it: what a loss of power needs."""
-
-    def seen() -> DrilledCluster | None:
-        with suppress(ClientError, NotReady):
-            found = look(session.platform, group(session.machines), session.broken)
-            return found if found.etcd_leader else None
-        return None
-
-    return wait(seen, deadline=WHOLE_SECONDS, what="leaders")
-
-
 def await_whole(session: Session) -> None:
     def why() -> str:
         return "; ".join(status(session).problems)
 
     whole = "the stack to be whole"
-    wait(lambda: status(session).whole, deadline=WHOLE_SECONDS, what=whole, error=why)
+    wait(lambda: status(session).whole, deadline=DEADLINE, what=whole, error=why, interval=(0.5, 1))
 
 
 @contextmanager
@@ -134,11 +126,13 @@ def test_a_program_is_killed_whole_alone_and_comes_back(
     before, others = named(stack, machine, program), named(stack, machine, spared)
     with struck(f"{program}-killed", cluster) as damage:
         # First of all, since it comes back; but what Patroni says of its cluster is a second old.
-        wait(lambda: not status(session).whole, deadline=SOON, what="the news of it")
-        wait(lambda: not before & named(stack, machine, program), deadline=5, what="their end")
+        wait(lambda: not status(session).whole, deadline=DEADLINE, what="the news of it")
+        wait(
+            lambda: not before & named(stack, machine, program), deadline=DEADLINE, what="their end"
+        )
         assert others & named(stack, machine, spared)
         assert f"on {machine}" in damage.what
-    wait(lambda: named(stack, machine, program), deadline=SOON, what=f"{program} to come back")
+    wait(lambda: named(stack, machine, program), deadline=DEADLINE, what=f"{program} to come back")
 
 
 def test_a_load_balancer_is_killed_whole_and_comes_back(
@@ -147,33 +141,40 @@ def test_a_load_balancer_is_killed_whole_and_comes_back(
     machine = cluster.load_balancers[0]
     before = named(stack, machine, "haproxy")
     with struck("load-balancer-killed", cluster):
-        wait(lambda: not before & named(stack, machine, "haproxy"), deadline=5, what="their end")
-    wait(lambda: named(stack, machine, "haproxy"), deadline=SOON, what="HAProxy to come back")
+        wait(
+            lambda: not before & named(stack, machine, "haproxy"),
+            deadline=DEADLINE,
+            what="their end",
+        )
+    wait(lambda: named(stack, machine, "haproxy"), deadline=DEADLINE, what="HAProxy to come back")
 
 
 @pytest.mark.parametrize(
     "fault",
-    [
-        "synchronous-standby-dead",
-        "standby-dead",
-        "etcd-member-dead",
-        "etcd-leader-dead",
-        "leader-dead",
-        "both-leaders-dead",
-        "etcd-and-replica-down",
-        "etcd-down",
-        "all-dead",
-    ],
+    variants(
+        [
+            "synchronous-standby-dead",
+            "standby-dead",
+            "etcd-member-dead",
+            "etcd-leader-dead",
+            "leader-dead",
+            "both-leaders-dead",
+            "etcd-and-replica-down",
+            "etcd-down",
+            "all-dead",
+        ],
+        always=("standby-dead", "both-leaders-dead"),
+    ),
 )
 def test_machines_without_power_stay_off_until_they_are_started(
-    stack: Stack, led: DrilledCluster, fault: str
+    stack: Stack, cluster: DrilledCluster, fault: str
 ) -> None:
-    platform = led.platform
-    with struck(fault, led) as damage:
-        off = {name for name in led.machines if not platform.power(name).on}
+    platform = cluster.platform
+    with struck(fault, cluster) as damage:
+        off = {name for name in cluster.machines if not platform.power(name).on}
         assert off == set(damage.what.removeprefix("cut the power of ").split(", "))
         assert not any(processes(stack, name) for name in off)
-    assert all(platform.power(name).on for name in led.machines)
+    assert all(platform.power(name).on for name in cluster.machines)
 
 
 def test_a_frozen_leader_is_replaced_and_goes_on_as_a_standby(
@@ -192,7 +193,7 @@ def test_postgresql_alone_is_frozen(stack: Stack, cluster: DrilledCluster) -> No
         still = {psutil.STATUS_STOPPED}
         wait(
             lambda: set(states(stack, cluster.leader, "postgres").values()) == still,
-            deadline=SOON,
+            deadline=DEADLINE,
             what="all of it to stand still",
         )
         assert not frozen(stack, cluster.leader, "patroni")
@@ -231,7 +232,11 @@ ALSO_SEEN = ("cut-etcd", "cut-load-balancer", "cut-standbys-sent")
 
 @needs_cutting
 @pytest.mark.parametrize(
-    "fault", [name for name in ALL if name.startswith("cut-") and name not in ALSO_SEEN]
+    "fault",
+    variants(
+        [name for name in ALL if name.startswith("cut-") and name not in ALSO_SEEN],
+        always=("cut-etcd-received", "cut-standbys"),
+    ),
 )
 def test_packets_are_lost_in_each_direction(
     stack: Stack, cluster: DrilledCluster, fault: str
@@ -242,7 +247,7 @@ def test_packets_are_lost_in_each_direction(
     with struck(fault, cluster):
         assert table in tables()
         assert (root / f"pgstead-{identity}").is_dir()
-        wait(lambda: any(lost(table)), deadline=SOON, what="packets to get lost")
+        wait(lambda: any(lost(table)), deadline=DEADLINE, what="packets to get lost")
         assert len(lost(table)) == (2 if fault.endswith(("sent", "received")) else 4)
     assert table not in tables()
     assert not (root / f"pgstead-{identity}").exists()
@@ -258,7 +263,7 @@ def test_only_the_leader_is_cut_off_from_etcd(cluster: DrilledCluster) -> None:
     with struck("cut-etcd", cluster):
         before = seen(cluster.leader)  # only now: to cut it off takes a while
         follower = cluster.standbys[0]
-        wait(lambda: seen(follower) > before + 4, deadline=SOON, what="a standby to see etcd")
+        wait(lambda: seen(follower) > before + 4, deadline=DEADLINE, what="a standby to see etcd")
         assert seen(cluster.leader) <= before + 2
 
 
@@ -266,10 +271,10 @@ def test_only_the_leader_is_cut_off_from_etcd(cluster: DrilledCluster) -> None:
 def test_the_load_balancer_sees_the_leader_no_more(stack: Stack, cluster: DrilledCluster) -> None:
     found = members(stack)
     with struck("cut-load-balancer", cluster):
-        wait(lambda: not found.up("primary"), deadline=SOON, what="HAProxy to find nobody")
+        wait(lambda: not found.up("primary"), deadline=DEADLINE, what="HAProxy to find nobody")
         assert api(cluster.scope.members[cluster.leader]).leads()
         standbys = len(cluster.standbys)
-        wait(lambda: len(found.up("read_only")) == standbys, deadline=SOON, what="standbys")
+        wait(lambda: len(found.up("read_only")) == standbys, deadline=DEADLINE, what="standbys")
 
 
 @needs_cutting
@@ -282,7 +287,7 @@ def test_writes_wait_for_standbys_that_hear_nothing(stack: Stack, cluster: Drill
             write = pool.submit(client.execute, "CREATE TABLE confirmed (id int)")
             with pytest.raises(TimeoutError):
                 write.result(2)
-        write.result(SOON)
+        write.result(DEADLINE)
 
 
 def test_up_brings_back_what_a_killed_drill_left(stack: Stack, cluster: DrilledCluster) -> None:

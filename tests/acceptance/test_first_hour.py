@@ -5,11 +5,15 @@ import os
 import pty
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterator, Sequence
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import yaml
@@ -17,7 +21,7 @@ import yaml
 from pgstead.platforms.local.interpreter import COPIES
 from support.stack import SMALL, stack_in
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.prefix) / "bin"
@@ -25,12 +29,15 @@ ANSWERS = {"psql": "\\q\n"}
 """What is typed into a program; anything else is told yes."""
 
 
+def environment(folder: Path, path: str) -> dict[str, str]:
+    return {**os.environ, "HOME": str(folder / "home"), "PATH": f"{path}{os.environ['PATH']}"}
+
+
 def paste(line: str, folder: Path, path: str = "") -> str:
     """Run a line as a shell on a terminal does, in that folder; it must succeed."""
     keyboard, terminal = pty.openpty()
     typed = next((text for word, text in ANSWERS.items() if word in line), "yes\n")
     os.write(keyboard, typed.encode())
-    ours = {"HOME": str(folder / "home"), "PATH": f"{path}{os.environ['PATH']}"}
     try:
         done = subprocess.run(
             ["bash", "-c", line],
@@ -39,7 +46,7 @@ def paste(line: str, folder: Path, path: str = "") -> str:
             capture_output=True,
             text=True,
             cwd=folder,
-            env={**os.environ, **ours},
+            env=environment(folder, path),
             timeout=240,
         )
     finally:
@@ -62,9 +69,35 @@ def pasted(lines: Sequence[str], folder: Path, path: str = "") -> None:
     for line in lines:
         if "switchover" in line:  # a standby has to be there
             paste(line.replace("switchover", "status --wait 60"), folder, path)
-        if line == "pgstead console":  # it serves until Ctrl-C
-            line = f"timeout --preserve-status --signal=INT 30 {line}"  # noqa: PLW2901
-        paste(line, folder, path)
+        if line == "pgstead console":
+            serve(line, folder, path)
+        else:
+            paste(line, folder, path)
+
+
+def serve(line: str, folder: Path, path: str) -> None:
+    """Run a line that serves until Ctrl-C, and press that once it has answered a request."""
+    with subprocess.Popen(
+        ["bash", "-c", f"exec {line}"],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        cwd=folder,
+        env=environment(folder, path),
+    ) as process:
+        try:
+            assert process.stdout
+            url = process.stdout.readline().strip()
+            assert url, process.communicate()[1]
+            with closing(HTTPConnection(urlsplit(url).netloc, timeout=60)) as connection:
+                connection.request("GET", "/")
+                connection.getresponse().read()
+            process.send_signal(signal.SIGINT)
+            _, errors = process.communicate(timeout=60)
+        finally:
+            process.kill()
+    assert process.returncode == 0, errors
 
 
 def test_what_the_demo_prints(folder: Path) -> None:
@@ -101,6 +134,7 @@ def test_what_the_readme_shows(folder: Path) -> None:
     pasted([*first, *(line for line in commands if line != "pgstead init")], folder, f"{PROGRAMS}:")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root starts servers as another user")
 def test_installed_where_only_root_can_read(own_folder: Path) -> None:
     """As `pipx` and `uv tool` install it for root: below /root."""

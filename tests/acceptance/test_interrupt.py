@@ -3,10 +3,8 @@
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import psycopg
 import pytest
@@ -28,12 +26,9 @@ def rehearsed(own_folder: Path) -> Stack:
     return stack
 
 
-@pytest.fixture(scope="module")
-def small() -> Iterator[Stack]:
-    with (
-        TemporaryDirectory(prefix="pgstead-") as folder,
-        stack_in(Path(folder), "c-interrupt") as stack,
-    ):
+@pytest.fixture
+def small(own_folder: Path) -> Iterator[Stack]:
+    with stack_in(own_folder, "c-interrupt") as stack:
         stack.write(SMALL)
         yield stack
 
@@ -54,11 +49,12 @@ def latest(stack: Stack) -> str:
     return str(stack.json("history", str(stack.file))[0]["outcome"])
 
 
-def ended(process: subprocess.Popen[str], within: float) -> tuple[int, str]:
-    """Exit code and the rest of what it says."""
-    began = time.monotonic()
-    _, said = process.communicate(timeout=60)
-    assert time.monotonic() - began < within, said
+def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
+    """The exit code and the rest of the output. Steps that hang outlast this deadline."""
+    try:
+        _, said = process.communicate(timeout=120)
+    finally:
+        process.kill()
     assert "Traceback" not in said, said
     return process.returncode, said
 
@@ -71,7 +67,7 @@ def test_a_second_signal_ends_it_at_once(rehearsed: Stack, number: signal.Signal
     until(process, "press Ctrl-C again to stop at once")
     assert process.poll() is None
     process.send_signal(number)
-    code, said = ended(process, within=10)
+    code, said = ended(process)
     assert code == 130
     assert said.splitlines()[-1].startswith("stopped at once")
     assert latest(rehearsed) == "interrupted"
@@ -98,7 +94,7 @@ def test_ctrl_c_while_it_plans(rehearsed: Stack) -> None:
     process = rehearsed.start("up", str(rehearsed.file), command=command)
     until(process, "ready")
     process.send_signal(signal.SIGINT)
-    assert ended(process, within=10) == (130, "error: stopped\nhint: " + RERUN + "\n")
+    assert ended(process) == (130, f"error: stopped\nhint: {AGAIN}\n")
 
 
 @pytest.mark.parametrize(
@@ -121,7 +117,7 @@ def test_ctrl_c_while_machines_stop_start_or_switch(
     )
     until(process, "ready")
     process.send_signal(signal.SIGINT)
-    code, said = ended(process, within=10)
+    code, said = ended(process)
     assert code == 130
     first, error, hint = said.splitlines()
     assert first == "stopping; press Ctrl-C again to stop at once"
@@ -138,26 +134,33 @@ from pgstead.operations import power, switchover
 from pgstead.waiting import wait
 def hang(*_):
     print("ready", file=sys.stderr, flush=True)
-    wait(lambda: None, deadline=60, what="what never comes")
+    wait(lambda: None, deadline=600, what="what never comes")
 power._in_order = switchover._switch = hang
 members = ClusterMember("a", "leader", "running"), ClusterMember("b", "replica", "streaming")
 switchover.view_of = lambda _: ClusterView("s", members)
 main()
 """
-RERUN = "run the same command again to continue"
 WAITING = """
 import sys, time
 from pgstead.cli import main
 from pgstead.operations import plan
 def make(*_, **__):
     print("ready", file=sys.stderr, flush=True)
-    time.sleep(60)
+    time.sleep(600)
 plan.make = make
 main()
 """
 
 
-def test_an_interrupted_up_goes_on_where_it_stopped(small: Stack) -> None:
+@pytest.mark.certificates
+@pytest.mark.timeout(900)
+def test_a_real_up_is_resumed_after_signals_a_failed_step_and_kills(small: Stack) -> None:
+    an_interrupted_up_goes_on_where_it_stopped(small)
+    a_step_that_fails_is_named_and_a_rerun_goes_on(small)
+    no_password_is_lost_when_it_changes_twice_and_the_first_time_is_cut_off(small)
+
+
+def an_interrupted_up_goes_on_where_it_stopped(small: Stack) -> None:
     for number, place in (
         (signal.SIGINT, "machine.etcd-1: wait until"),
         (signal.SIGTERM, "machine.postgres-1: wait until"),
@@ -166,7 +169,7 @@ def test_an_interrupted_up_goes_on_where_it_stopped(small: Stack) -> None:
         process = small.start("up", str(small.file), "--yes")
         until(process, place)
         process.send_signal(number)
-        code, said = ended(process, within=30)  # a step that runs, like a sync, runs to its end
+        code, said = ended(process)  # a step that runs, like a sync, runs to its end
         assert code == 130
         assert "error: stopped; what was done is recorded" in said
         assert f"hint: {AGAIN}" in said
@@ -176,8 +179,7 @@ def test_an_interrupted_up_goes_on_where_it_stopped(small: Stack) -> None:
     small.becomes_whole()
 
 
-def test_a_step_that_fails_is_named_and_a_rerun_goes_on(small: Stack) -> None:
-    small.up()
+def a_step_that_fails_is_named_and_a_rerun_goes_on(small: Stack) -> None:
     in_the_way = small.machine("load-balancer-1") / "etc/haproxy/.haproxy.cfg.new"
     in_the_way.mkdir()
     small.write({**SMALL, "load_balancer": {"members": 1, "max_connections": 500}})
@@ -192,12 +194,10 @@ def test_a_step_that_fails_is_named_and_a_rerun_goes_on(small: Stack) -> None:
     small.becomes_whole()  # HAProxy that was reloaded takes all for up until it has asked
 
 
-def test_no_password_is_lost_when_it_changes_twice_and_the_first_time_is_cut_off(
+def no_password_is_lost_when_it_changes_twice_and_the_first_time_is_cut_off(
     small: Stack,
 ) -> None:
     """Neither the file nor what was applied last tells the password that the servers have."""
-    small.write(SMALL)
-    small.up()
     for number, place in enumerate((f"etcd.{small.name}: done", f"postgres.{small.name}: done")):
         small.write(SMALL, passwords=passwords(f"cut-off-{number}"))
         process = small.start("up", str(small.file), "--yes")

@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -40,7 +41,7 @@ from pgstead.run import run
 from pgstead.waiting import wait
 from support.processes import eldest, living, those
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 PORT = 5432
 
@@ -86,7 +87,7 @@ class LocalCase:
         service = Service(
             "server",
             (sys.executable, path("/opt/server.py"), address, str(PORT), path("/etc/server.conf")),
-            ready=Probe(PORT, deadline=20),
+            ready=Probe(PORT, deadline=60),
             stop_seconds=10,
         )
         software = Software(
@@ -175,7 +176,7 @@ def kill_supervisor(case: LocalCase) -> None:
     found = processes.find(pid)
     assert found
     os.kill(pid, signal.SIGKILL)
-    wait(lambda: not processes.alive(found) or None, deadline=5, what="its end")
+    wait(lambda: not processes.alive(found) or None, deadline=60, what="its end")
 
 
 @pytest.fixture
@@ -226,7 +227,7 @@ def test_a_change_reloads_or_restarts_only_as_it_must(case: LocalCase) -> None:
     second = case.resource_of(case.machine(text="second"))
     assert list(case.differences(second)) == ["file:/etc/server.conf"]
     case.repair(second)
-    wait(lambda: "reads second" in case.log() or None, deadline=20, what="the reload")
+    wait(lambda: "reads second" in case.log() or None, deadline=60, what="the reload")
     assert case.main().pid == before
     third = case.resource_of(case.machine(text="second", environment={"MORE": "it's 100% #1"}))
     assert list(case.differences(third)) == ["service:server"]
@@ -276,21 +277,19 @@ def test_drift_is_seen_and_repaired(case: LocalCase) -> None:
 def test_a_service_that_dies_is_started_again_by_itself(case: LocalCase) -> None:
     resource = case.create(case.machine())
     before = case.main()
-    wait(_runs_for(before, 1.2), deadline=5, what="supervisor to trust it")
+    wait(_runs_for(before, 1.2), deadline=60, what="supervisor to trust it")
     os.kill(before.pid, signal.SIGKILL)
     wait(
         lambda: (
             any(one.pid != before.pid for one in case.services().main_processes("server")) or None
         ),
-        deadline=10,
+        deadline=60,
         what="the new one",
     )
     assert case.differences(resource) == {}
 
 
 def _runs_for(process: processes.Process, seconds: float) -> Callable[[], bool | None]:
-    import time  # noqa: PLC0415
-
     return lambda: time.time() - processes.started_at(process) > seconds or None
 
 
@@ -659,7 +658,7 @@ def postmaster(case: LocalCase) -> int:
         ready = len(lines) > 7 and lines[7].strip() == "ready" and processes.find(int(lines[0]))
         return int(lines[0]) if ready else None
 
-    return wait(accepting, deadline=40, what="PostgreSQL")
+    return wait(accepting, deadline=60, what="PostgreSQL")
 
 
 def test_postgresql_lives_on_while_its_patroni_is_taken_over(case: LocalCase) -> None:
@@ -715,7 +714,7 @@ listen one
     master = case.main("lb", "haproxy")
     workers = [one.pid for one in case.services("lb").processes() if one.pid != master.pid]
     case.services("lb").reload("haproxy")
-    wait(lambda: not any(map(processes.find, workers)) or None, deadline=10, what="the new worker")
+    wait(lambda: not any(map(processes.find, workers)) or None, deadline=60, what="the new worker")
     assert case.main("lb", "haproxy").identity == master.identity
     kill_supervisor(case)
     case.platform.supervisor.ensure()

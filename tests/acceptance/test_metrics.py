@@ -48,6 +48,12 @@ def stack(folder: Path) -> Iterator[Stack]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def healthy(stack: Stack) -> None:
+    """Each test begins with a healthy cluster, whichever test ran before it."""
+    stack.becomes_whole(120)
+
+
 @dataclass
 class Prometheus:
     """A server that collects every 5 s what the stack's own configuration says."""
@@ -70,10 +76,10 @@ class Prometheus:
         return len(found) == 6 and all(one["value"][1] == "1" for one in found)
 
 
-@pytest.fixture(scope="module")
-def server(stack: Stack, folder: Path) -> Iterator[Prometheus]:
+@pytest.fixture
+def server(stack: Stack, own_folder: Path) -> Iterator[Prometheus]:
     program = prometheus.program("prometheus")
-    place = folder / "prometheus"
+    place = own_folder / "prometheus"
     place.mkdir()
     made = yaml.safe_load(stack.run("metrics", str(stack.file), "--scrape").stdout)
     made["scrape_configs"][0] |= {"scrape_interval": "5s", "scrape_timeout": "5s"}
@@ -86,7 +92,7 @@ def server(stack: Stack, folder: Path) -> Iterator[Prometheus]:
     try:
         found = Prometheus(stack)
         said = lambda: (place / "log").read_text()[-1000:]  # noqa: E731 - read when it is needed
-        wait(found.has_all, deadline=60, what="all pages to be collected", error=said)
+        wait(found.has_all, deadline=120, what="all pages to be collected", error=said)
         yield found
     finally:
         process.terminate()
@@ -124,7 +130,15 @@ def test_the_password_is_good_for_metrics_and_nothing_else(stack: Stack) -> None
     assert status_of(stack, "/patroni/postgres-1/../../config", known) == 404
 
 
-def test_each_panel_shows_something(server: Prometheus) -> None:
+def test_prometheus_feeds_panels_and_rules_and_maintenance_fires_no_alert(
+    server: Prometheus,
+) -> None:
+    each_panel_shows_something(server)
+    each_rule_finds_its_metrics(server)
+    a_switchover_and_a_rolling_restart_are_no_alert(server)
+
+
+def each_panel_shows_something(server: Prometheus) -> None:
     """Also those that are about a time: there are two looks at least."""
     panels = json.loads(monitoring.dashboard())["panels"]
     empty = [
@@ -139,14 +153,14 @@ def test_each_panel_shows_something(server: Prometheus) -> None:
 
 def wait_for_result(server: Prometheus, query: str) -> list[dict[str, Any]]:
     known = query.replace("$stack", server.stack.name).replace("$__rate_interval", "30s")
-    return wait(lambda: server.ask(known) or None, deadline=90, what=f"a result of {known}")
+    return wait(lambda: server.ask(known) or None, deadline=120, what=f"a result of {known}")
 
 
 COMPARED = re.compile(r" (==|<|>) (?:\d[\de.]*(?: \* \d+)*)")
 EXCEPT = re.compile(r"\bunless\b.*", re.DOTALL)
 
 
-def test_each_rule_finds_its_metrics(server: Prometheus) -> None:
+def each_rule_finds_its_metrics(server: Prometheus) -> None:
     """Without its limits, each has a result: names and labels fit together."""
     rules = yaml.safe_load(monitoring.rules())["groups"][0]["rules"]
     for rule in rules:
@@ -155,7 +169,7 @@ def test_each_rule_finds_its_metrics(server: Prometheus) -> None:
     assert len(rules) > 20
 
 
-def test_a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> None:
+def a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> None:
     stack = server.stack
     before = stack.leader()
     stack.run("switchover", str(stack.file), "--yes")
@@ -168,7 +182,7 @@ def test_a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> 
     stack.becomes_whole()
     wait(
         lambda: len(server.ask("pg_settings_max_connections == 150")) == 2,
-        deadline=60,
+        deadline=120,
         what="the new setting to be collected",
         error=lambda: stack.run("metrics", str(stack.file), code=None).stderr,
     )
@@ -230,8 +244,12 @@ def test_what_runs_out_is_seen_without_a_login(
     create = "SELECT pg_create_physical_replication_slot('forgotten', true)"
     stack.run("psql", str(stack.file), "--admin", "--", "-c", create)
     leader = stack.leader()
-    with open_session(stack.file) as session:
-        found = limits.running_out(session.platform, session.machines, leader, stack.file)
+    try:
+        with open_session(stack.file) as session:
+            found = limits.running_out(session.platform, session.machines, leader, stack.file)
+    finally:
+        drop = "SELECT pg_drop_replication_slot('forgotten')"
+        stack.run("psql", str(stack.file), "--admin", "--", "-c", drop)
     members = ("etcd-1", "postgres-1", "postgres-2", "load-balancer-1")
     certificates = {f"{one} certificate" for one in members}
     assert {about(one) for one in found} == {

@@ -38,6 +38,7 @@ def one(connection: psycopg.Connection[Any], query: str, *values: object) -> Any
 
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
+    """A stack that was brought up from another folder than its own."""
     place = folder / "Kunden Daten +1"
     place.mkdir()
     folder.chmod(0o755)  # the servers' user has to get there
@@ -47,12 +48,14 @@ def stack(folder: Path) -> Iterator[Stack]:
             small(application=names, parameters=PARAMETERS),
             platform={"kind": "local", "folder": "data"},
         )
+        home = made.folder / "home"
+        elsewhere = Stack(home, made.name, environment={"HOME": str(home)})
+        elsewhere.run("up", "../stack.yaml", "--yes")
         yield made
 
 
 @pytest.fixture
 def connection(stack: Stack) -> Iterator[psycopg.Connection[Any]]:
-    stack.up()
     with psycopg.connect(stack.dsn()) as made:
         yield made
 
@@ -60,9 +63,6 @@ def connection(stack: Stack) -> Iterator[psycopg.Connection[Any]]:
 def test_a_stack_in_another_folder_comes_up_and_is_the_same_from_its_own(
     stack: Stack,
 ) -> None:
-    home = stack.folder / "home"
-    elsewhere = Stack(home, stack.name, environment={"HOME": str(home)})
-    elsewhere.run("up", "../stack.yaml", "--yes")
     assert stack.plan() == {}
 
 

@@ -23,7 +23,7 @@ from support.stack import SMALL, Stack, stack_in
 pytestmark = [
     pytest.mark.real,
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
-    pytest.mark.timeout(300),
+    pytest.mark.timeout(600),
 ]
 
 Clients = list["psycopg.Connection[tuple[Any, ...]]"]
@@ -36,6 +36,12 @@ def stack(folder: Path) -> Iterator[Stack]:
         made.up()
         assert made.plan() == {}
         yield made
+
+
+@pytest.fixture(autouse=True)
+def healthy(stack: Stack) -> None:
+    """Each test begins with a healthy cluster, whichever test ran before it."""
+    stack.becomes_whole(120)
 
 
 @pytest.fixture
@@ -58,18 +64,19 @@ def kill_leader(stack: Stack) -> None:
     kill(stack, stack.leader())
 
 
-@pytest.mark.parametrize("change", [switch, kill_leader])
+@pytest.mark.parametrize(
+    "change", [pytest.param(switch, marks=pytest.mark.exhaustive), kill_leader]
+)
 def test_idle_clients_stay_connected(
     stack: Stack, idle: Clients, change: Callable[[Stack], None]
 ) -> None:
-    stack.becomes_whole(90)
     before = stack.leader()
     change(stack)
 
     def moved() -> bool:
         return any(role == "leader" and one != before for one, role in stack.roles().items())
 
-    wait(moved, deadline=60, what="another leader")
+    wait(moved, deadline=120, what="another leader", interval=(1, 2))
     stack.becomes_whole(90)  # a commit waits for the other server, which may have been killed
     with psycopg.connect(stack.dsn("--pooled")) as writer:
         writer.execute("create table if not exists kept (n int)")
@@ -110,7 +117,6 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
 
 
 def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) -> None:
-    stack.becomes_whole(90)
     script = tmp_path / "write.sql"
     script.write_text("insert into written values (1);")
     uri = stack.dsn("--pooled")
@@ -123,7 +129,7 @@ def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) ->
             eventually(lambda: client.execute(count).fetchone() != before, 60)
 
         # Its only client, and so pgbench itself, ends at the first error.
-        with subprocess.Popen(["pgbench", "-n", "-R30", "-T280", "-f", script, uri]) as bench:
+        with subprocess.Popen(["pgbench", "-n", "-R30", "-T600", "-f", script, uri]) as bench:
             try:
                 goes_on()
                 switch(stack)

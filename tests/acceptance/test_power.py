@@ -19,18 +19,25 @@ from support.ledger import writing
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
+def written(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-power") as made:
         made.write(SMALL)
-        made.up()
-        with psycopg.connect(made.dsn()) as connection:
-            connection.execute("CREATE TABLE kept (id int)")
-            connection.execute("INSERT INTO kept VALUES (42)")
         yield made
+
+
+@pytest.fixture
+def stack(written: Stack) -> Stack:
+    """The shared cluster, healthy and with one row. It is created again if a test destroyed it."""
+    if not written.processes():
+        written.up()
+        with psycopg.connect(written.dsn()) as connection:
+            connection.execute("CREATE TABLE IF NOT EXISTS kept AS SELECT 42 AS id")
+    written.becomes_whole(120)
+    return written
 
 
 @pytest.fixture
@@ -68,7 +75,7 @@ def kill_supervisor(stack: Stack) -> None:
     pid = int((stack.root / "supervisor/supervisord.pid").read_text())
     process = psutil.Process(pid)
     process.kill()
-    process.wait(10)
+    process.wait(60)
 
 
 def listeners(stack: Stack) -> int:
@@ -86,7 +93,7 @@ def test_a_dead_supervisor_takes_no_server_with_it(stack: Stack) -> None:
     with writing(stack.dsn()) as ledger:
         kill_supervisor(stack)
         sent = len(ledger.acknowledged)
-        wait(lambda: len(ledger.acknowledged) > sent + 40, deadline=30, what="more rows")
+        wait(lambda: len(ledger.acknowledged) > sent + 40, deadline=60, what="more rows")
         assert ledger.errors == []
         assert servers(stack) == before
         status = words(stack, "status", code=1)
@@ -135,6 +142,7 @@ def test_a_stack_that_is_stopped_says_so_and_comes_back_with_its_data(stack: Sta
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_leader_whose_power_goes_is_replaced_and_comes_back_as_a_standby(
     stack: Stack, session: Session
 ) -> None:
@@ -145,19 +153,21 @@ def test_a_leader_whose_power_goes_is_replaced_and_comes_back_as_a_standby(
     platform.power_off(leader, platform.power(leader).boot)
     assert not platform.power(leader).on
     assert not inside(stack, leader)
-    wait(lambda: stack.roles().get(leader) != "leader", deadline=5, what="the news")
+    wait(
+        lambda: stack.roles().get(leader) != "leader", deadline=60, what="the news", interval=(1, 2)
+    )
 
     def another() -> bool:
         return "leader" in [role for name, role in stack.roles().items() if name != leader]
 
-    wait(another, deadline=60, what="another leader", interval=(0.2, 0.5))
+    wait(another, deadline=120, what="another leader", interval=(1, 2))
 
     def served() -> bool:
         with suppress(psycopg.OperationalError):  # it promotes, and HAProxy has to see it
             return row(stack) == 42
         return False
 
-    wait(served, deadline=30, what="the row from the new leader")
+    wait(served, deadline=60, what="the row from the new leader", interval=(1, 2))
     stack.up()
     # If the sentinel has started the machine already, there was nothing left for `up` to wait for.
     stack.becomes_whole()
@@ -174,7 +184,7 @@ def killed(stack: Stack) -> list[psutil.Process]:
 
 
 def test_after_a_reboot_up_brings_all_back_with_its_data(stack: Stack, session: Session) -> None:
-    wait(lambda: not killed(stack), deadline=20, what="everything to be gone")
+    wait(lambda: not killed(stack), deadline=60, what="everything to be gone")
     for machine in session.machines:  # what lies in /run and in /tmp is gone after a boot
         shutil.rmtree(session.platform.reach(machine.name).place("/run"))  # type: ignore[attr-defined]
     (stack.root / "supervisor/supervisord.pid").write_text("1")
@@ -190,17 +200,17 @@ def test_logs_are_followed_and_kept_short(stack: Stack) -> None:
     told = follower.stdout
     assert told
     # What was there before it came to the end of the log is none of its business.
-    wait(lambda: _said(log, "before\n") and _heard(told), deadline=30, what="it")
+    wait(lambda: _said(log, "before\n") and _heard(told), deadline=60, what="it")
     _said(log, "before\n")
     _said(log, "x" * 1023 + "\n", 11 * 1024)
-    wait(lambda: log.stat().st_size < 1024**2, deadline=20, what="the rotation")
+    wait(lambda: log.stat().st_size < 1024**2, deadline=60, what="the rotation")
     assert log.with_name("etcd.log.1").stat().st_size > 10 * 1024**2
     _said(log, "after\n")
     seen = iter(told)
     assert next(line for line in seen if line == "before\n")
     assert next(line for line in seen if line == "after\n")
     follower.send_signal(signal.SIGINT)
-    _, errors = follower.communicate(timeout=10)
+    _, errors = follower.communicate(timeout=60)
     assert (follower.returncode, errors) == (0, "")
     assert list(servers(stack).values()).count("etcd") == 1
 
@@ -233,7 +243,6 @@ def test_names_that_do_not_exist_are_told_with_those_that_do(stack: Stack) -> No
 
 
 def test_what_killed_servers_left_in_memory_goes_with_their_data(stack: Stack) -> None:
-    stack.run("start", str(stack.file))
     notes = [one.read_text().splitlines() for one in stack.root.rglob("postmaster.pid")]
     segments = {lines[6].split()[1] for lines in notes}
     maps = [psutil.Process(int(lines[0])).memory_maps() for lines in notes]

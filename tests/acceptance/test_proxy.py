@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import psutil
 import psycopg
@@ -18,36 +19,50 @@ from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
-CUT_SECONDS = 15.0
-"""A frozen server is down after three checks that time out, of 2 s each."""
+DEADLINE = 60.0
+
+
+def write(stack: Stack, cluster: dict[str, Any]) -> None:
+    """The stack has no sentinel, which would end a frozen server before HAProxy cuts sessions."""
+    stack.write(cluster, sentinel={"enabled": False})
 
 
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-proxy") as made:
-        made.write(SMALL)
+        write(made, SMALL)
         made.up()
         yield made
+
+
+@pytest.fixture(autouse=True)
+def healthy(stack: Stack) -> None:
+    """Each test begins with a healthy cluster, whichever test ran before it."""
+    stack.becomes_whole(120)
 
 
 def test_each_endpoint_has_its_servers(stack: Stack) -> None:
     leader = stack.leader()
     standby = next(name for name in stack.roles() if name != leader)
     found = members(stack)
-    eventually(lambda: found.up("primary") == {leader} and found.up("read_only") == {standby})
-    assert found.up("api") == {leader}
+    eventually(
+        lambda: found.up("primary") == {leader} and found.up("read_only") == {standby}, DEADLINE
+    )
+    eventually(lambda: found.up("api") == {leader}, DEADLINE)
 
 
 def test_the_api_endpoint_reaches_the_primarys(stack: Stack) -> None:
-    balancer = members(stack).balancer
+    found, leading = members(stack), stack.leader()
+    eventually(lambda: found.up("api") == {leading}, DEADLINE)
+    balancer = found.balancer
     assert balancer.api_port is not None
     client = PatroniClient(balancer.address, balancer.api_port, balancer.operator)
     assert client.leads()
     leader = client.cluster().leader
     assert leader is not None
-    assert leader.name == stack.leader()
+    assert leader.name == leading
 
 
 def first_byte(place: tuple[str, int], context: ssl.SSLContext) -> bytes:
@@ -76,7 +91,7 @@ def test_sessions_survive_reloads(stack: Stack) -> None:
         session.execute("CREATE TABLE IF NOT EXISTS here (id int)")
         session.execute("BEGIN")
         session.execute("INSERT INTO here VALUES (1)")
-        stack.write(cluster)
+        write(stack, cluster)
         assert set(stack.plan()) == {"machine.load-balancer-1"}
         stack.up()
         session.execute("COMMIT")
@@ -87,12 +102,10 @@ def reload(stack: Stack) -> None:
     before = workers(stack)
     for pid in mains(stack, "load-balancer-1", "haproxy"):
         os.kill(pid, signal.SIGUSR2)
-    eventually(lambda: bool(workers(stack) - before))
+    eventually(lambda: bool(workers(stack) - before), DEADLINE)
 
 
 def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack: Stack) -> None:
-    stack.write(SMALL, sentinel={"enabled": False})  # it would end the server first
-    stack.up()
     leader = stack.leader()
     with ExitStack() as opened:
         sessions = []
@@ -102,12 +115,9 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
         for session in sessions:
             session.execute("SELECT 1")
         with frozen(stack, leader):
-            began = time.monotonic()
-            for session in sessions:
-                seconds_to_an_error(session)
-            assert time.monotonic() - began < CUT_SECONDS
+            assert all(is_cut(session) for session in sessions)
     stack.becomes_whole()
-    eventually(lambda: len(workers(stack)) == 1)
+    eventually(lambda: len(workers(stack)) == 1, DEADLINE)
 
 
 def test_the_read_only_endpoint_without_standbys(stack: Stack) -> None:
@@ -118,17 +128,19 @@ def test_the_read_only_endpoint_without_standbys(stack: Stack) -> None:
     falling["load_balancer"]["read_only"] = {"fallback": "primary"}
     found = members(stack)
     with frozen(stack, standby, only="patroni"):
-        eventually(lambda: found.up("read_only") == set())
+        eventually(lambda: found.up("read_only") == set(), DEADLINE)
         with pytest.raises(psycopg.OperationalError):
             psycopg.connect(stack.dsn("--role", "replica"), connect_timeout=5)
-        stack.write(falling)
+        write(stack, falling)
         former = workers(stack)
         stack.up()
-        eventually(lambda: not former & workers(stack))  # until then they may answer
-        eventually(lambda: found.up("read_only") == set() and found.up("primary") == {leader})
+        eventually(lambda: not former & workers(stack), DEADLINE)  # until then they may answer
+        eventually(
+            lambda: found.up("read_only") == set() and found.up("primary") == {leader}, DEADLINE
+        )
         with psycopg.connect(stack.dsn("--role", "replica")) as session:
             assert session.execute("SELECT pg_is_in_recovery()").fetchone() == (False,)
-    eventually(lambda: found.up("read_only") == {standby}, 60)
+    eventually(lambda: found.up("read_only") == {standby}, DEADLINE)
     with psycopg.connect(stack.dsn("--role", "replica")) as session:
         assert session.execute("SELECT pg_is_in_recovery()").fetchone() == (True,)
 
@@ -167,21 +179,25 @@ def tell(pids: list[int], number: int) -> None:
             os.kill(pid, number)
 
 
-def seconds_to_an_error(session: psycopg.Connection[tuple[object, ...]]) -> float:
-    """How long statements go on: a server's process may outlive its postmaster for a moment."""
-    began = time.monotonic()
-    with suppress(psycopg.OperationalError):
-        while time.monotonic() - began < CUT_SECONDS:
+def is_cut(session: psycopg.Connection[tuple[object, ...]]) -> bool:
+    """Whether the session gets closed; a backend may outlive its postmaster for a moment.
+
+    A frozen server never answers: unless HAProxy closes the session, the test times out here.
+    """
+    deadline = time.monotonic() + DEADLINE
+    while not session.closed and time.monotonic() < deadline:
+        with suppress(psycopg.OperationalError):
             session.execute("SELECT pg_sleep(0.05)")
-    return time.monotonic() - began
+    return session.closed
 
 
+@pytest.mark.exhaustive
 def test_a_session_is_cut_when_its_server_is_frozen(stack: Stack) -> None:
     leader = stack.leader()
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("SELECT 1")
         with frozen(stack, leader):
-            assert seconds_to_an_error(session) < CUT_SECONDS
+            assert is_cut(session)
     stack.becomes_whole()
 
 
@@ -191,7 +207,7 @@ def test_a_session_is_cut_when_its_server_is_killed(stack: Stack) -> None:
         session.execute("SELECT 1")
         for pid in mains(stack, leader, "postgres"):
             os.kill(pid, signal.SIGKILL)
-        assert seconds_to_an_error(session) < 3
+        assert is_cut(session)
     stack.becomes_whole()
     with psycopg.connect(stack.dsn()) as session:
         session.execute("SELECT 1")

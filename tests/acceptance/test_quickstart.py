@@ -9,7 +9,7 @@ import psutil
 import psycopg
 import pytest
 
-from support.members import eventually
+from pgstead.waiting import wait
 from support.stack import Stack
 from support.walking import below
 
@@ -20,7 +20,12 @@ def test_every_member_is_whole(quickstart: Stack) -> None:
     quickstart.becomes_whole()
     roles = ["leader", "quorum standby", "quorum standby"]
     # `up` waits until one standby is named, which is enough to write.
-    eventually(lambda: sorted(quickstart.roles().values()) == roles)
+    wait(
+        lambda: sorted(quickstart.roles().values()) == roles,
+        deadline=60,
+        what="two quorum standbys",
+        interval=(1, 2),
+    )
 
 
 def test_a_second_up_has_nothing_to_do(quickstart: Stack) -> None:

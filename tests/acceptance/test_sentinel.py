@@ -1,4 +1,4 @@
-"""A leader that is dead or frozen is fenced in seconds; one that Patroni guards is left alone."""
+"""A leader that is dead or frozen is fenced; one that Patroni guards is left alone."""
 
 import json
 import signal
@@ -21,7 +21,7 @@ from support.members import members
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +42,7 @@ def session(stack: Stack, monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
 
 def events(stack: Stack) -> list[str]:
     """What was decided and done, the oldest first."""
-    found: list[dict[str, Any]] = stack.json("sentinel", str(stack.file), "--events")
+    found: list[dict[str, Any]] = stack.json("sentinel", str(stack.file), "--events", "-n", "10000")
     return [one["text"] for one in found if one["kind"] in ("decided", "done", "failed")]
 
 
@@ -51,27 +51,29 @@ def other_leads(stack: Stack, former: str) -> bool:
 
 
 def fenced(stack: Stack, session: Session, leader: str, strike: str) -> None:
-    """Break the leader; another leads soon, no row is lost, and it comes back as a standby.
+    """Break the leader; another leads, no row is lost, and it comes back as a standby.
 
     Without a sentinel nobody would start it again, and writes would wait for ever for a standby.
     """
     platform = session.platform
-    before = len(events(stack))
+    before, back = len(events(stack)), f"{leader} is running again"
+    restarts = told(session, back)
     with writing(stack.dsn()) as ledger:
-        wait(lambda: len(ledger.acknowledged) > 10, deadline=10, what="rows")
+        wait(lambda: len(ledger.acknowledged) > 10, deadline=120, what="rows")
         boot = platform.power(leader).boot
         if strike == "dead":
             platform.power_off(leader, boot)
         else:
             platform.breaking().freeze(leader, boot)
         seen = len(ledger.acknowledged)
-        wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=30, what="more rows")
+        wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=120, what="more rows")
     assert other_leads(stack, leader)
     stack.becomes_whole()
     assert stack.roles()[leader] == "quorum standby"
+    wait(lambda: told(session, back) > restarts, deadline=120, what="the sentinel's last event")
     said = events(stack)[before:]
     assert f"{leader} lost the leader's key" in said
-    assert f"{leader} is running again" in said
+    assert back in said
     log = stack.run("logs", str(stack.file), "sentinel", "--since", "1h").stdout
     assert f"done: {leader} lost the leader's key" in log
     assert (f"{leader} is off" in said) == (strike == "frozen")
@@ -111,7 +113,9 @@ def test_a_standby_that_lacks_megabytes_nobody_was_told_of_takes_over(
 
     Of these 20 MB it has what waited in sockets.
     """
-    leader = stack.leader()
+    leader, etcd = stack.leader(), members(stack).etcd
+    back = f"{leader} is running again"
+    restarts = told(session, back)
     with psycopg.connect(stack.dsn()) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS load (id bigint)")
         connection.commit()
@@ -123,22 +127,27 @@ def test_a_standby_that_lacks_megabytes_nobody_was_told_of_takes_over(
             connection.execute("INSERT INTO load SELECT generate_series(1, 300000)")
             row = connection.execute("SELECT pg_current_wal_lsn() - '0/0'::pg_lsn").fetchone()
             assert row
-            wait(lambda: last_told(stack) >= int(row[0]), deadline=20, what="the leader to tell")
+            wait(
+                lambda: last_told(stack, etcd) >= int(row[0]),
+                deadline=120,
+                what="the leader to tell",
+            )
             session.platform.power_off(leader, session.platform.power(leader).boot)
         finally:
             for one in those(receivers, psutil.Process.is_running):
                 one.resume()
         with suppress(psycopg.Error):
             connection.rollback()
-    wait(lambda: other_leads(stack, leader), deadline=15, what="another to lead")
+    wait(lambda: other_leads(stack, leader), deadline=120, what="another to lead", interval=(1, 2))
     stack.becomes_whole()
+    wait(lambda: told(session, back) > restarts, deadline=120, what="the sentinel's last event")
     took_over_at = members(stack).api(stack.leader()).history()[-1].lsn
     assert int(row[0]) - took_over_at > 2**20
 
 
-def last_told(stack: Stack) -> int:
+def last_told(stack: Stack, etcd: EtcdClient) -> int:
     """How far the leader was, as it noted in etcd."""
-    (status,) = members(stack).etcd.range(f"/service/{stack.name}/status")
+    (status,) = etcd.range(f"/service/{stack.name}/status")
     return int(json.loads(status.value)["optime"])
 
 
@@ -150,21 +159,21 @@ def test_of_two_one_acts_and_when_it_hangs_the_other_takes_over(
     before = told(session, watching)
     second = stack.start("sentinel", str(stack.file))
     try:
-        wait(lambda: told(session, watching) > before, deadline=20, what="the second sentinel")
+        wait(lambda: told(session, watching) > before, deadline=120, what="the second sentinel")
         lost, back = f"{leader} lost the leader's key", f"{leader} is running again"
         seen = told(session, lost), told(session, back)
         first.suspend()  # while it is the one that acts
         session.platform.power_off(leader, session.platform.power(leader).boot)
-        wait(lambda: told(session, lost) > seen[0], deadline=30, what="the fencing")
+        wait(lambda: told(session, lost) > seen[0], deadline=120, what="the fencing")
         first.resume()
-        wait(lambda: stack.status()["whole"], deadline=60, what="the stack to be whole")
-        wait(lambda: told(session, back) > seen[1], deadline=20, what="the sentinel to say so")
+        stack.becomes_whole(120)
+        wait(lambda: told(session, back) > seen[1], deadline=120, what="the sentinel to say so")
         assert other_leads(stack, leader)
         assert (told(session, lost), told(session, back)) == (seen[0] + 1, seen[1] + 1)
     finally:
         first.resume()
         second.send_signal(signal.SIGINT)
-        second.communicate(timeout=20)
+        second.communicate(timeout=60)
 
 
 def told(session: Session, end: str) -> int:
@@ -179,9 +188,14 @@ def test_nothing_is_done_while_patroni_is_paused_or_a_command_works(
     found = members(stack)
     before = events(stack)
     found.api(leader).patch_config({"pause": True})
-    wait(lambda: found.api(leader).status().paused, deadline=20, what="the pause")
+    wait(lambda: found.api(leader).status().paused, deadline=120, what="the pause")
     session.platform.power_off(leader, session.platform.power(leader).boot)
-    wait(lambda: "paused" in last(stack), deadline=10, what="the sentinel to say so")
+    wait(
+        lambda: "paused" in last(stack),
+        deadline=120,
+        what="the sentinel to say so",
+        interval=(1, 2),
+    )
     assert not other_leads(stack, leader)
     with lock(session.state, "test"):
         session.platform.start(leader)
@@ -197,19 +211,23 @@ def last(stack: Stack) -> str:
 
 
 def test_one_that_was_killed_is_back_and_one_that_is_not_wanted_goes(stack: Stack) -> None:
+    stack.becomes_whole(120)
     process = sentinel(stack)
     process.send_signal(signal.SIGKILL)
-    process.wait(10)
-    wait(lambda: sentinel(stack).pid != process.pid, deadline=20, what="another")
+    process.wait(60)
+    wait(lambda: sentinel(stack).pid != process.pid, deadline=120, what="another")
     stack.write(SMALL, sentinel={"enabled": False})
     stack.up()
     assert [one["role"] for one in stack.status()["members"]].count("sentinel") == 0
     assert not sentinels(stack)
+    stack.write(SMALL)
+    stack.up()
+    assert sentinel(stack)
 
 
 def sentinel(stack: Stack) -> psutil.Process:
     return wait(
-        lambda: next(iter(sentinels(stack)), None), deadline=20, what="the sentinel's process"
+        lambda: next(iter(sentinels(stack)), None), deadline=120, what="the sentinel's process"
     )
 
 

@@ -118,7 +118,7 @@ def test_without_parameters_of_its_own_a_new_cluster_is_not_tried(file: Path) ->
 def test_an_interrupted_trial_leaves_nothing_behind(open_folder: Path, stop: int) -> None:
     """Killed is timeout(1), as by pgstead when it is interrupted itself."""
     open_folder.chmod(0o777)
-    script = resources.files("pgstead.clusters").joinpath("trial.sh").read_text()
+    script = resources.files("pgstead.clusters.postgres").joinpath("trial.sh").read_text()
     user = "postgres" if os.geteuid() == 0 else None
     folder = Binaries({}, cache_folder(), user).folder("postgresql")
     trial = subprocess.Popen(

@@ -14,7 +14,7 @@ import pytest
 from support.members import eventually, mains
 from support.stack import Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
 def server(**variables: Any) -> dict[str, Any]:
@@ -55,7 +55,24 @@ def started(stack: Stack) -> str:
     return ask(stack.dsn(), "SELECT pg_postmaster_start_time()")
 
 
-def test_it_is_whole_and_reached_as_printed(stack: Stack) -> None:
+@pytest.mark.certificates
+@pytest.mark.databases
+@pytest.mark.parameters
+def test_a_standalone_server_from_up_to_destroy(stack: Stack, tmp_path: Path) -> None:
+    """Each step changes the server that the step before it has left."""
+    it_is_whole_and_reached_as_printed(stack)
+    it_is_verified_in_full(stack, tmp_path)
+    a_parameter_is_changed_by_a_reload_where_that_is_enough(stack)
+    a_new_password_works_and_the_old_one_does_not(stack)
+    a_certificate_is_renewed_without_a_restart(stack)
+    a_backend_that_outlives_its_server_does_not_keep_it_from_starting(stack)
+    stop_and_start_keep_its_data(stack)
+    it_has_declared_roles_databases_and_rules(stack)
+    its_data_is_never_replaced_unasked(stack)
+    destroy_says_where_it_kept_the_data(stack)
+
+
+def it_is_whole_and_reached_as_printed(stack: Stack) -> None:
     status = stack.status()
     assert status["whole"], status["problems"]
     (member,) = status["members"]
@@ -68,7 +85,7 @@ def test_it_is_whole_and_reached_as_printed(stack: Stack) -> None:
     assert stack.up()["changed"] == []
 
 
-def test_it_is_verified_in_full(stack: Stack, tmp_path: Path) -> None:
+def it_is_verified_in_full(stack: Stack, tmp_path: Path) -> None:
     dsn = stack.dsn()
     other = tmp_path / "other.crt"
     other.write_bytes((stack.folder / ".pgstead" / stack.name / "ca.crt").read_bytes()[:-200])
@@ -81,13 +98,14 @@ def test_it_is_verified_in_full(stack: Stack, tmp_path: Path) -> None:
         psycopg.connect(dsn, sslmode="disable")
 
 
-def test_a_parameter_is_changed_by_a_reload_where_that_is_enough(stack: Stack) -> None:
+def a_parameter_is_changed_by_a_reload_where_that_is_enough(stack: Stack) -> None:
     before = started(stack)
     stack.write(**server(postgres_params="-c 'work_mem=5MB'"))
     (change,) = stack.plan().values()
     assert (change["action"], change["effect"]) == ("update", "reload")
     stack.up()
-    eventually(lambda: ask(stack.dsn(), "SHOW work_mem") == "5MB")  # it was told, and does it
+    dsn = stack.dsn()
+    eventually(lambda: ask(dsn, "SHOW work_mem") == "5MB", 60)  # a reload takes a moment
     assert started(stack) == before
     stack.write(**server(postgres_params="-c 'work_mem=5MB' -c 'max_connections=37'"))
     (change,) = stack.plan().values()
@@ -98,7 +116,7 @@ def test_a_parameter_is_changed_by_a_reload_where_that_is_enough(stack: Stack) -
     assert stack.plan() == {}
 
 
-def test_a_new_password_works_and_the_old_one_does_not(stack: Stack) -> None:
+def a_new_password_works_and_the_old_one_does_not(stack: Stack) -> None:
     old = stack.dsn("--with-password")
     stack.write(**server(postgres_password="a new password"))
     stack.up()
@@ -109,7 +127,7 @@ def test_a_new_password_works_and_the_old_one_does_not(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-def test_a_certificate_is_renewed_without_a_restart(stack: Stack) -> None:
+def a_certificate_is_renewed_without_a_restart(stack: Stack) -> None:
     before, ends = started(stack), stack.status()["members"][0]["certificate_expires"]
     stack.write(**server(postgres_password="a new password", certificate_validity_period=2 * 8760))
     stack.up()
@@ -118,7 +136,7 @@ def test_a_certificate_is_renewed_without_a_restart(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-def test_a_backend_that_outlives_its_server_does_not_keep_it_from_starting(stack: Stack) -> None:
+def a_backend_that_outlives_its_server_does_not_keep_it_from_starting(stack: Stack) -> None:
     with psycopg.connect(stack.dsn()) as client:
         backend = psutil.Process(client.info.backend_pid)
         backend.suspend()
@@ -129,7 +147,7 @@ def test_a_backend_that_outlives_its_server_does_not_keep_it_from_starting(stack
     assert main not in mains(stack, "db", "postgres")
 
 
-def test_stop_and_start_keep_its_data(stack: Stack) -> None:
+def stop_and_start_keep_its_data(stack: Stack) -> None:
     file = str(stack.file)
     stack.run("stop", file, "--yes")
     assert "the stack is stopped" in stack.run("status", file, code=1).stdout
@@ -137,7 +155,7 @@ def test_stop_and_start_keep_its_data(stack: Stack) -> None:
     assert ask(stack.dsn(), "SELECT id FROM kept") == "42"
 
 
-def test_it_has_declared_roles_databases_and_rules(stack: Stack) -> None:
+def it_has_declared_roles_databases_and_rules(stack: Stack) -> None:
     declared = {
         "roles": {"reader": {"member_of": "pg_read_all_data"}, "outsider": None},
         "databases": {"shop": {"extensions": "pg_trgm"}, "reader": None},
@@ -158,7 +176,7 @@ def test_it_has_declared_roles_databases_and_rules(stack: Stack) -> None:
     assert "role reader" not in stack.run("plan", str(stack.file)).stderr, "it is said once"
 
 
-def test_its_data_is_never_replaced_unasked(stack: Stack) -> None:
+def its_data_is_never_replaced_unasked(stack: Stack) -> None:
     file, machine = str(stack.file), stack.machine("db")
     stack.run("stop", file, "--yes")
     machine.rename(machine.with_name("aside"))
@@ -172,7 +190,7 @@ def test_its_data_is_never_replaced_unasked(stack: Stack) -> None:
         ask(stack.dsn(), "SELECT id FROM kept")
 
 
-def test_destroy_says_where_it_kept_the_data(stack: Stack) -> None:
+def destroy_says_where_it_kept_the_data(stack: Stack) -> None:
     done = stack.run("destroy", str(stack.file), "--yes")
     kept = re.search(r"^Data kept in (\S+)$", done.stdout, re.MULTILINE)
     assert kept

@@ -178,7 +178,7 @@ def test_two_create_it_at_once(url: str) -> None:
     barrier = threading.Barrier(4)
 
     def create(_: int) -> str:
-        barrier.wait(10)
+        barrier.wait(60)
         with opened(url) as state:
             return state.stack_id
 
@@ -259,8 +259,8 @@ def test_the_holder_is_named_to_a_user_without_privileges(server: Server, url: s
 
 HOLD = """
 import sys
-from pgstead.engine.lock import lock
-from pgstead.engine.state import open_state
+from pgstead.engine.state.lock import lock
+from pgstead.engine.state.store import open_state
 with lock(open_state(sys.argv[1], "demo", create=True), "up"):
     print("held", flush=True)
     sys.stdin.read()
@@ -280,7 +280,7 @@ def test_a_killed_holder_never_blocks(url: str) -> None:
         assert not is_free(state)
         process.kill()
         process.wait(10)
-        wait(lambda: is_free(state), deadline=10, what="the server to notice")
+        wait(lambda: is_free(state), deadline=60, what="the server to notice")
         with lock(state, "up") as held:
             assert held.still_held()
 

@@ -2,7 +2,6 @@
 
 import base64
 import re
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +12,7 @@ import pytest
 
 from support.stack import COMMAND, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
 MODULES = {"db": {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}}
 CONTENT: dict[str, Any] = {"certificate_authorities": {"own": {}}, "modules": MODULES}
@@ -55,7 +54,14 @@ def team(folder: Path) -> Iterator[Team]:
             yield Team(one, two, url.split("@")[0].rpartition(":")[2])
 
 
-def test_what_one_user_made_another_one_sees_and_changes(team: Team) -> None:
+def test_two_users_share_a_state_from_up_to_destroy(team: Team) -> None:
+    what_one_user_made_another_one_sees_and_changes(team)
+    a_second_up_is_refused_and_told_who_is_at_it(team)
+    the_password_of_the_state_is_never_shown(team)
+    nothing_is_left_in_the_state_of_a_stack_that_was_destroyed(team)
+
+
+def what_one_user_made_another_one_sees_and_changes(team: Team) -> None:
     assert not list((team.one.folder / ".pgstead").glob("*.db"))
     assert team.two.plan() == {}
     assert team.two.status()["whole"]
@@ -77,29 +83,30 @@ def test_what_one_user_made_another_one_sees_and_changes(team: Team) -> None:
 HOLDS_FOR_LONG = """import time
 from pgstead.cli import main
 from pgstead.operations import up
-up._carried_out = lambda *_: (print("held", flush=True), time.sleep(60))
+up._carried_out = lambda *_: (print("held", flush=True), time.sleep(600))
 main()"""
 
 
-def test_a_second_up_is_refused_and_told_who_is_at_it(team: Team) -> None:
+def a_second_up_is_refused_and_told_who_is_at_it(team: Team) -> None:
     holder = team.one.start(
         "up", str(team.one.file), "--yes", command=(COMMAND[0], "-c", HOLDS_FOR_LONG)
     )
-    assert holder.stdout
-    assert holder.stdout.readline() == "held\n"
-    began = time.monotonic()
-    said = team.said("up", "--yes", stack=team.two, code=1)
-    assert time.monotonic() - began < 30
-    held = f"another command is changing the stack '{team.one.name}': `up` (pid {holder.pid}, "
-    assert held in said
-    assert "since 20" in said
-    assert team.two.status()["whole"]  # looking takes no lock
-    holder.kill()
-    holder.communicate()
+    try:
+        assert holder.stdout
+        assert holder.stdout.readline() == "held\n"
+        said = team.said("up", "--yes", stack=team.two, code=1)
+        assert holder.poll() is None, "the second command did not wait for the first to end"
+        held = f"another command is changing the stack '{team.one.name}': `up` (pid {holder.pid}, "
+        assert held in said
+        assert "since 20" in said
+        assert team.two.status()["whole"]  # looking takes no lock
+    finally:
+        holder.kill()
+        holder.communicate()
     assert "Nothing to do" in team.said("up", "--yes", stack=team.two)  # a dead one blocks nobody
 
 
-def test_the_password_of_the_state_is_never_shown(team: Team) -> None:
+def the_password_of_the_state_is_never_shown(team: Team) -> None:
     for words in (["plan"], ["status"], ["expand"], ["history"], ["validate"], ["output"]):
         team.said(*words)
     wrong = dict(team.one.environment)
@@ -117,7 +124,7 @@ def test_the_password_of_the_state_is_never_shown(team: Team) -> None:
     assert "TEAM_STATE" in team.said("plan", stack=unset, code=2)
 
 
-def test_nothing_is_left_in_the_state_of_a_stack_that_was_destroyed(team: Team) -> None:
+def nothing_is_left_in_the_state_of_a_stack_that_was_destroyed(team: Team) -> None:
     team.two.run("destroy", str(team.two.file), "--yes", "--delete-data")
     assert "is not up" in team.said("status", code=1)
     with psycopg.connect(team.one.environment["TEAM_STATE"]) as connection:

@@ -118,7 +118,7 @@ def test_stacks_of_several_users_do_not_meet(own_folder: Path) -> None:
             stack.write(**STANDALONE)
         started = [stack.start("up", str(stack.file), "--yes") for stack in stacks]
         for process in started:
-            _, errors = process.communicate(timeout=120)
+            _, errors = process.communicate(timeout=240)
             assert process.returncode == 0, errors
         assert [owners(stack) for stack in stacks[:2]] == [{ordinary(n).pw_name} for n in (0, 1)]
         found = [networks(stack) for stack in stacks]

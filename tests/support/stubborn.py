@@ -12,7 +12,7 @@ from pgstead.engine import apply
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Step
 
-SECONDS = 60.0
+SECONDS = 600.0
 
 
 def step(change: Change, step: Step, run: apply.Run) -> None:
