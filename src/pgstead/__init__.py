@@ -1,1 +1,5 @@
 """pgstead: highly available PostgreSQL on your own machines."""
+
+from pgstead import _moved
+
+_moved.install()

@@ -39,7 +39,7 @@ ROUTINE = re.compile(
 each login by password, and HAProxy's of each connection."""
 
 TOKEN = re.compile(r"""(\btoken"?[=:]\s*"?)[^"\s]+""")
-"""An etcd login's, which its log has."""
+"""The token of an etcd login, which etcd writes to its log."""
 
 TWICE = re.compile(r"\[WARNING\] +\(\d+\) : (Server|Health check for server) ")
 """How HAProxy's warnings begin that its next line repeats, with the time."""
@@ -80,7 +80,7 @@ class Wanted:
         return LINES if self.since is None else MOST
 
     def has(self, line: Line) -> bool:
-        """Whether the line is one of them."""
+        """Whether the line passes the filters."""
         if self.since is not None and line.at < self.since:
             return False
         if self.pattern is not None:
@@ -93,7 +93,7 @@ class Wanted:
 
 
 def searched(text: str) -> re.Pattern[str]:
-    """What to search for. Raises `SpecError` if it is no regular expression."""
+    """The compiled search pattern. Raises `SpecError` if it is no regular expression."""
     try:
         return re.compile(text)
     except re.error as error:
@@ -133,25 +133,29 @@ def logs(
     service: str | None,
     *,
     follow: bool = False,
+    lines: int | None = None,
     wanted: Wanted = Wanted(),
-    tell: Tell,
+    tell: Tell = lambda _: None,
 ) -> Iterator[str]:
     """The wanted lines of a service, a machine or all machines; with `follow`, also new ones.
 
-    `tell` gets the reason if one of several logs cannot be read. Raises `SpecError` for an unknown
-    machine or service, `StateError` if the stack is not up.
+    With `lines`, the result is that many last lines of each service, one service after the other,
+    neither merged nor filtered; `wanted` has no effect then. `tell` gets the reason if one of
+    several merged logs cannot be read. Raises `SpecError` for an unknown machine or service,
+    `StateError` if the stack is not up.
     """
     with open_session(file) as session:
         session.use_running()
         sources = _sources(session, machine, service)
         alone = len(sources) == 1
-        if alone and wanted.since is None and wanted.pattern is None:
-            (only,) = sources
-            found = only.reach().logs(only.service, follow=follow, lines=wanted.shown)
+        if lines is not None:
+            found = _unmerged(sources, lines, follow=follow)
+        elif alone and wanted.since is None and wanted.pattern is None:
+            found = _unmerged(sources, wanted.shown, follow=follow)
         else:
             search = _followed if follow else _merged
-            lines = search(sources, replace(wanted, routine=alone), tell)
-            found = (line.raw for line in lines) if alone else map(_shown(sources), lines)
+            merged = search(sources, replace(wanted, routine=alone), tell)
+            found = (line.raw for line in merged) if alone else map(_shown(sources), merged)
         for line in found:
             yield _harmless(redact(line))
 
@@ -188,6 +192,14 @@ class _Ways:
         return platform.reach(self.machine)
 
 
+def _unmerged(sources: Sequence[Source], lines: int, *, follow: bool) -> Iterator[str]:
+    if follow and len(sources) > 1:
+        names = ", ".join(source.name for source in sources)
+        raise SpecError("only one service can be followed with `lines`", hint=f"one of {names}")
+    for source in sources:
+        yield from source.reach().logs(source.service, follow=follow, lines=lines)
+
+
 def _merged(sources: Sequence[Source], wanted: Wanted, tell: Tell) -> Iterator[Line]:
     """The wanted lines that are there, by their time. Raises `PlatformError` if all logs fail."""
     failures: dict[str, PgsteadError] = {}
@@ -209,7 +221,7 @@ def _merged(sources: Sequence[Source], wanted: Wanted, tell: Tell) -> Iterator[L
 
 
 def _followed(sources: Sequence[Source], wanted: Wanted, tell: Tell) -> Iterator[Line]:
-    """As `_merged`, and then new lines, which are held back for a moment to be in order."""
+    """The wanted lines by their time, then new ones, each delayed briefly to keep the order."""
     arrived: queue.SimpleQueue[Line] = queue.SimpleQueue()
     for source in sources:
         words = (source, wanted, arrived.put, tell)

@@ -1,4 +1,4 @@
-"""A stack's sentinels: run one here, print its systemd unit, read their events."""
+"""A stack's sentinels: run one here, or print its systemd unit."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class ReconnectingPlatform:
     _made: Platform | None = field(default=None, init=False)
 
     def power(self, machine: str) -> Power:
-        """Whether it is on, and which boot of it."""
+        """Whether the machine is on, and the id of its boot."""
         return self._ask(
             lambda platform: (
                 platform.power_from_outside(machine)
@@ -121,7 +121,7 @@ class ReconnectingPlatform:
         self._ask(lambda platform: platform.start(machine))
 
     def power_from_outside(self, machine: str) -> Power:
-        """As `power`."""
+        """Whether the machine is on; its host's power switch is asked, if there is one."""
         return self.power(machine)
 
     def switch_host_off(self, machine: str) -> None:

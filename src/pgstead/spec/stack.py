@@ -52,8 +52,8 @@ class Stack:
     state: State
     production: bool
     sentinel: Sentinel
-    backup: Backup | None
-    alerts: Alerts | None
+    backup: Backup | None = field(default=None, kw_only=True)
+    alerts: Alerts | None = field(default=None, kw_only=True)
     certificate_authorities: Mapping[str, CertificateAuthority]
     passwords: Mapping[str, Password]
     modules: Mapping[str, ModuleSource]

@@ -1,0 +1,362 @@
+"""The table of old names, which keeps programs written against earlier releases working.
+
+When a public name moves, add it here. pgstead itself uses none of these names. All names in the
+table are below `pgstead`, and nothing is imported until a program asks for it. Old functions that
+have no successor with the same arguments are in `_compat.py`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial, wraps
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+
+MODULES = {
+    "alerts.sending": "alerts.sender",
+    "alerts.telling": "alerts.notifier",
+    "certificates.reading": "certificates.inspection",
+    "cli.backup": "cli.backups",
+    "cli.console_command": "cli.console",
+    "cli.describe": "cli.stack_file",
+    "cli.keep": "cli.state",
+    "clusters.access": "clusters.postgres.hba",
+    "clusters.asking": "parallel",
+    "clusters.bootstrapping": "clusters.patroni.bootstrap",
+    "clusters.collations": "clusters.postgres.collations",
+    "clusters.deciding": "clusters.decisions",
+    "clusters.etcd_defrag": "clusters.etcd.defrag",
+    "clusters.etcd_machine": "clusters.etcd.member",
+    "clusters.etcd_membership": "clusters.etcd.membership",
+    "clusters.etcd_stopping": "clusters.etcd.stop",
+    "clusters.etcd_view": "clusters.etcd.view",
+    "clusters.extensions": "clusters.postgres.extensions",
+    "clusters.full_wal": "clusters.backups.full_wal",
+    "clusters.in_effect": "clusters.postgres.parameters",
+    "clusters.lost_password": "clusters.postgres.lost_password",
+    "clusters.patroni_machine": "clusters.patroni.member",
+    "clusters.patroni_steps": "clusters.patroni.steps",
+    "clusters.patroni_view": "clusters.patroni.view",
+    "clusters.pausing": "clusters.pooler.pause",
+    "clusters.postgres_content": "clusters.postgres.content",
+    "clusters.postgres_problems": "clusters.postgres.problems",
+    "clusters.rebuilding": "clusters.patroni.rebuild",
+    "clusters.rebuilding_steps": "clusters.patroni.rebuild_steps",
+    "clusters.recovery": "clusters.backups.timelines",
+    "clusters.rolling": "clusters.patroni.rolling_restart",
+    "clusters.server_log": "clusters.postgres.server_log",
+    "clusters.settings": "clusters.patroni.settings",
+    "clusters.slots": "clusters.patroni.slots",
+    "clusters.trial": "clusters.postgres.trial",
+    "clusters.upgrading": "clusters.upgrades.order",
+    "clusters.versions": "clusters.upgrades.versions",
+    "clusters.way_back": "clusters.upgrades.fallback",
+    "drills.faults.choosing": "drills.faults.selection",
+    "drills.faults.freezing": "drills.faults.freeze",
+    "drills.faults.striking": "drills.faults.damage",
+    "drills.faults.undoing": "drills.faults.repair",
+    "engine.advisory_lock": "engine.state.lock",
+    "engine.authorities": "engine.secrets.authorities",
+    "engine.crypto": "engine.secrets.crypto",
+    "engine.database": "engine.state.database",
+    "engine.export": "engine.state.export",
+    "engine.history": "engine.state.history",
+    "engine.home": "engine.state.home",
+    "engine.keys": "engine.secrets.keys",
+    "engine.lock": "engine.state.lock",
+    "engine.materials": "engine.secrets.materials",
+    "engine.reading_back": "engine.secrets.extraction",
+    "engine.rows": "engine.secrets.rows",
+    "engine.schema": "engine.state.tables",
+    "engine.snapshot": "engine.state.snapshot",
+    "engine.state_url": "engine.state.url",
+    "engine.trust": "engine.secrets.trust",
+    "engine.vault": "engine.secrets.vault",
+    "modules.parts.bucket": "modules.backups.bucket",
+    "modules.parts.fluentbit": "modules.logs.fluentbit",
+    "modules.parts.fluentbit_dynamic": "modules.logs.fluentbit_dynamic",
+    "modules.parts.fluentd": "modules.logs.fluentd",
+    "modules.parts.forward": "modules.logs.forward",
+    "modules.parts.monitoring": "modules.metrics",
+    "modules.parts.pgbackrest": "modules.backups.pgbackrest",
+    "modules.parts.pooler": "modules.pooler.pgbouncer",
+    "modules.parts.sftp": "modules.backups.sftp",
+    "modules.parts.upgrades": "modules.upgrades",
+    "modules.resolving": "modules.references",
+    "operations.adopt": "operations.state.adopt",
+    "operations.asking": "operations.callbacks",
+    "operations.checking": "operations.preflight",
+    "operations.content_check": "operations.preflight",
+    "operations.etcd_backup": "clusters.backups.etcd_snapshots",
+    "operations.etcd_restore": "operations.backups.etcd_restore",
+    "operations.former": "operations.former_names",
+    "operations.major_upgrade": "operations.upgrades.major",
+    "operations.preview": "operations.backups.preview",
+    "operations.recording": "operations.history",
+    "operations.recovering": "operations.state.recover_secrets",
+    "operations.restore": "operations.backups.restore",
+    "operations.restore_elsewhere": "operations.backups.restore_elsewhere",
+    "operations.sftp_check": "operations.preflight",
+    "operations.standing_in": "operations.placeholders",
+    "operations.stopping": "operations.interruption",
+    "operations.transfer": "operations.state.transfer",
+    "operations.upgrade": "operations.upgrades.packages",
+    "operations.watching": "operations.poller",
+    "operations.way_back": "operations.upgrades.fallback",
+    "platforms.breaking": "platforms.faults",
+    "platforms.guests.breaking": "platforms.guests.faults",
+    "platforms.guests.hiding": "platforms.guests.redaction",
+    "platforms.guests.installing": "platforms.guests.installation",
+    "platforms.guests.spreading": "platforms.guests.placement",
+    "platforms.guests.updating": "platforms.guests.steps",
+    "platforms.hosts.breaking": "platforms.hosts.faults",
+    "platforms.hosts.checking": "platforms.hosts.preflight",
+    "platforms.hosts.making": "platforms.hosts.steps",
+    "platforms.hosts.placing": "platforms.hosts.placement",
+    "platforms.hosts.pushing": "platforms.hosts.offline_packages",
+    "platforms.libvirt.changing": "platforms.libvirt.steps",
+    "platforms.libvirt.describing": "platforms.libvirt.definition",
+    "platforms.libvirt.making": "platforms.libvirt.steps",
+    "platforms.libvirt.naming": "platforms.libvirt.names",
+    "platforms.libvirt.reaching": "platforms.libvirt.reach",
+    "platforms.libvirt.removing": "platforms.libvirt.steps",
+    "platforms.libvirt.showing": "platforms.libvirt.definition",
+    "platforms.local.breaking": "platforms.local.faults",
+    "platforms.openstack.changing": "platforms.openstack.steps",
+    "platforms.openstack.making": "platforms.openstack.steps",
+    "platforms.openstack.naming": "platforms.openstack.names",
+    "platforms.openstack.removing": "platforms.openstack.steps",
+    "platforms.openstack.setting_up": "platforms.openstack.steps",
+    "sentinel.holding": "sentinel.lock",
+    "sentinel.watching": "sentinel.loop",
+    "spec.decoding": "spec.text_encoding",
+    "spec.loading": "spec.loader",
+    "spec.parsing": "spec.parser",
+    "spec.writing": "spec.writer",
+}
+"""Modules that were renamed, or merged into another: both names give the same object."""
+
+NAMES = {
+    "cli.arguments": {"cli.app": "Command"},
+    "cli.change": {"cli.destroy": "destroy", "cli.plan": "PENDING plan", "cli.up": "up began"},
+    "cli.connect": {"cli.switchover": "switchover"},
+    "cli.console": {"cli.terminal": "WIDE Format out err say print_json warn stopping confirm"},
+    "cli.machines": {
+        "cli.doctor": "Purpose doctor",
+        "cli.maintenance": "maintenance",
+        "cli.power": "Words stop start",
+        "cli.rebuild": "rebuild",
+        "cli.reindex": "reindex",
+        "cli.upgrades": "UP_TO_DATE upgrade",
+    },
+    "cli.observe": {
+        "cli.history": "STYLES history",
+        "cli.logs": "logs",
+        "cli.output": "output",
+        "cli.status": "status",
+    },
+    "clusters.etcd": {
+        "clusters.etcd.users": "KIND AUTHENTICATION ADMINISTRATOR LET_IN DENIED OTHER"
+        " HEALTHY_SECONDS Certificate resource_of passwords EtcdProvider converge"
+        " reset_administrator_password"
+    },
+    "clusters.patroni": {
+        "clusters.patroni.config": "KIND RESTARTS DAMAGED FULL UNKEPT NONE POSTMASTER UNFINISHED"
+        " PAUSED resource_of PatroniProvider"
+    },
+    "clusters.pooler": {"clusters.pooler.auth": "TEMPLATE is_ready make_ready databases"},
+    "clusters.postgres": {
+        "clusters.postgres.provider": "KIND SERVER_SECONDS RELOAD_SECONDS SETTINGS_SECONDS"
+        " LOGIN_FILES CHANGE_SECONDS Target Looked targets of_scope of_machine resource_of"
+        " given_parameters PostgresProvider earlier_passwords shut_out connected changing"
+        " NotInEffect read_back disagreements find_primary wait_primary wait_answers"
+    },
+    "drills.fault": {"drills.cluster": "Scene=DrilledCluster"},
+    "drills.ground": {"drills.setup": "AFTER Stop Clients Rows Ground=DrillSetup"},
+    "engine.state": {
+        "engine.state.store": "State clear draft open_state recorded_row update_materials",
+        "engine.state.url": "default_url url_of",
+    },
+    "operations.addresses": {"operations.session": "settle=_settle_addresses"},
+    "operations.backup": {
+        "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
+        " call look glance condition",
+        "clusters.servers": "Target=Servers every_server leading login_to",
+        "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
+        " points",
+    },
+    "operations.drafting": {
+        "operations.state.adopt": "Adoptee Adoption Chosen drafted=_drafted fill=_fill"
+    },
+    "operations.drill": {"operations.session": "COMMAND=DRILL"},
+    "operations.drill_ground": {
+        "operations.drill": "EVENTS DEEDS=ACTIONS NAMED=APPLICATION make=_setup scene=_cluster"
+    },
+    "operations.platforms": {
+        "_compat": "providers",
+        "operations.destroy": "removers=_providers Inside=_Inside",
+        "operations.plan": "leaders=_leaders check_renewed=_check_renewed",
+    },
+    "operations.sentinel": {
+        "_compat": "machines=sentinel_machines new_platform standing_still",
+        "operations.sentinel": "FreshGround=ReconnectingPlatform",
+        "operations.sentinel_events": "events",
+        "operations.session": "SPARED=DRILL",
+    },
+    "operations.session": {"clusters.servers": "Wanted=StackSummary StackView"},
+    "spec.cluster": {"_compat": "Identifier"},
+    "spec.collecting": {"spec.parser": "T Collected"},
+    "spec.guests": {"spec.expansion": "Guests"},
+    "spec.models": {"_compat": "milliseconds"},
+    "spec.rules": {"_compat": "MANAGED PRIMARY_PORT refusals", "spec.cluster": "Finding risks"},
+    "spec.timing_settings": {"_compat": "settings_of"},
+    "spec.timing_target": {
+        "spec.timings": "named_or_duration=_target seconds_of with_target=_with_target"
+    },
+    "timings.bounds": {"timings.worst_case": "Term Bound total until no_outage"},
+    "timings.catalogue": {"timings.table": "Setting=Timing CATALOGUE=TABLE BY_KEY"},
+}
+"""Names that left a module, which may be gone: old module, new module, `name` or `old=new`."""
+
+MEMBERS = {
+    "platforms.base": {"Platform": "lower=resources_of"},
+    "platforms.hosts.platform": {"HostsPlatform": "lower=resources_of"},
+    "platforms.libvirt.platform": {"LibvirtPlatform": "lower=resources_of"},
+    "platforms.local.platform": {"LocalPlatform": "lower=resources_of"},
+    "platforms.memory": {"MemoryPlatform": "lower=resources_of"},
+    "platforms.openstack.platform": {"OpenStackPlatform": "lower=resources_of"},
+    "timings.table": {"Timing": "why=meaning"},
+}
+"""Methods and fields that were renamed: module, class, `old=new`."""
+
+ORDERS: dict[str, dict[str, tuple[int, Callable[..., bool], str]]] = {
+    "machine": {"Machine": (9, lambda value: isinstance(value, tuple | list), "refused")},
+    "membership": {
+        "PatroniMember": (
+            10,
+            lambda value, then=None: isinstance(value, str) or isinstance(then, tuple | list),
+            "sync_path client",
+        )
+    },
+    "modules.build": {
+        "Blueprint": (4, lambda value: isinstance(value, frozenset | set), "secrets")
+    },
+    "operations.session": {"Session": (6, lambda value: not isinstance(value, dict), "stand_ins")},
+    "spec.stack": {
+        "Stack": (
+            6,
+            lambda value, *_: not isinstance(value, Mapping),
+            (
+                "backup alerts certificate_authorities passwords modules cluster warnings source"
+                " written"
+            ),
+        )
+    },
+}
+"""Constructors whose positional arguments 0.1.0 and 0.2.0 order differently.
+
+Each entry has the index of the first argument that differs, a test that recognises the other
+release's values from there on, and that release's names for them.
+"""
+
+_ROOT = "pgstead."
+_PARENTS = {old.rpartition(".")[0] for old in (*MODULES, *NAMES)}
+_EXTENDED = {*_PARENTS, *NAMES, *MEMBERS, *ORDERS}
+
+
+def install() -> None:
+    """Let `import` find the old names."""
+    sys.meta_path.insert(0, _Finder())
+
+
+def names_of(module: str) -> dict[str, tuple[str, str]]:
+    """The names that left a module, each with its new module and its new name."""
+    return {
+        old: (place, new)
+        for place, names in NAMES.get(module, {}).items()
+        for old, new in _pairs(names)
+    }
+
+
+def _pairs(names: str) -> list[tuple[str, str]]:
+    return [(name.partition("=")[0], name.rpartition("=")[2]) for name in names.split()]
+
+
+class _Finder:
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, _target: object = None
+    ) -> ModuleSpec | None:
+        if not name.startswith(_ROOT):
+            return None
+        module = name.removeprefix(_ROOT)
+        if module not in MODULES and module not in _EXTENDED:
+            return None
+        spec = PathFinder.find_spec(name, path)
+        if spec is None:
+            # importlib.abc, which has the loaders' base class, takes long to import.
+            return ModuleSpec(name, _GoneLoader())  # type: ignore[arg-type]
+        if isinstance(spec.loader, SourceFileLoader):
+            spec.loader = _ExtendingLoader(name, spec.loader.path)
+        return spec
+
+
+class _GoneLoader:
+    """Loads a module that has no file any more."""
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        old = module.__name__.removeprefix(_ROOT)
+        if old in MODULES:
+            # `import` returns what it finds in sys.modules afterwards.
+            sys.modules[module.__name__] = import_module(_ROOT + MODULES[old])
+        else:
+            vars(module).update(__getattr__=partial(_old_name, old), __all__=[*names_of(old)])
+
+
+class _ExtendingLoader(SourceFileLoader):
+    """Loads a module from its file, and adds its old names."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        name = self.name.removeprefix(_ROOT)
+        if name in NAMES or name in _PARENTS:
+            vars(module)["__getattr__"] = partial(_old_name, name)
+        super().exec_module(module)
+        for class_name, members in MEMBERS.get(name, {}).items():
+            cls = getattr(module, class_name)
+            for old, new in _pairs(members):
+                setattr(cls, old, getattr(cls, new))
+        for class_name, order in ORDERS.get(name, {}).items():
+            cls = getattr(module, class_name)
+            cls.__init__ = _in_either_order(cls.__init__, *order)
+
+
+def _old_name(module: str, name: str) -> object:
+    if moved := names_of(module).get(name):
+        return getattr(import_module(_ROOT + moved[0]), moved[1])
+    child = f"{module}.{name}"
+    # Importing a module that still has its file is left to `import`, as for any other module.
+    if child in MODULES or (child in NAMES and _is_gone(module, child)):
+        return import_module(_ROOT + child)
+    raise AttributeError(f"module {_ROOT + module!r} has no attribute {name!r}")
+
+
+def _is_gone(package: str, module: str) -> bool:
+    return PathFinder.find_spec(_ROOT + module, sys.modules[_ROOT + package].__path__) is None
+
+
+def _in_either_order(
+    init: Callable[..., None], index: int, is_other: Callable[..., bool], names: str
+) -> Callable[..., None]:
+    @wraps(init)
+    def either(self: object, *args: object, **kwargs: object) -> None:
+        rest, other = args[index:], names.split()
+        if rest and len(rest) <= len(other) and is_other(*rest):
+            init(self, *args[:index], **dict(zip(other, rest, strict=False)), **kwargs)
+        else:
+            init(self, *args, **kwargs)
+
+    return either
