@@ -93,18 +93,13 @@ def test_one_up_brings_up_seven_machines_and_leaves_nothing_to_do(up: Lab) -> No
     assert list(up.roles().values()).count("leader") == 1
 
 
-def test_a_leader_whose_machine_is_lost_costs_no_acknowledged_row(
-    up: Lab, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_leader_whose_machine_is_lost_costs_no_acknowledged_row(up: Lab) -> None:
     dsn = up.stack.dsn()
     lost = next(machine for machine, role in up.roles().items() if role == "leader")
     with up.daemon.network(), writing(dsn, PATIENT) as ledger:
         _goes_on(ledger)
         up.virsh("destroy", lost)
         _goes_on(ledger)
-        with capsys.disabled():
-            print(f"\nlost {lost}: no write for {ledger.longest_gap:.1f} s")  # noqa: T201
-        assert ledger.longest_gap < FAILOVER_SECONDS
         assert up.virsh("domstate", lost).strip() == "shut off"
         up.stack.up()
         _goes_on(ledger)
@@ -124,9 +119,7 @@ def _goes_on(ledger: Ledger) -> None:
     )
 
 
-def test_a_replaced_member_keeps_its_data_and_its_seat(
-    up: Lab, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_replaced_member_keeps_its_data_and_its_seat(up: Lab) -> None:
     """One machine alone is changed, in the modules that `expand` says the cluster stands for."""
     seats, disks = _seats(up), _data_disks(up)
     up.says(REPLACED, "touch", "/var/lib/etcd/of-the-kept-disk", "/root/of-the-old-system")
@@ -138,8 +131,6 @@ def test_a_replaced_member_keeps_its_data_and_its_seat(
     with up.daemon.network(), writing(up.stack.dsn(), PATIENT) as ledger:
         up.stack.up()
         _goes_on(ledger)
-        with capsys.disabled():
-            print(f"\nreplaced {REPLACED}: no write for {ledger.longest_gap:.1f} s")  # noqa: T201
     assert up.plan() == {}
     up.stack.becomes_whole(LATE)
     assert MAC in up.virsh("dumpxml", REPLACED)

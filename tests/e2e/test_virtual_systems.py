@@ -1,8 +1,8 @@
-"""The four systems of old on virtual machines that really boot, from `up` to `destroy`.
+"""The four libvirt systems on virtual machines that really boot, from `up` to `destroy`.
 
 Emulation only. One `up` brings up an etcd member, a Patroni member on it, a load balancer and
-a PostgreSQL server of its own, each by its name of old and with the variables that it had
-there; what follows looks at them, changes them and removes them.
+a PostgreSQL server of its own, each with the name and the variables of its Terraform module.
+The tests check them and change them; the last one destroys them.
 """
 
 from __future__ import annotations
@@ -256,6 +256,7 @@ def _with_parameter(up: Lab, parameter: dict[str, str]) -> dict[str, object]:
     return {**module, "params": [*module["params"], parameter]}
 
 
+@pytest.mark.exhaustive
 def test_a_disk_never_shrinks(up: Lab) -> None:
     up.change("single", data_size=2)
     up.stack.up()
@@ -267,6 +268,7 @@ def test_a_disk_never_shrinks(up: Lab) -> None:
     assert up.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_machine_that_gets_more_memory_keeps_its_data(up: Lab) -> None:
     make = "CREATE TABLE IF NOT EXISTS kept AS SELECT 17 AS number"
     up.query("single", "owner", "single", make, "things")
@@ -280,6 +282,7 @@ def test_a_machine_that_gets_more_memory_keeps_its_data(up: Lab) -> None:
     assert up.query("single", "owner", "single", "SELECT * FROM kept", "things") == [(17,)]
 
 
+@pytest.mark.exhaustive
 def test_a_replaced_machine_keeps_its_data(up: Lab) -> None:
     up.query(
         "load-balancer-1",

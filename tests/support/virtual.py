@@ -8,7 +8,7 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -99,9 +99,11 @@ class Lab:
     daemon: Libvirtd
     stack: Stack
     authority: Authority
+    _outputs: dict[str, Any] = field(default_factory=dict)
 
     def write(self, document: dict[str, Any]) -> None:
         """Write the stack file."""
+        self._outputs.clear()
         self.stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
 
     def document(self) -> dict[str, Any]:
@@ -116,8 +118,9 @@ class Lab:
         self.write(document)
 
     def address(self, machine: str) -> str:
-        """Where a machine is."""
-        return str(self.stack.json("output", str(self.stack.file))[f"{machine}.ip"])
+        """Where a machine is; `pgstead output` is asked once for each stack file."""
+        self._outputs = self._outputs or self.stack.json("output", str(self.stack.file))
+        return str(self._outputs[f"{machine}.ip"])
 
     def plan(self) -> dict[str, dict[str, Any]]:
         """What is pending, once all can be seen: a host that is busy may be late to answer."""

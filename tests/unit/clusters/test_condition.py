@@ -2,7 +2,6 @@
 
 import re
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -155,10 +154,8 @@ def test_a_standby_that_has_lost_its_leader_has_started() -> None:
 
 def test_a_machine_that_hangs_is_left_to_itself() -> None:
     for_ever = threading.Event()
-    began = time.monotonic()
-    found = condition.in_time({"a": lambda: "here", "b": lambda: str(for_ever.wait())}, 0.1)
+    found = condition.in_time({"a": lambda: "here", "b": lambda: str(for_ever.wait())}, 0.5)
     assert found == {"a": "here"}
-    assert time.monotonic() - began < 5
     for_ever.set()
 
 

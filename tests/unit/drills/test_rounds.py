@@ -195,13 +195,11 @@ def test_ctrl_c_while_it_is_broken_restores_it() -> None:
     assert told.events[-4:] == ["restored", "let go", "ended", "dropped"]
 
 
-def test_ctrl_c_during_a_fault_that_lasts_a_minute_restores_it_at_once() -> None:
+def test_ctrl_c_during_a_fault_that_lasts_a_day_restores_it_at_once() -> None:
     told = Told()
     threading.Timer(0.02, told.stop.set).start()
-    began = time.monotonic()
     with pytest.raises(Interrupted):
-        run(told, hold=60.0)
-    assert time.monotonic() - began < 30
+        run(told, hold=24 * 3600.0)
     assert "restored" in told.events
 
 

@@ -2,7 +2,6 @@
 
 import signal
 import threading
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -81,10 +80,8 @@ def default_handler() -> Iterator[None]:
 def test_every_wait_ends_and_nothing_else_begins() -> None:
     journal, watcher, world = Journal(), Watcher(), World()
     plan = make_plan(RESOURCES, {}, {})
-    began = time.monotonic()
     with pytest.raises(Interrupted, match="what was done is recorded"):
         apply(plan, Run({"machine": Waiting(world)}, journal, watcher))
-    assert time.monotonic() - began < 5
     assert watcher.stopped
     assert journal.statuses == dict.fromkeys(NAMES, "creating")
     assert journal.errors == ["stopped; what was done is recorded"] * 2

@@ -1,10 +1,12 @@
-"""A state of format 1, as the first released version wrote it, opens whole."""
+"""States of every format, as the version that introduced it wrote them, open whole."""
 
 from __future__ import annotations
 
 import base64
 import sqlite3
+from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -12,25 +14,27 @@ from pgstead.engine.plan import Action
 from pgstead.operations import plan as planning
 from pgstead.operations.history import history
 from pgstead.operations.session import open_session
+from pgstead.operations.state import transfer
 from pgstead.operations.up import up
 from support.asking import ASKING
 
 RELEASED = Path(__file__).parent / "released"
-"""`up` of its stack.yaml on the memory platform; the key was made for this, of zeros alone."""
+"""Each folder holds the result of `up` on the memory platform, encrypted with a key of zeros."""
 
 
 @pytest.fixture
-def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Path:
+    source = RELEASED / f"format-{getattr(request, 'param', 1)}"
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("PGSTEAD_KEY", base64.urlsafe_b64encode(bytes(32)).decode())
     folder = tmp_path / ".pgstead"
     folder.mkdir(mode=0o700)
     with sqlite3.connect(folder / "released.db") as database:
-        database.executescript((RELEASED / "state.sql").read_text())
+        database.executescript((source / "state.sql").read_text())
     database.close()
-    (folder / "released.memory").write_text((RELEASED / "machines.json").read_text())
+    (folder / "released.memory").write_text((source / "machines.json").read_text())
     target = tmp_path / "stack.yaml"
-    target.write_text((RELEASED / "stack.yaml").read_text())
+    target.write_text((source / "stack.yaml").read_text())
     return target
 
 
@@ -74,3 +78,28 @@ def test_its_data_keeps_its_locale(file: Path) -> None:
     with open_session(file) as session:
         refused = planning.make(session).refused
     assert {change.address for change in refused} == {f"machine.postgres-{n}" for n in (1, 2, 3)}
+
+
+@pytest.mark.parametrize("file", [2, 3], indirect=True)
+def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
+    transfer.moved(file)
+    with open_session(file) as session:
+        password = session.materials.password("superuser")
+        changes = planning.make(session).changes
+    assert {change.action for change in changes} <= {Action.NONE, Action.UPDATE}
+    up(file, ASKING)
+    with open_session(file) as session:
+        assert planning.make(session).summary.startswith("Nothing to do")
+        assert session.materials.password("superuser") == password
+
+
+@pytest.mark.parametrize("file", [3], indirect=True)
+def test_the_plan_of_a_stack_from_0_2_0_is_empty(file: Path) -> None:
+    """With backups, a pooler, metrics and a fallback: no file on its machines has changed."""
+    transfer.moved(file)
+    with patch("pgstead.engine.secrets.materials.datetime") as clock:
+        clock.now.return_value = datetime(2026, 12, 27, tzinfo=UTC)  # no certificate is due
+        with open_session(file) as session:
+            assert len(session.state.recorded()) == 7
+            changes = planning.make(session).changes
+    assert [change for change in changes if change.action is not Action.NONE] == []
