@@ -153,7 +153,7 @@ def test_a_drill_that_was_killed_is_put_right_by_the_next(stack: Stack) -> None:
     process.communicate()
     done = stack.run("drill", str(stack.file), "--yes", "--fault", "switchover")
     assert "an earlier drill left broken" in done.stderr
-    assert "switchover 1/1: writes stopped for" in done.stderr
+    assert "switchover 1/1: write outage" in done.stderr
     assert not has_table(stack)
 
 

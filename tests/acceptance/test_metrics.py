@@ -213,7 +213,9 @@ def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
     assert {"etcd-1", "load-balancer-1", "postgres-1/patroni", "postgres-2/patroni"} <= sources
     found = stack.run("logs", str(stack.file), "--since", "1h", "--grep", "leader with the lock")
     assert "postgres-" in found.stdout
-    assert "is no time" in stack.run("logs", str(stack.file), "--since", "x", code=2).stderr
+    assert (
+        "is not a valid time" in stack.run("logs", str(stack.file), "--since", "x", code=2).stderr
+    )
 
 
 def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None:

@@ -29,17 +29,24 @@ def find_file(given: Path | None = None) -> Path:
 
     Raises `SpecError` with their names where there are several.
     """
-    if given is not None or DEFAULT_FILE.exists():
-        return given or DEFAULT_FILE
-    found = sorted(path for path in Path().iterdir() if _holds_a_stack(path))
+    if given is not None:
+        return given
+    found = stack_files()
     if len(found) > 1:
         names = ", ".join(map(str, found))
         raise SpecError(f"several stack files are here: {names}", hint="name the one you mean")
     return found[0] if found else DEFAULT_FILE
 
 
+def stack_files() -> list[Path]:
+    """What a command without FILE could mean: pgstead.yaml, else every stack file here."""
+    if DEFAULT_FILE.exists():
+        return [DEFAULT_FILE]
+    return sorted(path for path in Path().iterdir() if _holds_a_stack(path))
+
+
 def _holds_a_stack(path: Path) -> bool:
-    """Whether a file has the keys of one: other programs keep YAML and JSON beside it."""
+    """Whether a file has the keys of a stack file: other programs use YAML and JSON, too."""
     if path.suffix not in SUFFIXES or not path.is_file():
         return False
     try:
@@ -66,8 +73,15 @@ StackFile = Annotated[
         callback=_file_or_found,
     ),
 ]
+OptionalStackFile = Annotated[
+    Path | None,
+    typer.Argument(
+        metavar="[FILE]", help="The stack file; may be left out where the folder holds only one."
+    ),
+]
+"""For commands that can work without a stack file: they call `find_file` when they need one."""
 Output = Annotated[Format, typer.Option("--format", help="How to print the result.")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Go on without asking.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 PassphraseFile = Annotated[
     Path | None,
     typer.Option(
@@ -79,8 +93,8 @@ Recreate = Annotated[
     typer.Option(
         "--recreate",
         metavar="ADDRESS",
-        help="Make this resource anew although the only copy of its data is gone; a cluster "
-        "(etcd.NAME) stands for its members.",
+        help="Recreate this resource even though its data is lost; a cluster (etcd.NAME) "
+        "stands for its members.",
     ),
 ]
 
@@ -125,7 +139,8 @@ def moment_of(text: str) -> float:
         return datetime.fromisoformat(re.sub(r" ?(UTC|GMT)$", "Z", plain)).astimezone().timestamp()
     except ValueError:
         raise SpecError(
-            f"{text!r} is no time", hint="write e.g. '2026-12-18 14:03:07' or '2026-12-18T13:03Z'"
+            f"{text!r} is not a valid time",
+            hint="write e.g. '2026-12-18 14:03:07' or '2026-12-18T13:03Z'",
         ) from None
 
 
@@ -135,9 +150,9 @@ _SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
 def moment_or_age(text: str) -> float:
-    """As `moment_of`, or a time of today, or how long ago it was: `10m`, `1h30m`.
+    """Seconds since 1970 for a date and time, a time of today, or an age: `10m`, `1h30m`.
 
-    Raises `SpecError` for what is still ahead.
+    Raises `SpecError` for a time in the future.
     """
     now, text = time.time(), text.strip()
     if _CLOCK.fullmatch(text):
@@ -150,5 +165,5 @@ def moment_or_age(text: str) -> float:
         hint = "write how long ago, e.g. 10m or 2h, or a time, e.g. '2026-12-18 14:03:07'"
         raise SpecError(error.message, hint=hint) from None
     if moment > now:
-        raise SpecError(f"{text!r} is in the future", hint="name a time that is over")
+        raise SpecError(f"{text!r} is in the future", hint="name a time in the past")
     return moment

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 Server = Annotated[
     str | None,
-    typer.Option("--server", metavar="NAME", help="Which cluster or server, where there are more."),
+    typer.Option("--server", metavar="NAME", help="Which cluster or server, if there are several."),
 ]
 
 
@@ -51,16 +51,16 @@ def backup(
         bool,
         typer.Option(
             "--verify",
-            help="Restore the newest one beside the data and check it; take one first only with"
+            help="Restore the newest backup beside the data and check it; take one first only with"
             " --full.",
         ),
     ] = False,
     server: Server = None,
     form: Output = Format.TEXT,
 ) -> int:
-    """Take a backup now, or check the newest one.
+    """Take a backup now, or verify the newest one.
 
-    `pgstead backup verify` is the same as --verify. It counts the rows of the copy, and tells how
+    `pgstead backup verify` is the same as --verify. It counts the rows of the copy, and reports how
     long the recovery took and what it would have lost.
 
     Backups are also taken, and checked, on the schedule of `backup` in the stack file.
@@ -87,7 +87,7 @@ def backup(
 
 
 def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
-    """List backups, and which moments can be restored."""
+    """List backups, and the time range that can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.take import backups as run  # noqa: PLC0415
 
@@ -130,7 +130,7 @@ def _show(found: Backups, console: Console) -> None:
         style = "yellow" if found.holes else None
         console.print(f"  {window(found.taken, found.holes)}", style=style)
     if found.waiting > 1:
-        console.print(f"  {found.waiting} files of WAL wait for the repository", style="yellow")
+        console.print(f"  {found.waiting} WAL segments are not archived yet", style="yellow")
     if found.failed:
         console.print(f"  the last backup failed: {found.failed}", style="red", markup=False)
     _show_verified(found, console)
@@ -140,7 +140,7 @@ def _show_verified(found: Backups, console: Console) -> None:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
 
     if found.verified is None:
-        console.print("  no backup was tried out yet", style="yellow")
+        console.print("  no backup has been verified yet", style="yellow")
         return
     said = "; ".join(line for line in found.verified.said.splitlines() if line.strip())
     how = "restored and checked" if found.verified.ok else "COULD NOT BE RESTORED"
@@ -183,17 +183,17 @@ def restore(
     passphrase_file: PassphraseFile = None,
     overwrite: Annotated[
         bool,
-        typer.Option("--overwrite", help="Let go of the data that is there: no room is needed."),
+        typer.Option("--overwrite", help="Delete the current data, so no extra space is needed."),
     ] = False,
     server: Server = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> None:
-    """Take a cluster back to an earlier moment.
+    """Restore a cluster to an earlier point in time.
 
     PostgreSQL stops meanwhile. What was written after that moment is lost to the cluster, but stays
-    in the archive: a later restore can go back to it. Without a goal it finishes a restore that was
-    interrupted.
+    in the archive: a later restore can go back to it. Without a target it finishes a restore that
+    was interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.restore import Wanted  # noqa: PLC0415
@@ -225,7 +225,7 @@ def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored
 
     def accept(planned: Restoring) -> bool:
         _show_plan(planned, keeps=bool(planned.keep))
-        return confirm("Go on?", yes=yes)
+        return confirm("Continue?", yes=yes)
 
     done = run(file, wanted, accept=accept, say=say, tell=stopping)
     return (done,) if done else ()
@@ -260,7 +260,7 @@ def _span(seconds: float) -> str:
 
 
 def _look(file: Path, wanted: Wanted, *, given: bool, yes: bool) -> bool:
-    """Show the data as it was; whether the user wants it back."""
+    """Show the data as it was; returns whether the user wants it restored."""
     from pgstead.operations.backups.preview import preview  # noqa: PLC0415 - start-up time
 
     if yes or not given:
@@ -296,7 +296,7 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
             " its machines are there.",
             markup=False,
         )
-        return confirm(f"{planned.target} goes on as it is. Go on?", yes=yes)
+        return confirm(f"{planned.target} is not changed. Continue?", yes=yes)
 
     done = restore_elsewhere.copy(file, wanted, name, accept, _talk())
     if done:
@@ -319,10 +319,10 @@ def _bring_back(
         since = stored["applies"][-1]["ended"] if stored["applies"] else "an unknown time"
         err().print(
             f"The state of {stored['stack']} as of {since} has {len(machines)} machines. They are"
-            " made anew, with their keys and passwords, and get their data from the backups.",
+            " recreated with their keys and passwords, and get their data from the backups.",
             markup=False,
         )
-        return confirm("Go on?", yes=yes)
+        return confirm("Continue?", yes=yes)
 
     return restore_elsewhere.bring_back(
         file, place, wanted, accept, _talk(), given=given, passphrase_file=passphrase_file
@@ -355,7 +355,7 @@ def restore_point(
     *,
     server: Server = None,
 ) -> None:
-    """Give this moment a name that `restore --to-point` goes back to."""
+    """Create a named restore point, for `restore --to-point`."""
     from pgstead.operations.backups.take import restore_point as run  # noqa: PLC0415 - start-up time
 
     file, rest = split_file(words)

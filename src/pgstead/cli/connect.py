@@ -103,7 +103,7 @@ def access(
     database: DATABASE = None,
     form: Output = Format.TEXT,
 ) -> None:
-    """Tell whether PostgreSQL lets somebody in, and which rule decides."""
+    """Show whether a role may log in, and which rule decides."""
     from ipaddress import ip_address  # noqa: PLC0415 - start-up time
 
     from pgstead.operations.access import decide  # noqa: PLC0415

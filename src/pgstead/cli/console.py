@@ -21,7 +21,9 @@ def console(
         typer.Argument(metavar="[FILE]...", help="The stack files; may be left out for one."),
     ] = None,
     *,
-    port: Annotated[int, typer.Option("--port", min=0, max=65535, help="Where it listens.")] = 8765,
+    port: Annotated[
+        int, typer.Option("--port", min=0, max=65535, help="The port to listen on.")
+    ] = 8765,
     may_change: Annotated[
         bool,
         typer.Option("--allow-changes", help="Apply plans, switch over and back up from there."),
@@ -30,21 +32,24 @@ def console(
         bool,
         typer.Option(
             "--measure-writes",
-            help="Write four times a second, to know how long writes take and stand still.",
+            help="Write four times a second, to measure write latency and outages.",
         ),
     ] = False,
     address: Annotated[
         str,
         typer.Option(
-            "--listen", metavar="ADDRESS", help="Another address; this needs a certificate."
+            "--listen",
+            metavar="ADDRESS",
+            help="Listen on another address; this needs a certificate.",
         ),
     ] = "127.0.0.1",
     certificate: Annotated[
         Path | None,
-        typer.Option("--certificate", metavar="FILE", help="The console's own, in PEM."),
+        typer.Option("--certificate", metavar="FILE", help="The console's certificate, in PEM."),
     ] = None,
     key: Annotated[
-        Path | None, typer.Option("--key", metavar="FILE", help="Its private key, in PEM.")
+        Path | None,
+        typer.Option("--key", metavar="FILE", help="The certificate's private key, in PEM."),
     ] = None,
 ) -> None:
     """Show stacks in the browser, as they change.
@@ -64,7 +69,7 @@ def console(
 
     made = Console(boards(chosen, may_change=may_change, measures=measures))
     with serving(made, Listen(address, port, certificate, key)) as url:
-        exit_at_once()  # else a look at a server that is silent would hold up the end
+        exit_at_once()  # or a poll of a server that does not answer would delay the exit
         typer.echo(url)
         err().print("Open this address in a browser. Ctrl-C ends the console.", style="dim")
         # A signal that another thread has got is only noticed when this one wakes up.

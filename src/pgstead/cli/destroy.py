@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -10,7 +11,12 @@ from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from rich.console import Console
+
     from pgstead.engine.plan import Plan
+    from pgstead.operations.results import Deletion, Destroyed
 
 
 def destroy(
@@ -21,7 +27,7 @@ def destroy(
         bool, typer.Option("--delete-data", help="Delete the data, too. This cannot be undone.")
     ] = False,
     delete_backups: Annotated[
-        bool, typer.Option("--delete-backups", help="Delete the backups on this machine as well.")
+        bool, typer.Option("--delete-backups", help="Delete the backups on this computer, too.")
     ] = False,
     former: Annotated[
         str | None,
@@ -33,26 +39,84 @@ def destroy(
 
     Shows what will be removed, and asks first.
     """
-    from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import progress, telling  # noqa: PLC0415
+    from pgstead.cli.progress import progress, telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.callbacks import Asking  # noqa: PLC0415
     from pgstead.operations.destroy import destroy as run  # noqa: PLC0415
 
+    announced: list[Deletion] = []
+
     def accept(made: Plan) -> bool:
-        plan_view.show_removal(made, err(), delete_data=delete_data)
-        what = "and delete its data for good" if delete_data else "but keep its data"
-        what += ", and delete its backups" if delete_backups else ""
+        (doomed,) = announced
+        _show_removal(made, doomed, err())
         needed = made.pending or delete_data or delete_backups
-        return not needed or confirm(f"Remove all of this, {what}?", yes=yes)
+        return not needed or confirm(_question(made, doomed, keeps_data=not delete_data), yes=yes)
 
     asking = Asking(accept, lambda: progress(err()), warn)
     with telling():
-        gone = run(
-            file, asking, delete_data=delete_data, delete_backups=delete_backups, former=former
+        done = run(
+            file,
+            asking,
+            delete_data=delete_data,
+            delete_backups=delete_backups,
+            former=former,
+            announce=announced.append,
         )
     if form is Format.JSON:
-        print_json({"removed": gone.removed, "kept": [str(place) for place in gone.kept]})
+        print_json(asdict(done))
         return
-    out().print(f"Removed {len(gone.removed)} resources." if gone.removed else "Nothing to remove.")
-    for place in gone.kept:
-        out().print(f"Data kept in {place}")
+    for line in _outcome(done):
+        out().print(line, markup=False, soft_wrap=True)
+
+
+def _show_removal(plan: Plan, doomed: Deletion, console: Console) -> None:
+    """Print what will be removed, and what happens to data and backups."""
+    from rich.text import Text  # noqa: PLC0415 - start-up time
+
+    from pgstead.cli.plan_view import SIGNS  # noqa: PLC0415
+    from pgstead.engine.plan import MACHINE, Action  # noqa: PLC0415
+
+    losing = {f"{MACHINE}.{name}" for name in doomed.machines}
+    for change in plan.pending:
+        sign, style = SIGNS[change.action]
+        line = Text.assemble((f"{sign} ", style), (change.address, "bold"))
+        if change.address in losing:
+            line.append(" (data deleted for good)", style="dim")
+        elif change.kind == MACHINE and change.action is Action.FORGET:
+            line.append(" (no longer exists)", style="dim")
+        elif change.kind == MACHINE and change.recorded and change.recorded.holds_data:
+            line.append(" (data kept)", style="dim")
+        console.print(line)
+    for words in _places(doomed):
+        console.print(Text.assemble(("- ", "red"), words), soft_wrap=True)
+    if plan.pending:
+        console.print(Text(f"{len(plan.pending)} to remove.", style="bold"))
+
+
+def _places(deletion: Deletion) -> Iterator[str]:
+    yield from (f"the data kept in {place}" for place in deletion.old_data)
+    if deletion.backups:
+        yield f"the backups in {deletion.backups}"
+
+
+def _question(plan: Plan, doomed: Deletion, *, keeps_data: bool) -> str:
+    what = [f"the data of {', '.join(doomed.machines)}"] if doomed.machines else []
+    what += ["the kept data listed above"] if doomed.old_data else []
+    what += ["the backups"] if doomed.backups else []
+    deleting = f"{' and '.join(what)} for good"
+    if not plan.pending:
+        return f"Delete {deleting}?" if doomed else "Found nothing to delete. Clean up anyway?"
+    keeping = ", but keep its data" if keeps_data else ""
+    return f"Remove all of this{keeping}" + (f", and delete {deleting}?" if doomed else "?")
+
+
+def _outcome(done: Destroyed) -> Iterator[str]:
+    if not done.accepted:
+        yield "Nothing was changed."
+    elif done.removed:
+        yield f"Removed {len(done.removed)} resource{'s' if len(done.removed) > 1 else ''}."
+    elif not done.deleted:
+        yield f"The stack has no machines{'' if done.kept else ' and no data'}."
+    if done.deleted.machines:
+        yield f"Deleted the data of {', '.join(done.deleted.machines)}."
+    yield from (f"Deleted {words}" for words in _places(done.deleted))
+    yield from (f"Data kept in {place}" for place in done.kept)

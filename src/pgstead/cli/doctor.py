@@ -11,8 +11,10 @@ import typer
 
 from pgstead.cli.arguments import (
     Output,
+    find_file,
+    stack_files,
 )
-from pgstead.cli.terminal import Format, out, print_json
+from pgstead.cli.terminal import Format, err, out, print_json
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,29 +36,37 @@ class Purpose(StrEnum):
 def doctor(
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="[FILE]", help="A stack file: check what it needs."),
+        typer.Argument(metavar="[FILE]", help="The stack file; by default the one in this folder."),
     ] = None,
     *,
     purpose: Annotated[
         Purpose | None,
-        typer.Option("--for", help="What to check for without a FILE; the default is local."),
+        typer.Option("--for", help="Check for this instead of the folder's stack file."),
     ] = None,
     fix: Annotated[bool, typer.Option("--fix", help="Install what is missing.")] = False,
     form: Output = Format.TEXT,
 ) -> int:
-    """Check whether this computer has everything pgstead needs.
+    """Check that this computer and the stack's hosts are ready.
 
-    Prints how to install what is missing, and exits with 1 if anything is. With a FILE, also
-    checks the hosts or the cloud it names. `--for image` checks for `pgstead image build`.
+    Checks this computer, and the hosts or the cloud that the stack file names. Without a stack
+    file, checks only whether servers can run on this computer. Prints how to install what is
+    missing, and exits with 1 if anything is. `--for image` checks for `pgstead image build`.
     """
     from pgstead.operations.doctor import doctor as run  # noqa: PLC0415 - start-up time
 
+    if file is None and purpose is None and stack_files():
+        file = find_file()
+    console = err() if form is Format.JSON else out()
     wanted = purpose.value if purpose else None
-    findings = run(wanted, file, fix=fix, say=lambda line: out().print(line))
+    findings = run(wanted, file, fix=fix, say=lambda line: console.print(line, markup=False))
     if form is Format.JSON:
         print_json([asdict(one) for one in findings])
     else:
-        _show(findings, out())
+        _show(findings, console)
+    if file is not None:
+        console.print(f"Checked what {file} needs.", markup=False)
+    elif purpose is None:
+        console.print("There is no stack file here, so only this computer was checked.")
     return 0 if all(finding.ok for finding in findings) else 1
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.arguments import OptionalStackFile, Output, Yes, find_file, stack_files
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping, warn
 from pgstead.errors import SpecError
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def drill(
-    file: StackFile = DEFAULT_FILE,
+    file: OptionalStackFile = None,
     *,
     fault: Annotated[
         list[str] | None,
@@ -40,7 +40,10 @@ def drill(
         Path | None, typer.Option("--report", metavar="FILE.html", help="Write a report.")
     ] = None,
     listing: Annotated[
-        bool, typer.Option("--list", help="List the faults, and why some are not possible here.")
+        bool,
+        typer.Option(
+            "--list", help="List the faults; with a stack file, also which are not possible there."
+        ),
     ] = False,
     patience: Annotated[
         float,
@@ -53,10 +56,10 @@ def drill(
     ] = False,
     form: Output = Format.TEXT,
 ) -> int:
-    """Break a cluster on purpose, and measure what it costs.
+    """Break a cluster on purpose, and measure the outage.
 
-    Writes and reads all the time while it breaks things, then reports how long writes and reads
-    were interrupted, how many rows were lost, and how long recovery took. Exits with 1 if a row
+    Writes and reads all the time while it breaks things, then reports the write and read
+    outages, how many rows were lost, and how long recovery took. Exits with 1 if a row
     was lost or duplicated, the cluster did not recover, or an --assert fails.
     """
     from pgstead.cli import drill_view, signals  # noqa: PLC0415 - start-up time
@@ -64,8 +67,10 @@ def drill(
     from pgstead.operations.drill import drill as run  # noqa: PLC0415
 
     if listing:
-        drill_view.listed(faults(file), form)
+        here = [file] if file else stack_files()
+        drill_view.listed(faults(here[0] if len(here) == 1 else None), form)
         return 0
+    file = find_file(file)
     _check(fault, every=every, report=report)
     wanted = Wanted(tuple(fault or ()), rounds, tuple(demands or ()), patience, really=really)
 
@@ -85,7 +90,7 @@ def drill(
 
 
 def _check(fault: list[str] | None, *, every: bool, report: Path | None) -> None:
-    """Raises `SpecError` before anything is broken."""
+    """Raise `SpecError` for wrong options, before anything is broken."""
     if bool(fault) == every:
         raise SpecError(
             "say what to break: either --fault NAME or --all",

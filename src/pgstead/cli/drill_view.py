@@ -28,26 +28,26 @@ class Progress:
     round: str = "before"
 
     def round_started(self, fault: str, number: int, rounds: int) -> None:
-        """Implements `Watching`."""
+        """Show which round runs."""
         self.round = f"{fault} {number}/{rounds}"
         if self.status:
             self.status.update(Text(f"{self.round}: writing"))
             self.status.start()
 
     def happened(self, what: str) -> None:
-        """Implements `Watching`."""
+        """Print what was broken or repaired."""
         self.console.print(Text.assemble((f"{self.round}: ", "dim"), what))
         if self.status:
             self.status.update(Text(f"{self.round}: {what}"))
 
     def round_ended(self, verdict: Verdict) -> None:
-        """Implements `Watching`."""
+        """Print the round's result in one line."""
         style = "green" if verdict.sound else "red"
         line = Text.assemble((f"{self.round}: ", "dim"), (_in_a_line(verdict), style))
         self.console.print(line)
 
     def end(self) -> None:
-        """Show nothing any more."""
+        """Remove the spinner."""
         if self.status:
             self.status.stop()
 
@@ -63,9 +63,9 @@ def progress(console: Console) -> Iterator[Progress]:
 
 
 def _in_a_line(verdict: Verdict) -> str:
-    words = [f"writes stopped for {_seconds(verdict.write_outage)}"]
+    words = [f"write outage {_seconds(verdict.write_outage)}"]
     if verdict.read_outage is not None:
-        words.append(f"reads for {_seconds(verdict.read_outage)}")
+        words.append(f"read outage {_seconds(verdict.read_outage)}")
     if verdict.rows:
         words.append(f"{len(verdict.rows.lost)} of {verdict.rows.acknowledged} rows lost")
     if verdict.whole is not None:
@@ -81,12 +81,16 @@ def listed(faults: Sequence[Listed], form: Format) -> None:
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("fault", no_wrap=True)
     table.add_column("what it does")
+    reasons = {fault.refused for fault in faults}
+    common = reasons.pop() if len(reasons) == 1 else None
     for fault in faults:
-        title = Text(fault.title, style="dim" if fault.refused else "")
-        if fault.refused:
+        title = Text(fault.title, style="dim" if fault.refused and not common else "")
+        if fault.refused and not common:
             title.append(f"\nnot possible here: {fault.refused}", style="yellow")
         table.add_row(Text(fault.name, style="bold"), title)
     out().print(table)
+    if common:
+        out().print(Text(f"None is possible now: {common}", style="yellow"))
 
 
 COLUMNS = ("rounds", "write outage", "read outage", "recovery", "lost", "ghosts", "double", "TL")
@@ -103,8 +107,8 @@ def show(done: Drilled, console: Console) -> None:
         table.add_row(*_row(summarise(verdicts)))
     console.print(table)
     legend = (
-        "Times are in seconds: median / p95 / max. Ghosts are rows that were written although the"
-        " client got an error; TL counts new timelines."
+        "Times are in seconds: median / p95 / max. Ghosts are unacknowledged commits: rows that"
+        " were written although the client got an error; TL counts new timelines."
     )
     console.print(Text(legend, style="dim"))
     for verdict in done.verdicts:

@@ -49,7 +49,7 @@ def _mebibytes(size: int) -> str:
 
 
 def _json(done: Defragmented) -> dict[str, Any]:
-    """Sizes are in bytes."""
+    """One cluster's result as JSON; sizes are in bytes."""
     return {
         "cluster": done.cluster,
         "members": [
@@ -77,15 +77,15 @@ def restore(
     latest: Annotated[bool, typer.Option("--latest", help="The newest snapshot.")] = False,
     server: Annotated[
         str | None,
-        typer.Option("--server", metavar="NAME", help="Which etcd cluster, where there are more."),
+        typer.Option("--server", metavar="NAME", help="Which etcd cluster, if there are several."),
     ] = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> None:
-    """Take an etcd cluster that serves others back to a snapshot.
+    """Restore a standalone etcd cluster from a snapshot.
 
     All its members restart with the keys and users of that time. The former data is kept. Without
-    a goal it finishes a restore that was interrupted.
+    a target it finishes a restore that was interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
@@ -102,13 +102,13 @@ def restore(
         number = "" if planned.lost is None else f" (number of changes: {planned.lost})"
         console.print(
             f"Restore etcd cluster {planned.target} to its snapshot of {shown(planned.taken)},"
-            f" revision {planned.revision}: what came later is lost{number}, and etcd does not"
-            " answer for some seconds.",
+            f" revision {planned.revision}: what came later is lost{number}, and etcd is"
+            " unavailable for some seconds.",
             markup=False,
         )
         if not planned.raises:
             console.print(WATCHERS, style="yellow")
-        return confirm("The former data is kept beside the new. Go on?", yes=yes)
+        return confirm("The former data is kept beside the new. Continue?", yes=yes)
 
     with telling():
         done = run(
@@ -141,7 +141,7 @@ WATCHERS = (
 
 
 def show_snapshots(found: Snapshots, console: Console) -> None:
-    """A cluster's snapshots, for people."""
+    """Print a cluster's snapshots as a table."""
     from rich.table import Table  # noqa: PLC0415 - start-up time
 
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415

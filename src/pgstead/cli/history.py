@@ -68,7 +68,7 @@ def _show_history(entries: Sequence[ApplyEntry], console: Console) -> None:
 
 
 def _history_as_json(entries: Sequence[ApplyEntry]) -> list[dict[str, Any]]:
-    """A list, newest first; times are ISO 8601."""
+    """The history as a JSON list, newest first; times are ISO 8601."""
     return [
         {
             "started": entry.started.isoformat(),

@@ -31,12 +31,12 @@ def init(
 ) -> None:
     """Write a first stack file, with comments.
 
-    For this machine it is ready for `pgstead up`; for the other platforms, check the names in it.
+    For this computer it is ready for `pgstead up`; for the other platforms, check the names in it.
     """
     from pgstead.operations.init import init as run  # noqa: PLC0415 - start-up time
 
     run(file, platform.value, overwrite=force)
     named = () if file == DEFAULT_FILE else (file,)
     out().print(f"Wrote {file}. Next:", markup=False)
-    out().print(f"  {as_called('doctor', file)}", markup=False)
+    out().print(f"  {as_called('doctor', *named)}", markup=False)
     out().print(f"  {as_called('up', *named)}", markup=False)

@@ -44,7 +44,7 @@ def logs(
         typer.Option(metavar="PATTERN", help="Only lines that match this regular expression."),
     ] = None,
 ) -> None:
-    """Print logs: of the whole stack, a machine or one of its services.
+    """Print the logs of the stack, a machine or a service.
 
     Logs of several services are merged by time.
     """

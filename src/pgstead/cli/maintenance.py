@@ -27,7 +27,7 @@ def maintenance(
     ] = False,
     yes: Yes = False,
 ) -> None:
-    """Take a host out of service, so that you can reboot it or work on it.
+    """Take a host out of service, to reboot it or work on it.
 
     If the leader is there, another member takes over first. The host's machines then stay stopped,
     also when it reboots, until you run the command again with --end.
@@ -39,7 +39,7 @@ def maintenance(
         what = f"Stop {', '.join(planned.machines)}" + (f" and reboot {host}?" if reboot else "?")
         if planned.leads:
             leads = ", ".join(planned.leads)
-            what += f" {leads} leads: another member takes over, which interrupts writes briefly."
+            what += f" {leads} leads: another member takes over, with a short write outage."
         return confirm(what, yes=yes)
 
     file, rest = split_file(words)

@@ -6,15 +6,15 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, StackFile
+from pgstead.cli.arguments import OptionalStackFile, find_file
 from pgstead.cli.terminal import say
 
 
 def metrics(
-    file: StackFile = DEFAULT_FILE,
+    file: OptionalStackFile = None,
     *,
     scrape: Annotated[
-        bool, typer.Option("--scrape", help="Print the configuration for Prometheus.")
+        bool, typer.Option("--scrape", help="Print a scrape configuration for Prometheus.")
     ] = False,
     rules: Annotated[
         bool, typer.Option("--rules", help="Print alert rules for Prometheus.")
@@ -25,8 +25,8 @@ def metrics(
 ) -> None:
     """Print the metrics of all servers, in Prometheus's format.
 
-    The stack file needs `metrics: {}` in cluster.load_balancer. Rules and dashboard hold for all
-    stacks.
+    The stack file needs `metrics: {}` in cluster.load_balancer. The rules and the dashboard fit
+    all stacks, and need no stack file.
     """
     if scrape + rules + dashboard > 1:
         words = "choose one of --scrape, --rules and --dashboard"
@@ -40,6 +40,6 @@ def metrics(
     from pgstead.operations.metrics import current, scrape_configuration  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
-    with telling(), open_session(file) as session:
+    with telling(), open_session(find_file(file)) as session:
         text = scrape_configuration(session) if scrape else current(session, say)
     typer.echo(text, nl=False)

@@ -32,7 +32,7 @@ def plan(
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.status_view import show_versions  # noqa: PLC0415
-    from pgstead.operations.plan import make, requests, save  # noqa: PLC0415
+    from pgstead.operations.plan import footprint, make, requests, save  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import older_versions  # noqa: PLC0415
 
@@ -41,12 +41,13 @@ def plan(
         warn(session.warnings)
         if plan_file:
             save(session, made, plan_file, recreate=recreate or ())
+        uses = footprint(session)
         sent = requests(session)
         versions = older_versions(session)
     if form is Format.JSON:
-        print_json({**plan_view.as_json(made, sent), "versions": list(versions)})
+        print_json({**plan_view.as_json(made, sent, uses), "versions": list(versions)})
     else:
-        plan_view.show(made, out())
+        plan_view.show(made, out(), uses)
         show_versions(versions, out())
     if made.refused:
         return 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
 
@@ -11,6 +12,7 @@ from rich.text import Text
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Action, Change, Difference, Plan
 from pgstead.engine.resource import Unknown
+from pgstead.operations.results import Footprint
 
 SIGNS = {
     Action.CREATE: ("+", "green"),
@@ -24,27 +26,28 @@ SIGNS = {
 }
 
 
-def show(plan: Plan, console: Console) -> None:
-    """Print every change with its reasons, then a summary."""
+def show(plan: Plan, console: Console, uses: Footprint | None = None) -> None:
+    """Print every change with its reasons, what a new stack will use, and a summary."""
     for change in plan.changes:
         if change.action is not Action.NONE:
             _change(change, console)
         for reason in change.reasons if change.action is Action.NONE else ():
             console.print(Text.assemble(("= ", "cyan"), (change.address, "bold"), f" {reason}"))
+    if uses:
+        console.print("The stack will use:")
+        for label, words in _footprint(uses):
+            console.print(Text.assemble((f"  {label:<12}", "dim"), words), soft_wrap=True)
     console.print(Text(plan.summary, style="bold"))
 
 
-def show_removal(plan: Plan, console: Console, *, delete_data: bool) -> None:
-    """Print what will be removed, and what happens to its data."""
-    fate = "data deleted for good" if delete_data else "data kept"
-    for change in plan.pending:
-        sign, style = SIGNS[change.action]
-        line = Text.assemble((f"{sign} ", style), (change.address, "bold"))
-        if change.recorded and change.recorded.holds_data:
-            line.append(f" ({fate})", style="dim")
-        console.print(line)
-    count = len(plan.pending)
-    console.print(Text(f"{count} to remove." if count else "Nothing to remove.", style="bold"))
+def _footprint(uses: Footprint) -> Iterator[tuple[str, str]]:
+    if uses.postgresql:
+        unknown = "the version in the machines' image or packages; set `version` to choose"
+        yield "PostgreSQL", " and ".join(one or unknown for one in uses.postgresql)
+    ports = (f"{role} {', '.join(map(str, used))}" for role, used in uses.ports.items())
+    yield "ports", "; ".join(ports)
+    for number, one in enumerate(uses.folders):
+        yield "" if number else "folders", f"{one.path} {one.where}: {one.holds}"
 
 
 def _change(change: Change, console: Console) -> None:
@@ -67,7 +70,9 @@ def _host(change: Change) -> str:
     return str(change.resource.place.get("host", "")) if change.resource else ""
 
 
-def as_json(plan: Plan, requests: int | None = None) -> dict[str, Any]:
+def as_json(
+    plan: Plan, requests: int | None = None, uses: Footprint | None = None
+) -> dict[str, Any]:
     """The plan as one document: `{"changes": [...], "summary": ...}`.
 
     `requests` is how many API requests it took, for a stack in a cloud.
@@ -76,6 +81,7 @@ def as_json(plan: Plan, requests: int | None = None) -> dict[str, Any]:
         **({} if requests is None else {"api_requests": requests}),
         "summary": plan.summary,
         "pending": len(plan.pending),
+        "uses": asdict(uses) if uses else None,
         "notes": [
             f"{change.address} {reason}"
             for change in plan.changes

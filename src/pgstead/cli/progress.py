@@ -90,7 +90,7 @@ class PlainWaits:
         self._now = Now()
 
     def tick(self) -> None:
-        """Print what is due."""
+        """Print the waits that are due for another line."""
         for wait in under_way():
             if self._now((wait.thread, wait.began), wait.waited):
                 self._console.print(Text(f"{words(wait)}, {_in_words(wait.waited)} so far"))
@@ -106,7 +106,7 @@ class PlainProgress:
         self._now = Now()
 
     def change_started(self, change: Change) -> None:
-        """Remember when."""
+        """Remember when the change began."""
         with self._lock:
             self._lines[change.address] = _Line(change)
 
@@ -117,13 +117,13 @@ class PlainProgress:
             self._console.print(Text(f"{change.address}: {title}"))
 
     def change_ended(self, change: Change, error: PgsteadError | None) -> None:
-        """Say how it ended."""
+        """Print how the change ended."""
         with self._lock:
             seconds = time.monotonic() - self._lines.pop(change.address).began
             self._console.print(Text(f"{change.address}: {_ending(error)} after {seconds:.1f} s"))
 
     def stopping(self) -> None:
-        """Say what is waited for."""
+        """Say that the current steps will end first."""
         self._console.print(Text(STOPPING))
 
     def tick(self) -> None:
@@ -150,7 +150,7 @@ class LiveProgress:
         self._spinner = Spinner("dots")
 
     def __rich__(self) -> Group:
-        """What is under way now."""
+        """Render the running changes and their long waits."""
         with self._lock:
             lines = list(self._lines.values())
         frame = str(self._spinner.render(time.monotonic()))
@@ -166,7 +166,7 @@ class LiveProgress:
         return Group(*shown)
 
     def change_started(self, change: Change) -> None:
-        """Show it."""
+        """Add a line for the change."""
         with self._lock:
             self._lines[change.address] = _Line(change)
 
@@ -176,7 +176,7 @@ class LiveProgress:
             self._lines[change.address].step(title)
 
     def change_ended(self, change: Change, error: PgsteadError | None) -> None:
-        """Leave a line behind."""
+        """Replace the change's spinner by a line that stays."""
         with self._lock:
             line = self._lines.pop(change.address)
         seconds = time.monotonic() - line.began
@@ -193,7 +193,7 @@ class LiveProgress:
         )
 
     def stopping(self) -> None:
-        """Say what is waited for."""
+        """Say that the current steps will end first."""
         self._console.print(Text(STOPPING, style="yellow"))
 
 

@@ -11,7 +11,7 @@ from pgstead.cli.terminal import confirm, out, say
 
 
 def reindex(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
-    """Rebuild indexes that a system upgrade has put into the wrong order.
+    """Rebuild indexes whose collation changed in a system upgrade.
 
     `status` names them. They can be used meanwhile.
     """

@@ -29,7 +29,7 @@ def sentinel(
     ] = False,
     form: Output = Format.TEXT,
 ) -> None:
-    """Watch a cluster, to fail over faster when its leader dies or freezes.
+    """Fence a dead or frozen leader, for a faster failover.
 
     Powers the leader's machine off, verifies that it is off, and only then removes the leader's
     key from etcd, so that a standby takes over without waiting for the lease to expire. Also sends

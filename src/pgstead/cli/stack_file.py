@@ -46,7 +46,7 @@ def render(
         typer.Option("--show-secrets", help="Include secrets, in files that only you can read."),
     ] = False,
 ) -> None:
-    """Write every machine's configuration files to a folder, to look at.
+    """Write every machine's configuration files to a folder.
 
     For virtual machines this includes cloud-init's files and libvirt's XML. Works without a
     connection to any host. Secrets are replaced by ***.

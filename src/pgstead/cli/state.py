@@ -1,4 +1,4 @@
-"""The commands under `state`: export, import, rekey, unlock, moved, new."""
+"""The commands under `state`: export, import, passphrase, rekey, unlock, moved, new."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def export(
     target: Annotated[Path, typer.Option("--output", "-o", help="The file to write.")],
     passphrase_file: PassphraseFile = None,
 ) -> None:
-    """Back up the state, with all keys and passwords, to one encrypted file."""
+    """Export the state, with keys and passwords, to an encrypted file."""
     from pgstead.operations.state.transfer import export as run  # noqa: PLC0415 - start-up time
 
     run(file, target, passphrase_file)
@@ -35,7 +35,7 @@ def restore(
     passphrase_file: PassphraseFile = None,
     force: Annotated[bool, typer.Option("--force", help="Replace an existing state.")] = False,
 ) -> None:
-    """Restore the state from a file made by `state export`."""
+    """Import the state from a file made by `state export`."""
     from pgstead.operations.state.transfer import restore as run  # noqa: PLC0415 - start-up time
 
     run(file, source, passphrase_file, force=force)

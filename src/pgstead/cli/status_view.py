@@ -64,7 +64,7 @@ def _versions(sentences: Sequence[str]) -> Iterator[Text]:
     for sentence in sentences:
         yield Text(sentence, style="yellow")
     if sentences:
-        yield Text("`pgstead upgrade --packages` brings in newer versions", style="dim")
+        yield Text("`pgstead upgrade --packages` installs newer versions", style="dim")
 
 
 def _row(member: MemberStatus) -> list[Text]:
@@ -88,7 +88,7 @@ def _expiry(end: datetime | None) -> Text:
 
 
 def as_json(status: Status) -> dict[str, Any]:
-    """One document; times are ISO 8601, lag is in bytes."""
+    """The status as one JSON document; times are ISO 8601, lag is in bytes."""
     return {
         "name": status.name,
         "platform": status.platform,
@@ -122,7 +122,7 @@ def _json(member: MemberStatus) -> dict[str, Any]:
 
 
 def _condition(seen: Condition) -> dict[str, Any]:
-    """Sizes are in bytes; what could not be seen is empty."""
+    """A machine's disks, memory and log as JSON, in bytes; what could not be read is empty."""
     return {
         "disks": [asdict(disk) for disk in seen.disks],
         "memory": asdict(seen.memory) if seen.memory else None,

@@ -20,11 +20,11 @@ from pgstead.operations.poller import Look, Watcher
 from pgstead.redaction import redact
 
 PATIENCE = 5.0
-"""Seconds to wait for a look at a time."""
+"""Seconds of one wait for the next poll."""
 
 
 def show_changes(file: Path, form: Format) -> None:
-    """Show the status until Ctrl-C. Raises the first look's error, if it has one."""
+    """Show the status until Ctrl-C. Raises the first poll's error, if it has one."""
     console = out()
     with keeping_connections():
         looks = _looks(Watcher(file))
@@ -55,7 +55,7 @@ def _in_place(looks: Iterator[Look], console: Console) -> None:
 
 
 def _line_by_line(looks: Iterator[Look], console: Console, form: Format) -> None:
-    """Print each look that shows something new, once disks and backups are known too."""
+    """Print each poll that shows something new, once disks and backups are known too."""
     before: object = None
     for look in looks:
         if not (look.complete or look.error):
@@ -90,5 +90,5 @@ def _dated(look: Look, said: str | dict[str, Any]) -> str:
 def _shown(look: Look) -> RenderableType:
     if look.status:
         return status_view.table(look.status)
-    assert isinstance(look.error, PgsteadError)  # noqa: S101 - a look has one of the two
+    assert isinstance(look.error, PgsteadError)  # noqa: S101 - a poll has one of the two
     return Text.assemble(("error: ", "bold red"), redact(look.error.message))

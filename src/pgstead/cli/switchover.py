@@ -21,8 +21,8 @@ def switchover(
 ) -> None:
     """Make a standby the new leader.
 
-    No data is lost. Writes stop for about 2 s; with --to it is about 2 s more, since the other
-    standbys then wait before they follow the new leader.
+    No data is lost. The write outage is about 2 s; with --to it is about 2 s more, since the
+    other standbys then wait before they follow the new leader.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.switchover import switchover as run  # noqa: PLC0415

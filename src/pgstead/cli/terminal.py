@@ -43,18 +43,18 @@ def err() -> Console:
 
 
 def say(title: str) -> None:
-    """What is being done, on standard error: a title may hold users' text."""
+    """Print what is being done, on standard error, without markup: it may hold users' text."""
     err().print(title, markup=False)
 
 
 def print_json(document: Any) -> None:
-    """One JSON document on standard output."""
+    """Print one JSON document on standard output."""
     json.dump(document, sys.stdout, indent=2, ensure_ascii=False, default=str)
     sys.stdout.write("\n")
 
 
 def warn(warnings: tuple[str, ...] | list[str]) -> None:
-    """Warnings, on standard error."""
+    """Print warnings on standard error."""
     if not warnings:
         return
     from rich.text import Text  # noqa: PLC0415 - not needed where nothing is wrong

@@ -7,10 +7,10 @@ from pgstead.cli.terminal import Format, out, print_json, warn
 
 
 def timings(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
-    """Show failover timings, and how long writes stop at worst.
+    """Show failover timings, and the worst-case write outages.
 
     Lists each setting with its value, where the value comes from, and what it means; then, for
-    each fault of `pgstead drill`, how long writes stop at most, and why. Changes nothing.
+    each fault of `pgstead drill`, the longest write outage, and why. Changes nothing.
     """
     from pgstead.cli import timings_view  # noqa: PLC0415 - start-up time
     from pgstead.operations.timings import timings as run  # noqa: PLC0415

@@ -23,13 +23,13 @@ LONGEST = 29
 
 
 def show(reports: Sequence[Report], console: Console) -> None:
-    """Print each cluster's settings, then how long writes stop at most after each fault."""
+    """Print each cluster's settings, then the longest write outage for each fault."""
     width = console.width if console.is_terminal else WIDTH
     for report in reports:
         target = f", target {report.target}" if report.target else ""
         console.print(Text(f"{report.scope}: timings{target}", style="bold"))
         console.print(_settings(report, short=width < WIDTH), width=width)
-        console.print(Text("\nHow long writes stop at most", style="bold"))
+        console.print(Text("\nWorst-case write outage", style="bold"))
         console.print(_faults(report), width=width)
         if report.sentinel:
             console.print(Text(f"\n{report.sentinel}"), width=width)
@@ -89,7 +89,7 @@ def _time(seconds: float) -> str:
 
 
 def as_json(reports: Sequence[Report]) -> dict[str, Any]:
-    """One document; times are in seconds, and null means no limit, or not set."""
+    """The timings as JSON; times are in seconds, and null means no limit, or not set."""
     return {"clusters": [_json(report) for report in reports]}
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, Recreate, StackFile, Yes, as_called
@@ -12,7 +13,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from pgstead.engine.plan import Plan
-    from pgstead.operations.results import Up
+    from pgstead.operations.results import Footprint, Up
 
 
 def up(
@@ -37,14 +38,16 @@ def up(
     from pgstead.operations.history import left_out  # noqa: PLC0415
     from pgstead.operations.up import up as run  # noqa: PLC0415
 
+    first: list[Footprint] = []
+
     def accept(made: Plan) -> bool:
         if any(change.reasons or change.action is not Action.NONE for change in made.changes):
-            plan_view.show(made, err())
+            plan_view.show(made, err(), *first)
         return not made.pending or confirm("Apply this plan?", yes=yes)
 
     asking = Asking(accept, watching=lambda: progress(err()), warn=warn)
     with telling():
-        done = run(file, asking, recreate=recreate or (), began=began())
+        done = run(file, asking, recreate=recreate or (), began=began(), announce=first.append)
     if form is Format.JSON:
         print_json(_up_as_json(done))
     else:
@@ -113,4 +116,5 @@ def _up_as_json(done: Up) -> dict[str, Any]:
         "put_aside": [str(place) for place in done.put_aside],
         "left_out": done.left_out,
         "left_to_do": list(done.left_to_do),
+        "uses": asdict(done.uses) if done.uses else None,
     }

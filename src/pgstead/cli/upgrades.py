@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 UP_TO_DATE = (
     "PostgreSQL has the major version that the stack file asks for: raise `version` there for"
-    " another one. `pgstead upgrade --packages` brings in minor versions."
+    " another one. `pgstead upgrade --packages` installs minor versions."
 )
 
 
@@ -34,28 +34,31 @@ def upgrade(
     *,
     packages: Annotated[
         bool,
-        typer.Option("--packages", help="Newer minor versions of the servers' packages instead."),
+        typer.Option("--packages", help="Install newer minor versions of the servers instead."),
     ] = False,
     check: Annotated[
-        bool, typer.Option("--check", help="Only tell whether it would work, and what it takes.")
+        bool, typer.Option("--check", help="Only check whether it works, and estimate the outage.")
     ] = False,
     back: Annotated[
         bool,
         typer.Option(
-            "--back", help="Return to the old version: of `upgrade.fallback`, or if interrupted."
+            "--back", help="Roll back: needs `upgrade.fallback`, or an interrupted upgrade."
         ),
     ] = False,
     finish: Annotated[
-        bool, typer.Option("--finish", help="End the way back, and delete the old version's data.")
+        bool,
+        typer.Option("--finish", help="Give up the rollback, and delete the old version's data."),
     ] = False,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> int:
-    """Upgrade PostgreSQL to the major version in the stack file, all servers at once.
+    """Upgrade PostgreSQL's major version, or the servers' packages.
 
-    Writes stop for some seconds. If anything fails until the new version leads, the old one serves
-    again. With `--packages`, bring in security patches of PostgreSQL, Patroni, etcd and HAProxy:
-    one server at a time, and only while all others are healthy.
+    Upgrades all servers at once to the version in the stack file, with a write outage of some
+    seconds. If anything fails before the new version leads, pgstead rolls back to the old one.
+
+    With `--packages`, installs security patches of PostgreSQL, Patroni, etcd and HAProxy: one
+    server at a time, and only while all others are healthy.
     """
     if packages + check + back + finish > 1:
         raise SpecError(
@@ -65,7 +68,7 @@ def upgrade(
         _upgrade_packages(file, yes=yes, form=form)
         return 0
     if back or finish:
-        _end_way_back(file, back=back, yes=yes, form=form)
+        _roll_back_or_finish(file, back=back, yes=yes, form=form)
         return 0
     if check:
         return _check_upgrade(file, form)
@@ -90,23 +93,26 @@ def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
     if not done:
         out().print("Nothing was changed." if done is None else UP_TO_DATE)
     for one in done or ():
-        stood = "" if one.seconds is None else f"; writes stopped for {one.seconds:.1f} s"
-        out().print(f"{one.name} runs PostgreSQL {one.new}{stood}", markup=False)
+        outage = "" if one.seconds is None else f"; write outage: {one.seconds:.1f} s"
+        out().print(f"{one.name} runs PostgreSQL {one.new}{outage}", markup=False)
         if one.way_back:
             out().print(one.way_back, markup=False)
 
 
-def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
+def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> None:
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.upgrades import fallback  # noqa: PLC0415
 
     def accept(name: str, seen: Following) -> bool:
         way = seen.way
         returning = (
-            f"Take {name} back to PostgreSQL {way.old}? Writes stop for some seconds; then"
-            f" {way.follower} leads, and standbys and subscribers have to copy all data anew."
+            f"Roll {name} back to PostgreSQL {way.old}? After a write outage of some seconds,"
+            f" {way.follower} leads, and standbys and subscribers have to copy all data again."
         )
-        staying = f"Delete the data of PostgreSQL {way.old} on {way.follower}, the way back?"
+        staying = (
+            f"Delete the data of PostgreSQL {way.old} on {way.follower}?"
+            " You cannot roll back afterwards."
+        )
         return confirm(returning if back else staying, yes=yes)
 
     with telling():
@@ -122,7 +128,7 @@ def _end_way_back(file: Path, *, back: bool, yes: bool, form: Format) -> None:
 
 
 def _check_upgrade(file: Path, form: Format) -> int:
-    """Tell what an upgrade would take; 1 if one is not possible."""
+    """Print what an upgrade would do; returns 1 if it is not possible."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
 
@@ -144,7 +150,7 @@ def _told(checked: Checked) -> Iterator[str]:
         yield f"{title} is not possible yet:"
         yield from (f"  {one}" for one in checked.problems)
         return
-    yield f"{title} is possible: writes will stop for about {checked.seconds:.0f} s"
+    yield f"{title} is possible: expect a write outage of about {checked.seconds:.0f} s"
     yield from (f"  {one}" for one in checked.notes)
 
 
@@ -169,6 +175,6 @@ def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
     if done.machines:
         out().print(f"Upgraded {', '.join(done.machines)} in {done.seconds:.0f} s.")
     elif not done.left:
-        out().print("All servers run the newest versions that can be had.")
+        out().print("All servers run the newest available versions.")
     for sentence in done.left:
         out().print(sentence, markup=False)

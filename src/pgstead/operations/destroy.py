@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
-from pgstead.engine.plan import Plan
+from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
 from pgstead.errors import SpecError
 from pgstead.machine import OnChange
 from pgstead.operations import platforms
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
-from pgstead.operations.results import Destroyed
+from pgstead.operations.results import Deletion, Destroyed
 from pgstead.operations.session import Session, observe, open_session
+from pgstead.platforms.guests.attributes import GIVEN_DATA
 
 
 def destroy(
@@ -27,6 +28,7 @@ def destroy(
     delete_data: bool,
     delete_backups: bool = False,
     former: str | None = None,
+    announce: Callable[[Deletion], None] | None = None,
 ) -> Destroyed:
     """Remove every resource that was made, then what they shared and the materials.
 
@@ -35,6 +37,8 @@ def destroy(
     Unless `delete_data`, data stays in its place, and the materials that open it: the next
     `up` goes on with both. Interrupted, a rerun goes on. Raises `NotReady`, and forgets
     nothing, if a resource cannot be seen.
+
+    `announce` gets what will be deleted, before the question; without it, old data gets a warning.
     """
     with open_session(file, command="destroy", name=former) as session:
         if former:
@@ -46,12 +50,13 @@ def destroy(
         asking.warn(session.unadopted)
         providers = _providers(session)
         made = _side_by_side(make_plan((), recorded, observe(recorded, providers)))
-        if delete_data:
-            asking.warn(
-                tuple(f"this data will be deleted, too: {each}" for each in session.platform.kept())
-            )
+        doomed = _to_delete(session, made, data=delete_data, backups=delete_backups)
+        if announce:
+            announce(doomed)
+        elif doomed.old_data:
+            asking.warn(tuple(f"this data will be deleted, too: {one}" for one in doomed.old_data))
         if not asking.accept(made):
-            return Destroyed((), ())
+            return Destroyed((), (), accepted=False)
         removed = run_recorded(
             session,
             "destroy",
@@ -60,11 +65,37 @@ def destroy(
         if delete_backups:
             session.local_platform.delete_backups()
         keeps = session.stack.backup is not None and not delete_backups
-        return Destroyed(removed, _end(session, data, keeps_backups=keeps))
+        kept = _end(session, data, keeps_backups=keeps)
+        gone = tuple(place for place in doomed.old_data if place not in kept)
+        return Destroyed(removed, kept, replace(doomed, old_data=gone))
+
+
+def _to_delete(session: Session, made: Plan, *, data: bool, backups: bool) -> Deletion:
+    """The data and the backups that exist, of those that the user wants deleted."""
+    folder = session.local_platform.backups if backups else None
+    return Deletion(
+        tuple(sorted(_name(one) for one in made.pending if data and _has_own_data(session, one))),
+        session.platform.kept() if data else (),
+        folder if folder and folder.exists() else None,
+    )
+
+
+def _has_own_data(session: Session, change: Change) -> bool:
+    """Whether it is a machine with data; a volume that the stack file names is never deleted."""
+    recorded = change.recorded
+    if change.kind != MACHINE or not recorded or not recorded.holds_data:
+        return False
+    if GIVEN_DATA in recorded.place:
+        return False
+    return change.action is Action.DELETE or bool(session.platform.keeps_data(_name(change)))
+
+
+def _name(change: Change) -> str:
+    return change.address.removeprefix(f"{MACHINE}.")
 
 
 def _check_backups(session: Session) -> None:
-    """Raise `SpecError` for those in a place of the user's own, which others may use as well."""
+    """Raise `SpecError` for backups in a repository that the user chose: others may share it."""
     settings = session.stack.backup
     if session.stack.platform.kind != "local" or (settings and settings.repository):
         raise SpecError(

@@ -1,4 +1,4 @@
-"""What this machine lacks for each platform, and the command that installs it."""
+"""Check what this computer, the hosts or the cloud lack, and install what is missing here."""
 
 from __future__ import annotations
 
@@ -26,16 +26,23 @@ def doctor(
     fix: bool,
     say: Callable[[str], None],
 ) -> Sequence[Finding]:
-    """Look at what that purpose takes (`PURPOSES`), or the platform of a stack file.
+    """Check what a stack file needs; without a file, what that purpose needs (`PURPOSES`).
 
-    With `fix`, install what is missing and look again; what is done is told to `say`.
+    With `fix`, install what is missing and check again; `say` gets each step.
     """
     from pgstead.platforms.local import doctor as local  # noqa: PLC0415 - the platform's own
 
-    look = _of_stack(file) if file is not None else PURPOSES[purpose or "local"]
+    if file is None:
+        purpose = purpose or "local"
+        look = PURPOSES[purpose]
+    else:
+        from pgstead import spec  # noqa: PLC0415 - start-up time
+
+        stack = spec.load(file)
+        purpose, look = stack.platform.kind, _of_stack(stack)
     findings = look()
     if fix and any(one.package for one in findings if not one.ok):
-        if look is not _local and os.geteuid() != 0:
+        if purpose != "local" and os.geteuid() != 0:
             return findings  # only root installs a daemon
         local.fix(findings, say)
         findings = look()
@@ -55,11 +62,8 @@ def require(stack: Stack) -> None:
 Look = Callable[[], Sequence[Finding]]
 
 
-def _of_stack(file: Path) -> Look:
-    """Raises `SpecError` for a stack on no ground that could lack anything."""
-    from pgstead import spec  # noqa: PLC0415 - start-up time
-
-    stack = spec.load(file)
+def _of_stack(stack: Stack) -> Look:
+    """The check for a stack's platform. Raises `SpecError` for a platform that needs nothing."""
     if stack.platform.kind == "hosts":
         return lambda: _hosts(stack)
     if stack.platform.kind == "libvirt":
@@ -98,7 +102,7 @@ def _hosts(stack: Stack) -> Sequence[Finding]:
 
 
 def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:
-    """Without the libraries nothing else can be asked."""
+    """Check the Python libraries first: the other checks need them."""
     from pgstead.spec.libvirt import LibvirtPlatform as Settings  # noqa: PLC0415
 
     modules = [_module(name, package) for name, package in _MODULES.items()]
@@ -112,7 +116,7 @@ def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:
 
 
 def _openstack(stack: Stack | None = None) -> Sequence[Finding]:
-    """By the OS_* variables where no stack file names a cloud."""
+    """Check the stack's cloud; without a stack, the one that the OS_* variables name."""
     from pgstead.spec.openstack import OpenStackPlatform as Settings  # noqa: PLC0415
 
     module = _module("openstack", "openstacksdk", "openstack")
@@ -134,7 +138,7 @@ def _module(name: str, package: str, extra: str = "libvirt") -> Finding:
 
 
 def _image() -> Sequence[Finding]:
-    """What `pgstead image build` takes."""
+    """Check what `pgstead image build` needs."""
     from pgstead.errors import PgsteadError  # noqa: PLC0415 - start-up time
     from pgstead.image import tools  # noqa: PLC0415
 

@@ -1,4 +1,4 @@
-"""Breaks a stack's cluster on purpose, round by round, and measures what it costs."""
+"""Breaks a stack's cluster on purpose, round by round, and measures the outages."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """A fault, and why it is not possible here; None if it is."""
+    """A fault, and why it is not possible in a stack; None if it is, or without a stack."""
 
     name: str
     title: str
@@ -81,11 +81,13 @@ Accept = Callable[[str, Sequence[str], Mapping[str, str]], bool]
 """Asks whether to break this stack with these faults; the mapping says why others are skipped."""
 
 
-def faults(file: Path) -> tuple[Listed, ...]:
-    """All faults, possible or not. Raises `StateError` if the stack never came up."""
+def faults(file: Path | None = None) -> tuple[Listed, ...]:
+    """All faults; with a stack file, also why some are not possible there."""
+    if file is None:
+        return tuple(Listed(each.name, each.title, None) for each in ALL.values())
     with open_session(file) as session:
-        session.must_exist()
         try:
+            session.must_exist()
             seen = _cluster(session)
         except PgsteadError as error:
             return tuple(Listed(each.name, each.title, error.message) for each in ALL.values())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,11 +13,16 @@ from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import Refused, SpecError
-from pgstead.machine import OnChange
+from pgstead.machine import Machine, OnChange
+from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
+from pgstead.modules.parts.postgresql import materials_key
 from pgstead.operations import preflight
 from pgstead.operations.preflight import check_by_trial, check_written
+from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session
+from pgstead.platforms.base import CountsRequests, HasStackFolder
+from pgstead.platforms.guests import roles
 
 FORMAT = "pgstead-plan-1"
 
@@ -44,7 +49,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_together(made)
     _check_locales(made)
     _check_slots(made)
-    _check_way_back(session, made)
+    _check_rollback(session, made)
     if session.stack.backup and session.stack.backup.sftp:
         from pgstead.operations.preflight import check_sftp  # noqa: PLC0415 - seldom
 
@@ -76,8 +81,8 @@ def _check_slots(plan: Plan) -> None:
         plan_checks.check_slots(plan)
 
 
-def _check_way_back(session: Session, plan: Plan) -> None:
-    """Raise `Refused` if a way back would lose the service that watches its slots."""
+def _check_rollback(session: Session, plan: Plan) -> None:
+    """Raise `Refused` if a rollback would lose the service that watches its slots."""
     key = f"service:{upgrades.SERVICE}"
     losing = [
         change.address.removeprefix(f"{MACHINE}.")
@@ -88,7 +93,7 @@ def _check_way_back(session: Session, plan: Plan) -> None:
     ]
     if losing and _has_servers(session) and (seen := fallback.look(session.platform, losing)):
         raise Refused(
-            f"PostgreSQL {seen.way.old} is still kept as a way back, which needs all members and"
+            f"PostgreSQL {seen.way.old} is still kept for a rollback, which needs all members and"
             " `upgrade.fallback` in the stack file",
             hint=f"run `pgstead upgrade {session.file} --finish` first",
         )
@@ -124,10 +129,57 @@ def _check_joining(session: Session, plan: Plan) -> None:
         plan_checks.check_joining(group(session.machines, session.materials.server_passwords), plan)
 
 
+def footprint(session: Session) -> Footprint | None:
+    """The versions, ports and folders that a stack will use; None if it is up already."""
+    if session.state.recorded():
+        return None
+    # The platform's own machines: it leaves out services that it does not run.
+    machines = (one.body for one in session.desired if one.kind == MACHINE)
+    servers = [one for one in machines if not isinstance(one.membership, Watcher | AlertSender)]
+    ports: dict[str, set[int]] = {}
+    for one in servers:
+        ports.setdefault(roles.role(one), set()).update(port for port, _, _ in roles.served(one))
+    majors = (_major(session, one) for one in servers if roles.role(one) == roles.POSTGRES)
+    return Footprint(
+        tuple(dict.fromkeys(majors)),
+        {role: tuple(sorted(used)) for role, used in ports.items()},
+        tuple(_folders(session)),
+    )
+
+
+def _major(session: Session, machine: Machine) -> str | None:
+    """A machine's PostgreSQL version; that of a container's image is only in the materials."""
+    return machine.postgresql or session.materials.recall(
+        materials_key(f"{MACHINE}.{machine.name}")
+    )
+
+
+def _folders(session: Session) -> Iterator[Folder]:
+    platform, here = session.platform, "on this computer"
+    local = platform.kind == "local"
+    backup = session.stack.backup
+    if isinstance(platform, HasStackFolder):
+        path = platform.stack_folder
+        if not session.state.writable:  # nothing is stored yet, so `up` will draw another id
+            path = path.replace(session.state.stack_id, "<id>")
+        holds = "machines, data and backups" if backup and not backup.repository else None
+        yield Folder(path, holds or "machines and data", here if local else "on each host")
+    else:
+        data = (
+            (each.path, roles.role(one))
+            for one in session.machines
+            for each in one.software.directories
+            if each.data
+        )
+        for path, role in dict.fromkeys(data):
+            yield Folder(path, "data", f"on each {role} machine")
+    if backup and backup.repository and backup.repository.folder:
+        yield Folder(backup.repository.path, "backups", here if local else "on each server")
+    yield Folder(str(session.client_folder.parent), "pgstead's own files", here)
+
+
 def requests(session: Session) -> int | None:
     """The number of API requests so far, for a stack in a cloud."""
-    from pgstead.platforms.base import CountsRequests  # noqa: PLC0415 - start-up time
-
     return session.platform.requests if isinstance(session.platform, CountsRequests) else None
 
 

@@ -39,12 +39,12 @@ class Status:
     """A stack at one moment; `whole` means that nothing is wrong.
 
     `events` are the last of its sentinels', the oldest first. `backups` is a sentence for each
-    cluster and server that has some. `alerts` says when somebody was last told of a problem; it is
+    cluster and server that has some. `alerts` says when the last alert was sent; it is
     empty for a stack without alerts. `versions` is a sentence for each older version that runs.
     `lasting` are those of the problems that do not come and go with the members' health: settings,
     overdue backups, alerts that cannot be sent. `writes_wait` tells that the leader confirms no
     write, since no standby could have it too. `upgrade` are sentences about a major upgrade that
-    is at work, or has left a way back. `postgresql` are the versions that its servers say they run.
+    is at work, or can be rolled back. `postgresql` are the versions that its servers say they run.
     """
 
     name: str
@@ -73,11 +73,34 @@ class Status:
 
 
 @dataclass(frozen=True, slots=True)
+class Folder:
+    """A folder that a stack will use: what it `holds`, and `where` it is, in words."""
+
+    path: str
+    holds: str
+    where: str
+
+
+@dataclass(frozen=True, slots=True)
+class Footprint:
+    """What a stack that is not up yet will use.
+
+    `postgresql` are the major versions; None stands for one that only the machines' image or
+    packages decide. `ports` are TCP ports by role: postgres, etcd, load-balancer.
+    """
+
+    postgresql: tuple[str | None, ...]
+    ports: dict[str, tuple[int, ...]]
+    folders: tuple[Folder, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Up:
     """What an `up` did. Seconds count from its start; None if there was nothing to wait for.
 
     `put_aside` are folders with the old data of removed members. `left_out` are postponed changes,
-    by address, and why. `left_to_do` are sentences: what the user has to do next.
+    by address, and why. `left_to_do` are sentences: what the user has to do next. `uses` is
+    None unless this was the stack's first `up`.
     """
 
     name: str
@@ -91,14 +114,34 @@ class Up:
     put_aside: tuple[Path, ...] = ()
     left_out: dict[str, str] = field(default_factory=dict)
     left_to_do: tuple[str, ...] = ()
+    uses: Footprint | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Deletion:
+    """Data that `destroy` deletes for good.
+
+    `machines` are the names of those whose data goes with them. `old_data` are the places of data
+    that was kept earlier, and `backups` is the folder of the backups.
+    """
+
+    machines: tuple[str, ...] = ()
+    old_data: tuple[Path, ...] = ()
+    backups: Path | None = None
+
+    def __bool__(self) -> bool:
+        """Whether there is anything to delete."""
+        return bool(self.machines or self.old_data or self.backups)
 
 
 @dataclass(frozen=True, slots=True)
 class Destroyed:
-    """What a `destroy` removed, and the folders with data that was kept."""
+    """What a `destroy` removed, the places of data that was kept, and what it deleted."""
 
     removed: tuple[str, ...]
     kept: tuple[Path, ...]
+    deleted: Deletion = field(default_factory=Deletion)
+    accepted: bool = True
 
 
 @dataclass(frozen=True, slots=True)

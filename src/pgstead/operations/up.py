@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +22,7 @@ from pgstead.operations.connect import for_first_write, reachable
 from pgstead.operations.doctor import require
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
-from pgstead.operations.results import Up
+from pgstead.operations.results import Footprint, Up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
@@ -41,13 +41,20 @@ machine takes minutes for what others do in seconds."""
 
 
 def up(
-    file: Path, asking: Asking, *, recreate: Collection[str] = (), began: float | None = None
+    file: Path,
+    asking: Asking,
+    *,
+    recreate: Collection[str] = (),
+    began: float | None = None,
+    announce: Callable[[Footprint], None] = lambda _: None,
 ) -> Up:
     """Plan, ask, apply, and wait until the stack accepts a write.
 
     `file` is a stack file, or a plan saved by `plan`. Seconds are counted from `began`, by
     `time.monotonic` (default: now), without the time the user takes to answer. Raises `Refused` if
     data would be lost or a saved plan is out of date, and whatever a failing step raised.
+
+    For a stack that is not up yet, `announce` gets what it will use, before the question.
     """
     began = time.monotonic() if began is None else began
     saved = planning.read(file)
@@ -58,13 +65,15 @@ def up(
             raise refusal(made)
         if saved:
             planning.check(session, made, saved)
+        if uses := planning.footprint(session):
+            announce(uses)
         asked = time.monotonic()
         if not asking.accept(made):
             return Up(session.stack.name, session.file, (), "nothing was changed", accepted=False)
         if made.pending and _claim_addresses(session):
             made = planning.make(session, recreate=recreate)
         done = _carried_out(session, made, asking, began + time.monotonic() - asked)
-        return replace(done, left_to_do=(*done.left_to_do, *store(session)))
+        return replace(done, left_to_do=(*done.left_to_do, *store(session)), uses=uses)
 
 
 def _claim_addresses(session: Session) -> bool:
@@ -141,7 +150,7 @@ def _repairs(made: Plan) -> bool:
 
 
 def _new_etcd(made: Plan) -> set[str]:
-    """The etcd clusters that lost their data, and are made again."""
+    """The etcd clusters that lost their data, and are recreated."""
     return {
         change.address
         for change in made.pending

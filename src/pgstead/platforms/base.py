@@ -80,6 +80,15 @@ class CountsRequests(Protocol):
 
 
 @runtime_checkable
+class HasStackFolder(Protocol):
+    """A platform whose machines are folders, on this computer or on hosts."""
+
+    @property
+    def stack_folder(self) -> str:
+        """The folder that holds the stack's machines and their data."""
+
+
+@runtime_checkable
 class ReservesAddresses(Protocol):
     """A platform on which new machines may have to accept the addresses they are given."""
 

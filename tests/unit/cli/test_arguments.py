@@ -87,7 +87,7 @@ def test_a_moment_may_be_an_age(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "words"), [("14x", "'14x' is no time"), ("9999-01-01", "is in the future")]
+    ("given", "words"), [("14x", "'14x' is not a valid time"), ("9999-01-01", "is in the future")]
 )
 def test_a_wrong_moment_is_named(given: str, words: str) -> None:
     with pytest.raises(SpecError, match=words):

@@ -18,7 +18,7 @@ from pgstead.platforms.guests.records import nothing_recorded
 from pgstead.platforms.hosts import observe, placement, preflight, processes, steps, systems
 from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
 from pgstead.platforms.hosts.faults import HostBreaking, ProcessSuspender
-from pgstead.platforms.hosts.places import recorded_places
+from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.platforms.hosts.power import HostPower
 from pgstead.spec.hosts import HostsPlatform as Settings
 
@@ -118,6 +118,11 @@ class HostsPlatform:
         wanted = self.deployment.machines.get(machine)
         return wanted is not None and self.deployment.is_there(wanted)
 
+    @property
+    def stack_folder(self) -> str:
+        """The folder on each host that holds the stack's machines and their data."""
+        return Places(self.deployment.stack, "", self.deployment.settings.folder).of_stack
+
     def kept(self) -> tuple[Path, ...]:
         """Data of removed machines, and old copies of others, as HOST:PATH."""
         return steps.kept(self.deployment)
@@ -125,6 +130,8 @@ class HostsPlatform:
     def dispose(self, *, data: Data) -> tuple[Path, ...]:
         """Remove what the machines on a host shared; gives the places of remaining data."""
         left = steps.dispose(self.deployment, data)
+        if data is Data.DELETE:
+            left = self.kept()  # a host keeps everything while it has machines of a lost state
         self.deployment.close()
         return left
 

@@ -252,6 +252,11 @@ class LocalPlatform:
         return self.kept()
 
     @property
+    def stack_folder(self) -> str:
+        """The folder that holds the stack's machines and their data."""
+        return str(self.places.root)
+
+    @property
     def backups(self) -> Path:
         """Where the stack's backups are, unless its file names another place: not with the data."""
         return self.places.root / "backups"
