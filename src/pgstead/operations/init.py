@@ -50,7 +50,7 @@ CLUSTER
 """
 
 _HOSTS = """\
-# A highly available PostgreSQL on three hosts that exist already, with Debian or Ubuntu.
+# A highly available PostgreSQL on three hosts that exist already, with Debian 12 or 13.
 # `pgstead doctor FILE` checks the hosts; `pgstead up` sets everything up, and applies changes.
 # Lines that begin with # and no space are examples: remove the # to use them.
 name: NAME

@@ -56,3 +56,15 @@ def test_a_version_that_the_image_decides_is_not_guessed(monkeypatch: pytest.Mon
     monkeypatch.setattr("pgstead.platforms.memory.VERSIONS", {})
     Path("pgstead.yaml").write_text(STACK.replace(", version: 16", ""))
     assert "the version in the machines' image" in run("plan").stdout
+
+
+def test_on_hosts_the_folder_is_that_of_the_stack_file(folder: Path) -> None:
+    file = folder / "pgstead.yaml"
+    platform = {"kind": "hosts", "folder": "/srv/pg", "hosts": {"db1": "192.0.2.1"}}
+    cluster = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"members": 1}}
+    file.write_text(json.dumps({"name": "shop", "platform": platform, "cluster": cluster}))
+    with open_session(file) as session:
+        session.desired = ()  # or the platform would ask the hosts
+        uses = footprint(session)
+    assert uses
+    assert (uses.folders[0].path, uses.folders[0].where) == ("/srv/pg/shop", "on each host")

@@ -22,7 +22,9 @@ LEAST_FREE = 5 * GIB
 CLOCK_SECONDS = 1.0
 """How far apart clocks may be: etcd warns of more, and logs get hard to read together."""
 
-RELEASES = ("debian 12", "debian 13", "ubuntu 24.04")
+TESTED = ("debian 12", "debian 13")
+UNTESTED = ("ubuntu 24.04",)
+"""Releases that pgstead is written for, but was never run on."""
 
 _LOOK = """set -eu
 . /etc/os-release
@@ -91,16 +93,19 @@ def _look(deployment: Deployment, host: str) -> Host | Finding:
     lines = done.stdout.splitlines()
     if done.code != 0 or len(lines) != 6:  # noqa: PLR2004 - what `_LOOK` prints
         said = done.stderr.strip() or "it gave no answer"
-        return Finding(f"{host}: system", False, said, hint="pgstead needs Debian or Ubuntu")
+        return Finding(
+            f"{host}: system", False, said, hint="pgstead needs Debian, or Ubuntu (not tested)"
+        )
     release, name, memory, free, zone, clock = lines
     return Host(release, name, int(memory) * 1024, int(free), zone, float(clock) - here)
 
 
 def _own(host: str, seen: Host, folder: str) -> Iterator[Finding]:
     yield Finding(f"{host}: login", True, "becomes root")
-    tried = f"pgstead is tried on {', '.join(RELEASES)}"
-    known = seen.release in RELEASES
-    yield Finding(f"{host}: system", known, seen.name, hint=None if known else tried)
+    known = seen.release in (*TESTED, *UNTESTED)
+    found = f"{seen.name} (not tested)" if seen.release in UNTESTED else seen.name
+    tested = f"pgstead is tested on {', '.join(TESTED)}"
+    yield Finding(f"{host}: system", known, found, hint=None if known else tested)
     for what, size, least, hint in (
         ("memory", seen.memory, LEAST_MEMORY, "PostgreSQL and etcd need more together"),
         ("free disk", seen.free, LEAST_FREE, f"make room, or choose another folder than {folder}"),
