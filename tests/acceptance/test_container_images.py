@@ -218,6 +218,7 @@ def test_haproxy_is_pulled_serves_reloads_and_stops(
         assert serving.stop() == 0
     left = place.run("podman", "ps", "--all", "--format", "{{.Names}}").stdout
     assert left == ""
+    without_its_password_nothing_is_pulled(place, images)
 
 
 def statistics(place: Cell, wanted: Machine, folder: Path) -> str | None:
@@ -238,9 +239,8 @@ def statistics(place: Cell, wanted: Machine, folder: Path) -> str | None:
     return None
 
 
-def test_without_its_password_nothing_is_pulled(
-    place: Cell, images: Registry, authority: Authority
-) -> None:
+def without_its_password_nothing_is_pulled(place: Cell, images: Registry) -> None:
+    """A machine trusts the registry after its first boot, but is not logged in."""
     with pytest.raises(OSError, match="401"):
         images.ask("GET", "/v2/", password="another")
     done = place.run("podman", "pull", f"{images.address}/haproxy:3.0", code=None)
