@@ -21,6 +21,7 @@ OF_TESTS = {
     "chromium": "chromium",
     "mkfs.xfs": "xfsprogs",
     "pgbouncer": "pgbouncer",
+    "shellcheck": "shellcheck",
     "podman": "podman",
     "/usr/lib/podman/netavark": "netavark",  # only recommended by podman
     "crun": "crun",

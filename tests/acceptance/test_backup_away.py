@@ -261,7 +261,7 @@ def test_nothing_begins_below_a_folder_that_is_no_longer_mounted(own_folder: Pat
 
 def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) -> None:
     function, fstab = own_folder / "mounted", own_folder / "fstab"
-    function.write_text(render("pgstead.modules.parts", "mounted.j2"))
+    function.write_text(render("pgstead.agent", "backups/mounted.sh.j2"))
     (own_folder / "disk").mkdir()
     fstab.write_text(f"/dev/a / ext4 defaults 0 1\n/dev/b {own_folder}/disk ext4 defaults 0 2\n")
     script = f"""

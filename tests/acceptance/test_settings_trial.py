@@ -5,11 +5,11 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from functools import partial
-from importlib import resources
 from pathlib import Path
 
 import pytest
 
+from pgstead import agent
 from pgstead.caches import cache_folder
 from pgstead.clusters.postgres.trial import Settings, try_out
 from pgstead.errors import SpecError
@@ -118,7 +118,7 @@ def test_without_parameters_of_its_own_a_new_cluster_is_not_tried(file: Path) ->
 def test_an_interrupted_trial_leaves_nothing_behind(open_folder: Path, stop: int) -> None:
     """Killed is timeout(1), as by pgstead when it is interrupted itself."""
     open_folder.chmod(0o777)
-    script = resources.files("pgstead.clusters.postgres").joinpath("trial.sh").read_text()
+    script = agent.source("postgres/trial.sh")
     user = "postgres" if os.geteuid() == 0 else None
     folder = Binaries({}, cache_folder(), user).folder("postgresql")
     trial = subprocess.Popen(

@@ -19,11 +19,12 @@ from pathlib import Path
 
 import psutil
 
+from pgstead import agent
 from pgstead.machine import Machine, Service
 from pgstead.platforms.cloud_init import conventional
 from pgstead.platforms.cloud_init.script import SCRIPT, first_boot_script
 from pgstead.reach.base import Finished
-from pgstead.reach.guest import PART, SETTLE, script
+from pgstead.reach.guest import script
 from pgstead.waiting import wait
 from support.namespaces import UNSHARE, child_of, die_with_us, enter, in_network_of
 
@@ -61,7 +62,7 @@ sleep infinity &
 wait $!
 """
 
-WRITE = f'{PART}owner=$2 mode=$3 size=$4\ncat > "$part"\n{SETTLE}'
+WRITE = agent.source("files/write.sh")
 
 START_SECONDS = 30.0
 BOOT_SECONDS = 120.0

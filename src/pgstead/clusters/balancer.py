@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from pgstead import agent
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import path
@@ -22,11 +23,6 @@ SECONDS = 60.0
 LOG_LINES = 2000
 """How far back the reason is looked for: the log has a line for each connection."""
 
-# Perl is part of every Debian and Ubuntu; a load balancer needs neither Python nor socat.
-_ASK = (
-    'alarm 10; $s = IO::Socket::UNIX->new($ARGV[0]) or exit 1; print $s "show proc\\n";'
-    " shutdown $s, 1; print <$s>"
-)
 _MASTER = re.compile(r"^(\d+)\s+master\s+(\d+) \[failed: (\d+)\]", re.MULTILINE)
 _NO_REASON = re.compile(r"Exiting|Fatal errors found|Error\(s\) found|no server available")
 
@@ -64,7 +60,7 @@ def _check(platform: Platform, machine: str, before: Master) -> None:
 def _master(platform: Platform, machine: str) -> Master | None:
     """None if it does not answer, or is older than 2.5, which does not tell of failures."""
     with suppress(PgsteadError):
-        command = ("perl", "-MIO::Socket::UNIX", "-e", _ASK, path(MASTER_SOCKET))
+        command = agent.command("load_balancer/show-processes.pl", path(MASTER_SOCKET))
         if found := _MASTER.search(platform.reach(machine).run(command).stdout):
             return Master(*map(int, found.groups()))
     return None

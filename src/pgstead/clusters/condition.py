@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Self, TypeVar
 
+from pgstead import agent
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.platforms.base import Platform
@@ -67,7 +68,7 @@ RECEIVING = ("the primary server", "from WAL stream", "to WAL stream")
 
 
 class Problem(str):
-    """What is wrong, in words. `about` stays the same while the figures in them change.
+    """The description of a problem. `about` stays the same while the figures in them change.
 
     It begins with the name of the machine or cluster, if there is one.
     """
@@ -83,7 +84,7 @@ class Problem(str):
 
 
 def about(problem: str) -> str:
-    """What a problem is about; one that does not say so, about its words."""
+    """The subject of a problem; its whole text if it names none."""
     return problem.about if isinstance(problem, Problem) else problem
 
 
@@ -106,7 +107,7 @@ class Disk:
 
     @property
     def trouble(self) -> str:
-        """What is wrong, in words; empty if there is space."""
+        """The disk's problem, in words; empty if there is space."""
         if self.inodes == 0:
             return f"the disk at {self.mount} is full: it can hold no more files"
         if self.free >= min(LEAST_FREE, LEAST_SHARE * self.size):
@@ -127,7 +128,7 @@ class Memory:
 
     @property
     def trouble(self) -> str:
-        """What is wrong, in words; empty if there is enough."""
+        """The memory's problem, in words; empty if there is enough."""
         if self.available >= LEAST_MEMORY * self.size:
             return ""
         return (
@@ -163,7 +164,7 @@ class Condition:
     kept: tuple[str, ...] = ()
 
     def troubles(self, *, healthy: bool) -> Iterator[str]:
-        """What is wrong, in words; `healthy` tells whether its server serves."""
+        """The machine's problems, in words; `healthy` tells whether its server serves."""
         for disk in self.disks:
             if disk.trouble:
                 yield Problem(disk.trouble, f"disk {disk.mount}")
@@ -183,7 +184,7 @@ class Condition:
             yield Problem(f"PostgreSQL {what}: {text}", "start")
 
     def warnings(self) -> Iterator[str]:
-        """What will be wrong before long, in words."""
+        """Warnings of problems that the machine will have soon."""
         for disk in self.disks:
             if disk.filling:
                 yield Problem(disk.filling, f"disk {disk.mount} filling")
@@ -197,29 +198,6 @@ def in_words(size: float) -> str:
             break
         size, unit = size / 1024, larger
     return f"{size:.0f} {unit}"
-
-
-# The WAL and tablespaces may have disks of their own. A folder that is being copied again does not
-# exist for a while: its parent is on the same disk. PostgreSQL's own log files are there only if
-# `logging_collector` is on.
-_LOOK = """\
-folder=$1
-there=$folder
-while [ ! -d "$there" ]; do there=$(dirname -- "$there"); done
-for one in "$there" "$there"/pg_wal/ "$there"/pg_tblspc/*/; do
-  [ -d "$one" ] || continue
-  printf 'disk %s %s\\n' "$(stat -f -c '%a %b %S %d %c' -- "$one")" "$(stat -c %m -- "$one")"
-done
-sed -n 's/^\\(MemTotal\\|MemAvailable\\): *\\([0-9]*\\) kB$/\\1 \\2/p' /proc/meminfo
-for one in "$folder".kept-* "$folder"/member.kept-*; do
-  [ ! -d "$one" ] || printf 'kept %s\\n' "$one"
-done
-[ -r "$folder/current_logfiles" ] || exit 0
-log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)
-case $log in '') exit 0;; /*) ;; *) log=$folder/$log;; esac
-tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):' | sed 's/^/log /'
-exit 0
-"""
 
 
 def look(platform: Platform, machines: Iterable[Machine]) -> dict[str, Condition]:
@@ -275,7 +253,7 @@ def read(reach: Reach, folder: str, services: Iterable[str]) -> Condition:
 
     Raises `PlatformError` if it cannot be reached.
     """
-    words = ("sh", "-c", _LOOK, "sh", folder, str(LOG_LINES))
+    words = agent.command("postgres/condition.sh", folder, str(LOG_LINES))
     said = reach.run(words, timeout=SECONDS).stdout.splitlines()
     logged = [line.removeprefix("log ") for line in said if line.startswith("log ")]
     for service in services:

@@ -1,4 +1,4 @@
-"""What must hold between the modules of a stack."""
+"""Checks that concern several modules of a stack."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.registry import Kind
+from pgstead.render import render
 from pgstead.spec import ModuleSource, Stack
 from pgstead.spec.expansion import SPARE_SESSIONS, connections_of
 from pgstead.spec.nearest import suggestion
@@ -202,11 +203,13 @@ def _check_on_machine(machine: Machine, etcd: str) -> Command:
     program = next(one.command[0] for one in machine.software.services if one.name == "patroni")
     name = f"patroni-for-etcd-{etcd}"
     reason, hint = _without_login("$found", etcd)
-    script = (
-        'found=$("$1" --version) || exit; found=${found##* }\n'
-        f'printf "%s\\n" {_text(LOGS_IN)} "$found" | sort -VC && exec touch "$2"\n'
-        f'echo "{reason}: {hint}" >&2; exit 1'
-    )
+    script = render(
+        "pgstead.agent",
+        "patroni/check-version.sh.j2",
+        least=_text(LOGS_IN),
+        reason=reason,
+        hint=hint,
+    ).rstrip()
     done = f"{DONE}/{name}"
     return Command(name, ("/bin/sh", "-c", script, name, program, path(done)), creates=done)
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
-from importlib import resources
 
+from pgstead import agent
 from pgstead.machine import (
     Directory,
     File,
@@ -43,7 +43,7 @@ def numbers_command() -> tuple[str, ...]:
 def monitoring_software(
     context: Context, server: Server, address: str, *, serve: bool, install: bool
 ) -> Software:
-    """What finds the numbers of that server.
+    """The exporter of a PostgreSQL server's metrics.
 
     Load balancers may ask for them only if it is to `serve`; alerts need the program alone. Its
     files are reloaded, not restarted with: PostgreSQL has nothing to do with them.
@@ -63,18 +63,16 @@ def monitoring_software(
         "command": call(SERVICE, "--serve"),
     }
     service = SERVICE if serve else None
-    program = resources.files("pgstead.modules.parts").joinpath("exporter.py")
     return Software(
         packages=(Package("python3"),) if install else (),
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
         files=(
             _file(SETTINGS, json.dumps(settings, indent=1) + "\n", service),
             passfile(PASSWORDS, server),
-            _file(PROGRAM, program.read_text(encoding="utf-8"), service, owner="root"),
+            _file(PROGRAM, agent.source("metrics/exporter.py"), service, owner="root"),
             replace(
                 script(
-                    "pgstead.modules.parts",
-                    "metrics.j2",
+                    "metrics/metrics.sh.j2",
                     python=python(context.facts),
                     program=path(PROGRAM),
                     settings=path(SETTINGS),

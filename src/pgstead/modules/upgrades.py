@@ -1,50 +1,48 @@
-"""What a machine needs for a major upgrade of PostgreSQL, and for the way back afterwards."""
+"""The software for a major upgrade of PostgreSQL, and for its fallback."""
 
 from __future__ import annotations
 
-from importlib import resources
-
+from pgstead import agent
 from pgstead.machine import File, OnChange, Service, Software, path
 from pgstead.modules.backups.pgbackrest import Server, passfile
 from pgstead.modules.base import Context
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
-PACKAGE = "pgstead.modules.parts"
 UPGRADE = f"{FOLDER}/major_on_machine.py"
 WAY_BACK = f"{FOLDER}/way_back_on_machine.py"
 PASSWORDS = f"{FOLDER}/way-back.pgpass"
 
 SERVICE = "way-back"
-"""Keeps the old version following, and ends the way back in time. It idles while there is none."""
+"""Keeps the old version following, and ends the fallback in time. It idles while there is none."""
 
 LOGICAL = {"wal_level": "logical", "hot_standby_feedback": "on"}
-"""What a way back needs. With the feedback, its slots stay valid when their server is a standby."""
+"""Parameters for a fallback. With the feedback, its slots stay valid on a standby."""
+
+# Machines never run this import, but they keep it as 0.2.0 wrote it: a changed file shows in every
+# plan, and replaces a machine that pgstead cannot reach. Drop both when fallback.py next changes.
+_IMPORT = "from pgstead.agent.upgrades import major\n"
+_RELEASED_IMPORT = "from pgstead.modules.parts import major_on_machine as major\n"
 
 
 def programs() -> tuple[File, ...]:
     """The programs that do the work. Root starts them, so nobody else may change them."""
-    folder = resources.files(PACKAGE)
-    return tuple(
-        File(
-            place,
-            folder.joinpath(place.rpartition("/")[2]).read_text("utf-8"),
-            mode=0o644,
-            on_change=OnChange.RELOAD,
-        )
-        for place in (UPGRADE, WAY_BACK)
+    fallback = agent.source("upgrades/fallback.py").replace(_IMPORT, _RELEASED_IMPORT)
+    return (
+        File(UPGRADE, agent.source("upgrades/major.py"), mode=0o644, on_change=OnChange.RELOAD),
+        File(WAY_BACK, fallback, mode=0o644, on_change=OnChange.RELOAD),
     )
 
 
 def way_back_software(context: Context, server: Server) -> Software:
-    """What each member of a cluster with `upgrade.fallback` has."""
+    """The software of each member of a cluster with `upgrade.fallback`."""
     return Software(
         directories=folders(),
         files=(
             *programs(),
             passfile(PASSWORDS, server),
             script(
-                PACKAGE,
-                f"{SERVICE}.j2",
+                "upgrades/fallback.sh.j2",
+                name=SERVICE,
                 python=python(context.facts),
                 program=path(WAY_BACK),
                 note=path(f"{server.data}.way-back.json"),

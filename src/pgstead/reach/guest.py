@@ -1,4 +1,4 @@
-"""What every way into a Linux guest shares: the commands, whatever transports them."""
+"""The commands that pgstead runs in a Linux guest, whatever transports them."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Protocol, runtime_checkable
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import File
 from pgstead.reach.base import Finished
@@ -117,7 +118,7 @@ class GuestReach:
         """Text, owner and mode of many files with one request; None for those that do not exist."""
         if not paths:
             return {}
-        done = self._must([*LOOK, *paths], timeout=timeout)
+        done = self._must(script(agent.source("files/read.sh"), *paths), timeout=timeout)
         lines = done.stdout.splitlines()
         if len(lines) != len(paths):
             raise self._odd(f"{len(lines)} files instead of {len(paths)}")
@@ -222,64 +223,6 @@ def late(machine: str, argv: Sequence[str], seconds: float) -> PlatformError:
         f"on machine {machine}, {shlex.join(argv)} did not end within {seconds:g} s",
         hint="run it there by hand to see what it waits for",
     )
-
-
-# The new file's name does not end like the old one's: servers that read all of a folder's
-# *.yml or *.conf do not see it.
-PART = """\
-set -eu
-umask 022
-folder=$(dirname -- "$1")
-mkdir -p -- "$folder"
-umask 077
-part=$(mktemp -- "$folder/.$(basename -- "$1").XXXXXXXX")
-"""
-"""Makes `$part`, the new file for `$1`: in the same folder, readable for root alone."""
-
-SETTLE = """\
-[ "$(stat -c %s -- "$part")" = "$size" ] || { echo "its content did not arrive whole" >&2; exit 1; }
-chown -- "$owner" "$part"
-chmod -- "$mode" "$part"
-sync -- "$part"
-mv -fT -- "$part" "$1"
-"""
-"""Renames `$part`, which must have `$size` bytes, to `$1`."""
-
-WRITE_ALL = """\
-import json, os, pwd, sys, tempfile
-for path, text, owner, mode in json.load(sys.stdin):
-    folder = os.path.dirname(path)
-    os.umask(0o022)
-    os.makedirs(folder, exist_ok=True)
-    os.umask(0o077)
-    user = pwd.getpwnam(owner)
-    handle, part = tempfile.mkstemp(prefix="." + os.path.basename(path) + ".", dir=folder)
-    try:
-        with open(handle, "wb") as file:
-            file.write(text.encode())
-            file.flush()
-            os.fchown(handle, user.pw_uid, user.pw_gid)
-            os.fchmod(handle, mode)
-            os.fsync(handle)
-        os.replace(part, path)
-    except BaseException:
-        os.unlink(part)
-        raise
-"""
-"""A Python program that writes files, given as JSON (`Text`) on standard input."""
-
-LOOK = script(
-    """\
-for path; do
-  if [ -f "$path" ]; then
-    printf '%s %s\\n' "$(stat -L -c '%a %U' -- "$path")" "$(base64 -w0 -- "$path")"
-  else
-    echo -
-  fi
-done
-"""
-)
-"""Prints mode, owner and text (as base64) of each file, one per line; `-` for a missing one."""
 
 
 def _seen(line: str) -> Seen | None:

@@ -12,12 +12,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead import agent
 from pgstead.errors import NotReady, PlatformError
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
-    PART,
     SAY_LATE,
-    SETTLE,
     GuestReach,
     bounded,
     ending,
@@ -70,11 +69,11 @@ class AgentTransport:
     def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
         """Write a file beside its place, then rename it."""
         data = content.encode()
-        part = self._settled(path, script(f'{PART}printf %s "$part"', path)).stdout
+        part = self._settled(path, script(agent.source("files/begin-write.sh"), path)).stdout
         words = (path, part, f"{owner}:", f"{mode:o}", str(len(data)))
         try:
             self._fill(part, data)
-            self._settled(path, script(_SETTLE, *words))
+            self._settled(path, script(agent.source("files/finish-write.sh"), *words))
         except BaseException:
             self._remove(part)
             raise
@@ -160,8 +159,6 @@ def libvirt_call(domain: Any, machine: str, *, seconds: int = ANSWER_SECONDS) ->
 
     return call
 
-
-_SETTLE = f"set -eu\npart=$2 owner=$3 mode=$4 size=$5\n{SETTLE}"
 
 _ABSENT = ("not connected", "not responding", "not configured", "not running", "timeout")
 

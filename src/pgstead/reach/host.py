@@ -18,12 +18,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from pgstead import redaction
+from pgstead import agent, redaction
 from pgstead.errors import CommandFailed, PgsteadError, PlatformError, Unreachable
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
-    SAY_LATE,
-    WRITE_ALL,
     Text,
     bounded,
     ending,
@@ -102,7 +100,7 @@ class HostConnection:
             checksum = hashlib.file_digest(content, "sha256").hexdigest()
         self._open()
         with self._sessions:
-            argv = ["sh", "-c", _RECEIVE, "receive", path, checksum]
+            argv = agent.command("files/receive.sh", path, checksum)
             done = self._root(argv, timeout=timeout, file=file)
         if done.code != 0:
             raise PlatformError(
@@ -239,17 +237,6 @@ class HostConnection:
 _WITH_FILE = 'file=$1; shift; cat - "$file" | "$@"'
 """Has a command read the file after what is on standard input; it need not fit into memory."""
 
-_RECEIVE = """set -eu
-mkdir -p "$(dirname "$1")"
-trap 'rm -f "$1.part"' EXIT
-cat >"$1.part"
-if ! echo "$2  $1.part" | sha256sum --check --status; then
-    echo "it arrived incomplete" >&2
-    exit 1
-fi
-mv -f "$1.part" "$1"
-"""
-
 
 def remote_command(argv: Sequence[str], seconds: float, password: str | None) -> tuple[str, str]:
     """What the host's shell runs: the command as root, with a time limit; and what it reads first.
@@ -258,25 +245,9 @@ def remote_command(argv: Sequence[str], seconds: float, password: str | None) ->
     that whatever it leaves is skipped, up to a line that only this command knows.
     """
     mark = "" if password is None else secrets.token_hex(8)
-    words = ["sh", "-c", _AS_ROOT, "pgstead", mark, *bounded(argv, seconds)]
+    words = agent.command("hosts/as-root.sh", mark, *bounded(argv, seconds))
     return shlex.join(words), "" if password is None else f"{password}\n{mark}\n"
 
-
-_AS_ROOT = f"""\
-mark=$1
-shift
-export LC_ALL=C.UTF-8
-skip='while IFS= read -r line; do [ "$line" != "$0" ] || break; done; exec "$@"'
-[ -z "$mark" ] || set -- sh -c "$skip" "$mark" "$@"
-if [ "$(id -u)" != 0 ]; then
-  if [ -n "$mark" ]; then set -- sudo -S -p "" -- "$@"; else set -- sudo -n -- "$@"; fi
-fi
-"$@"
-{SAY_LATE}
-[ $code = {FAILED} ] && code=254
-exit $code
-"""
-"""Exit code 255 becomes 254, so that 255 always means ssh's own failure."""
 
 _SUDO = re.compile(
     r"^sudo: (.*password is required|.*not allowed|.*sudoers|.*incorrect password.*"
@@ -329,7 +300,7 @@ class HostTransport:
 
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files with one request."""
-        words = ["python3", "-c", WRITE_ALL]
+        words = agent.command("files/write_all.py")
         given = json.dumps(list(files))
         done = self.connection().execute(words, timeout=WRITE_SECONDS, stdin=given)
         if done.code != 0:

@@ -13,13 +13,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from pgstead import agent
 from pgstead.errors import CommandFailed, PlatformError
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
-    PART,
     SAY_LATE,
-    SETTLE,
-    WRITE_ALL,
     GuestReach,
     Text,
     bounded,
@@ -113,13 +111,15 @@ class SshTransport:
     def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
         """Write a file; its content goes through standard input."""
         words = (path, f"{owner}:", f"{mode:o}", str(len(content.encode())))
-        done = self._root(script(_WRITE, *words), stdin=content, timeout=WRITE_SECONDS)
+        done = self._root(
+            script(agent.source("files/write.sh"), *words), stdin=content, timeout=WRITE_SECONDS
+        )
         if done.code != 0:
             raise write_failed(self.machine, path, done)
 
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files with one request; they go through standard input."""
-        words = ["python3", "-c", WRITE_ALL]
+        words = agent.command("files/write_all.py")
         done = self._root(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
         if done.code != 0:
             raise write_failed(self.machine, f"one of {len(files)} files", done)
@@ -228,8 +228,6 @@ _REASONS = (
         "give its address",
     ),
 )
-
-_WRITE = f'{PART}trap \'rm -f -- "$part"\' EXIT\nowner=$2 mode=$3 size=$4\ncat > "$part"\n{SETTLE}'
 
 
 def _sharing(target: SshTarget) -> dict[str, object]:

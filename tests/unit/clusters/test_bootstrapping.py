@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from pgstead import agent
 from pgstead.clusters.patroni import bootstrap
 from pgstead.errors import NotReady
 from pgstead.platforms.base import Platform
@@ -25,7 +26,7 @@ def cleared(folder: Path, *files: str, age: float = 0) -> set[str]:
     for name in ("PG_VERSION", *files):
         (data / name).touch()
         os.utime(data / name, (2000 - age, 2000 - age))
-    words = ["/bin/sh", "-c", bootstrap.CLEAR, "clear", str(data), str(settings)]
+    words = agent.command("patroni/clear-failed-bootstrap.sh", str(data), str(settings))
     subprocess.run(words, check=True)
     return {path.name for path in data.iterdir()}
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from pgstead import agent
 from pgstead.engine.resource import Recorded
 from pgstead.platforms.guests import inside
 from pgstead.platforms.guests.inside import GIB, Given
@@ -87,6 +88,6 @@ def test_the_question_is_one_python_program() -> None:
     asked = dict.fromkeys(("files", "paths", "units", "packages", "mounts"), ())
     packed = base64.b64encode(json.dumps(asked).encode()).decode()
     done = subprocess.run(
-        [sys.executable, "-c", inside._LOOK, packed], capture_output=True, text=True, check=True
+        agent.command("guests/observe.py", packed), capture_output=True, text=True, check=True
     )
     assert json.loads(done.stdout)["rooms"] == {}

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.metrics import exporter
 from pgstead.certificates import make_authority, read
-from pgstead.modules.parts import exporter
 from pgstead.monitoring.pages import samples
 
 PSQL = """#!/bin/sh

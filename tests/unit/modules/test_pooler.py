@@ -33,8 +33,7 @@ def test_a_version_does_what_it_can(
     for one in (program, asked):
         one.chmod(0o755)
     file = script(
-        "pgstead.modules.parts",
-        "pgbouncer.j2",
+        "pooler/pgbouncer.sh.j2",
         program=str(program),
         mode="auto",
         version_file=tmp_path / "version.ini",

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.modules.parts import fluentbit_updater as updater
+from pgstead.agent.logs import fluentbit_updater as updater
 
 Settings = dict[str, Any]
 Write = Callable[[Settings], Path]

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from pgstead import waiting
+from pgstead import agent, waiting
 from pgstead.errors import PlatformError
 from pgstead.reach import guest
 from pgstead.reach.base import Finished
-from pgstead.reach.guest import PART, SETTLE, GuestReach, bounded, is_late, script
+from pgstead.reach.guest import GuestReach, bounded, is_late, script
 
 ME = getpass.getuser()
 
@@ -44,7 +44,7 @@ class Shell:
 
 def lay(path: Path, content: str, *, size: int | None = None, owner: str = f"{ME}:") -> int:
     """Writes a file by the guest's commands; gives the exit code."""
-    text = f'{PART}owner=$2 mode=$3 size=$4\ncat > "$part"\n{SETTLE}'
+    text = agent.source("files/write.sh")
     expected = len(content.encode()) if size is None else size
     words = script(text, str(path), owner, "640", str(expected))
     done = subprocess.run(words, input=content.encode(), capture_output=True, check=False)

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from pgstead import agent
 from pgstead.errors import PlatformError
-from pgstead.reach.guest import WRITE_ALL
 from pgstead.reach.host import PASSWORD, HostConnection, HostLogin, remote_command
 
 SUDO = """#!/bin/sh
@@ -97,7 +97,7 @@ def test_many_files_are_written_at_once(tmp_path: Path) -> None:
     me = pwd.getpwuid(os.geteuid()).pw_name
     texts = [(f"{tmp_path}/new/{name}", f"{name}: ü\n", me, 0o640) for name in ("a", "b")]
     given = json.dumps(texts)
-    subprocess.run(["python3", "-c", WRITE_ALL], input=given, text=True, check=True)
+    subprocess.run(agent.command("files/write_all.py"), input=given, text=True, check=True)
     for path, text, _, mode in texts:
         assert Path(path).read_text(encoding="utf-8") == text
         assert Path(path).stat().st_mode & 0o7777 == mode

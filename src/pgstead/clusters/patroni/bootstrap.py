@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from pgstead import agent
 from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.postgres import server_log
@@ -23,28 +24,10 @@ from pgstead.platforms.base import Platform
 
 BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
-"""What Patroni logs then (its ha.py, `cancel_initialization`)."""
+"""Patroni's log line for a failed first start (its ha.py, `cancel_initialization`)."""
 
 LOOKS = 2.0
 """Seconds between two looks at the logs: the machines are busy enough."""
-
-CLEAR = """
-rm -f "$1/patroni.dynamic.json"
-for folder in "$1" "$1.failed"; do
-  if [ "$folder/PG_VERSION" -nt "$2" ] && [ ! -e "$folder/postmaster.opts" ] &&
-    [ ! -e "$folder/backup_label" ]; then
-    find "$folder" -mindepth 1 -delete
-  fi
-done
-rmdir "$1.failed" 2> /dev/null || :
-"""
-"""Removes what a failed first start left: Patroni's copy of the settings, and an empty cluster.
-
-That is one on which no server ever ran: it would have written postmaster.opts, which it does once
-it has its memory and its port (PostgreSQL's postmaster.c, `CreateOptsFile`). A copy of another
-server has none either, but a backup_label. It is also younger than the settings it was made
-with, while data that was kept from an earlier machine is older.
-"""
 
 
 class Attempts:
@@ -132,5 +115,5 @@ def _start_over(
 def _renew(platform: Platform, machine: Machine) -> None:
     file, reach = _file(machine), platform.reach(machine.name)
     data = next(one.path for one in machine.software.directories if one.data)
-    reach.run(["/bin/sh", "-c", CLEAR, "clear", path(data), path(file.path)])
+    reach.run(agent.command("patroni/clear-failed-bootstrap.sh", path(data), path(file.path)))
     reach.push(replace(file, content=of_version(file.content, machine.postgresql)))

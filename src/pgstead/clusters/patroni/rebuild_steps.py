@@ -10,6 +10,7 @@ from functools import partial
 
 import yaml
 
+from pgstead import agent
 from pgstead.clients.patroni import LEADER, NodeStatus
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition
@@ -165,7 +166,7 @@ class Data:
 
     def damage(self) -> str:
         """Why PostgreSQL cannot use the data, in its own words; empty if nothing shows that."""
-        done = self._shell(_CONTROL, self.programs, self.folder)
+        done = self._lines("rebuild/check-control-file.sh", self.programs, self.folder)
         if done:
             return done[0].removeprefix("pg_controldata: error: ")
         seen = condition.read(self.reach, self.folder, condition.LOGGING[:1])
@@ -174,12 +175,14 @@ class Data:
 
     def ahead(self, leader: Timelines) -> bool | None:
         """Whether its WAL holds transactions that the leader lacks; None if it cannot be read."""
-        names = self._shell(_NAMES, self.folder)
-        system = self._shell(_SYSTEM, self.programs, self.folder)
+        names = self._lines("rebuild/wal-files.sh", self.folder)
+        system = self._lines("rebuild/system-id.sh", self.programs, self.folder)
         if [word.strip() for word in system] != [leader.system]:
             return None
         words = [f"{name}:{at >> 32:X}/{at & 0xFFFFFFFF:X}" for name, at in leader.beyond(names)]
-        return holds_more(self._shell(_BEYOND, self.programs, self.folder, *words))
+        return holds_more(
+            self._lines("rebuild/commits-after.sh", self.programs, self.folder, *words)
+        )
 
     def keep(self) -> str:
         """Keep all of its files under another name, at no cost of time or space; gives the folder.
@@ -187,7 +190,7 @@ class Data:
         Patroni deletes the original folder, and with it one name (hard link) of each file.
         """
         aside = f"{self.folder}{KEPT}{stamp()}"
-        words = ("sh", "-c", _KEEP, "sh", self.folder, aside, KEPT)
+        words = agent.command("rebuild/keep-data.sh", self.folder, aside, KEPT)
         done = self.reach.run(words, timeout=KEEP_SECONDS)
         if done.code != 0:
             raise PlatformError(
@@ -198,79 +201,14 @@ class Data:
 
     def remove(self) -> None:
         """Remove the folder of a member whose Patroni is down; its files are kept elsewhere."""
-        done = self.reach.run(("sh", "-c", _REMOVE, "sh", self.folder), timeout=KEEP_SECONDS)
+        done = self.reach.run(
+            agent.command("rebuild/remove-data.sh", self.folder), timeout=KEEP_SECONDS
+        )
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
 
-    def _shell(self, script: str, *words: str) -> list[str]:
-        return self.reach.run(("sh", "-c", script, "sh", *words)).stdout.splitlines()
-
-
-_CONTROL = """\
-[ -n "$(ls -A -- "$2" 2>/dev/null)" ] || exit 0
-said=$(LC_ALL=C "$1/pg_controldata" "$2" 2>&1) || { printf '%s\\n' "$said" | tail -n 1; exit; }
-printf '%s\\n' "$said" | grep -m1 'does not match'
-"""
-
-_NAMES = 'ls -- "$1/pg_wal"'
-
-# Behind the 24 bytes of its first page's header (PostgreSQL's xlog_internal.h) a WAL file has the
-# id of its cluster. Files that wait for later use hold no valid record: the newest one that does
-# counts.
-_SYSTEM = """\
-for one in $(ls -r -- "$2/pg_wal" | grep -xE '[0-9A-F]{24}'); do
-  "$1/pg_waldump" -n 1 "$2/pg_wal/$one" 2>/dev/null | grep -q . || continue
-  od -An -tu8 -j24 -N8 -- "$2/pg_wal/$one"
-  break
-done
-"""
-
-_BEYOND = """\
-programs=$1 wal=$2/pg_wal
-shift 2
-for one; do
-  LC_ALL=C "$programs/pg_waldump" -r Transaction -s "${one#*:}" "$wal/${one%:*}" 2>&1 |
-    grep -E 'desc: (COMMIT|PREPARE)|^pg_waldump: ' | head -n 3
-done
-"""
-
-# Killed in between, a rerun finds either a part, which it removes, or a copy of the same files. A
-# server that still runs needs the WAL that came since.
-_KEEP = """\
-set -eu
-data=$1 aside=$2 kept=$3
-first=$(find "$data" -type f -print -quit)
-[ -n "$first" ] || { echo "there is none" >&2; exit 1; }
-rm -rf -- "$data$kept"*.part
-for one in "$data$kept"*; do
-  if [ "$one/${first#"$data"/}" -ef "$first" ]; then
-    for file in "$data"/pg_wal/*; do
-      copy=$one/pg_wal/${file##*/}
-      [ ! -f "$file" ] || [ -e "$copy" ] || ln -- "$file" "$copy"
-    done
-    printf '%s\\n' "$one"
-    exit 0
-  fi
-done
-need=$(du -sk -- "$data" | cut -f1)
-free=$(df -Pk -- "$data" | awk 'NR == 2 { print $4 }')
-if [ "$free" -le "$need" ]; then
-  echo "a new copy beside it takes about $need kB, and $free kB are free" >&2
-  exit 1
-fi
-cp -aLl -- "$data" "$aside.part"
-mv -T -- "$aside.part" "$aside"
-printf '%s\\n' "$aside"
-"""
-
-_REMOVE = """\
-set -eu
-if [ -f "$1/postmaster.pid" ] && kill -0 "$(head -n 1 "$1/postmaster.pid")" 2>/dev/null; then
-  echo "PostgreSQL runs in it, without Patroni" >&2
-  exit 1
-fi
-rm -rf -- "$1"
-"""
+    def _lines(self, script: str, *words: str) -> list[str]:
+        return self.reach.run(agent.command(script, *words)).stdout.splitlines()
 
 
 def _timelines(scope: PatroniScope, leader: str) -> Timelines:

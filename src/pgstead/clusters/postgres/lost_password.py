@@ -94,8 +94,8 @@ def let_patroni_in(platform: Platform, machine: Machine, role: Role) -> None:
 def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     """Run `sql` as the owner of the data until the server answers "done"; gives what went wrong."""
     text = render(
-        "pgstead.clusters.postgres",
-        "regain.j2",
+        "pgstead.agent",
+        "postgres/lost-password.sh.j2",
         word=shlex.quote,
         name=role.name,
         role=_quoted(role.name),

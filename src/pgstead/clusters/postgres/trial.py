@@ -10,9 +10,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache
-from importlib import resources
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine, path
 from pgstead.reach.base import Finished, Reach
@@ -106,16 +105,12 @@ def try_out(reach: Reach, folder: str, settings: Settings) -> tuple[Complaint, .
 
 def _run(reach: Reach, words: Sequence[str], text: str) -> Finished:
     """Run the script on the machine. It ends by itself in time, and no setting is an argument."""
-    script = ["timeout", "--kill-after=20", str(SECONDS), "sh", "-c", _script(), "sh", *words]
+    trial = agent.command("postgres/trial.sh", *words)
+    script = ["timeout", "--kill-after=20", str(SECONDS), *trial]
     if isinstance(reach, LocalReach):
         return reach.run(script, timeout=SECONDS + 30, stdin=text)
     reach.push(File(HANDED_OVER, text, mode=0o600, owner="root"))
     return reach.run([*AS_POSTGRES, *script], timeout=SECONDS + 30)
-
-
-@cache
-def _script() -> str:
-    return resources.files(__package__).joinpath("trial.sh").read_text(encoding="utf-8")
 
 
 def _complaints(log: str) -> Iterator[Complaint]:

@@ -1,6 +1,6 @@
 """Whether a cluster can go back to the version that it had before a major upgrade.
 
-The machines keep all that is known of it: see `modules/parts/way_back_on_machine.py`.
+The machines keep all that is known of it: see `agent/upgrades/fallback.py`.
 """
 
 from __future__ import annotations

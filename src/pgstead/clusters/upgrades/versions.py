@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from pgstead import agent
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.condition import in_time
@@ -19,7 +20,7 @@ from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, binary, path
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.platforms.base import Platform
-from pgstead.platforms.guests.packages import SHOW, PackageVersions, parse
+from pgstead.platforms.guests.packages import PackageVersions, parse
 
 SECONDS = 5.0
 """For all machines together; one that has not answered by then is left out."""
@@ -27,7 +28,7 @@ SECONDS = 5.0
 POSTGRESQL, PATRONI, ETCD, HAPROXY = "PostgreSQL", "Patroni", "etcd", "HAProxy"
 
 _FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy"}
-"""What the local platform calls them in its facts."""
+"""The programs' names in the facts of the local platform."""
 
 _HAPROXY_SOCKET = path("/run/haproxy/admin.sock")
 _VENV = re.compile(r"@\{path:(/opt/patroni/newest)/bin/patroni\}")
@@ -158,7 +159,8 @@ def _look(
     on_system = platform.kind != "local"
     lines: list[str] = []
     if any(words) or on_system:  # else the machine has nothing to add
-        asked = ["sh", "-c", _LOOK, "look", *words, *(names if on_system else ())]
+        ask = agent.source("upgrades/haproxy_version.py")
+        asked = agent.command("upgrades/versions.sh", ask, *words, *(names if on_system else ()))
         lines = platform.reach(machine.name).run(asked, timeout=seconds).stdout.splitlines()
     packages = parse(lines)
     told_of = {line.split()[0]: line.split()[1] for line in lines if len(line.split()) > 1}
@@ -216,30 +218,8 @@ def _release(number: int) -> str:
     return f"{number // 10000}.{number % 10000}"
 
 
-# HAProxy's own statistics do not tell its version: `stats hide-version`.
-_LOOK = f"""{SHOW}
-socket=$1 venv=$2
-shift 2
-[ -z "$socket" ] || python3 -IS - "$socket" <<'END'
-import socket, sys
-with socket.socket(socket.AF_UNIX) as haproxy:
-    haproxy.settimeout(3)
-    haproxy.connect(sys.argv[1])
-    haproxy.sendall(b"show info\\n")
-    for line in haproxy.makefile():
-        if line.startswith("Version: "):
-            print("haproxy", line.split()[1])
-END
-[ -z "$venv" ] || for one in "$venv"/lib/python3*/site-packages/patroni-*.dist-info; do
-    one=${{one##*/patroni-}}
-    echo "venv ${{one%.dist-info}}"
-done
-for one; do show "$one"; done
-"""
-
-
 def sentences(seen: Mapping[str, Collection[Program]]) -> tuple[str, ...]:
-    """What does not run the newest version, a sentence for all machines alike."""
+    """The programs that are out of date; machines with the same ones share a sentence."""
     found: dict[str, list[str]] = {}
     for machine, programs in seen.items():
         for one in programs:

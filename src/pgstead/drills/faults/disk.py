@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from pgstead import agent
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck, ending, strike
@@ -21,18 +22,6 @@ LASTS = 30.0
 
 FILLING = 120.0
 """The longest that filling may take, in seconds."""
-
-_FILL = """
-import os, sys
-with open(sys.argv[1], "wb") as file:
-    size, step = 0, 2**30
-    while step >= 4096:
-        try:
-            os.posix_fallocate(file.fileno(), size, step)
-            size += step
-        except OSError:
-            step //= 2
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +48,7 @@ class DiskFull:
         ballast = f"{place.rstrip('/')}/{BALLAST}"
 
         def fill() -> None:
-            words = ["python3", "-c", _FILL, ballast]
+            words = agent.command("disks/fill.py", ballast)
             done = cluster.platform.reach(machine).run(words, timeout=FILLING)
             if done.code != 0:
                 raise PlatformError(f"{machine}: cannot fill {place}: {done.stderr.strip()}")

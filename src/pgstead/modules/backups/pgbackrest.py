@@ -50,9 +50,8 @@ __all__ = [
     "too_old",
 ]
 
-PACKAGE = "pgstead.modules.parts"
 SCRIPT = f"{FOLDER}/pgbackrest"
-"""Its name contains pgBackRest's, which has to be in `archive_command` (its command `check`)."""
+"""The script's name contains "pgbackrest", which `pgbackrest check` wants in `archive_command`."""
 
 SERVICE = "backup"
 """Takes the backups that are due."""
@@ -238,8 +237,7 @@ def reading(s3: S3, folder: Path) -> str:
 def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
     settings = backups.settings
     return script(
-        PACKAGE,
-        "pgbackrest.j2",
+        "backups/pgbackrest.sh.j2",
         script=path(SCRIPT),
         conf=path(CONFIGURATION),
         pgpass=path(PASSWORDS),

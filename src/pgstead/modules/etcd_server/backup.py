@@ -51,8 +51,7 @@ def snapshot_software(
             *(curl_files(s3, f"{CONFIGURATION}/s3", owner="etcd") if s3 else ()),
             *(ssh.sftp_files(sftp, CONFIGURATION, owner="etcd") if sftp else ()),
             script(
-                "pgstead.modules.etcd_server",
-                "etcd-backup.j2",
+                "backups/etcd-backup.sh.j2",
                 data=path(DATA),
                 home=path(HOME),
                 place=address(s3, place) if s3 else place,

@@ -35,7 +35,6 @@ __all__ = [
     "plain",
 ]
 
-PACKAGE = "pgstead.modules.parts"
 NAME = "fluent-bit"
 MAIN = "/etc/fluent-bit/pgstead.conf"
 DEFAULTS = f"{CUSTOMIZATION}/default-config"
@@ -163,7 +162,7 @@ def _program() -> Software:
     return Software(
         packages=tuple(Package(name) for name in ("ca-certificates", "curl", "gpg")),
         directories=folders(),
-        files=(script(PACKAGE, "install-fluent-bit.j2", program=path(PROGRAM)),),
+        files=(script("logs/install-fluent-bit.sh.j2", program=path(PROGRAM)),),
         setup=(step("install-fluent-bit", creates=PROGRAM),),
     )
 
@@ -249,7 +248,7 @@ def _file(place: str, template: str, *, secret: bool = False, **values: object) 
 
 
 def _service() -> Service:
-    """It runs as root, to read the journal. HUP reloads the configuration."""
+    """Fluent Bit runs as root, to read the journal. HUP reloads the configuration."""
     return Service(
         NAME,
         (path(PROGRAM), "--config", path(MAIN), "--enable-hot-reload"),

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from importlib import resources
 from typing import Literal, Self
 
 from pydantic import Field, model_validator
 
+from pgstead import agent
 from pgstead.machine import Command, Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.parts.model import Line, Many, MaybeLine, Model, Secret, problem, reveal
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
@@ -191,10 +191,9 @@ def dynamic_software(variables: DynamicConfiguration, *, install: bool) -> Softw
 
 
 def _program() -> File:
-    text = resources.files("pgstead.modules.parts").joinpath("fluentbit_updater.py")
     return File(
         f"{SCRIPTS}/{NAME}.py",
-        text.read_text(encoding="utf-8"),
+        agent.source("logs/fluentbit_updater.py"),
         mode=0o755,
         on_change=OnChange.RESTART,
         service=NAME,

@@ -19,7 +19,6 @@ from pgstead.render import render
 
 __all__ = ["Buffer", "Fluentd", "fluentd_software", "quoted"]
 
-PACKAGE = "pgstead.modules.parts"
 FOLDER = "/etc/fluentd"
 FILE = f"{FOLDER}/fluent.conf"
 POSITIONS = "/var/lib/fluentd"
@@ -94,7 +93,7 @@ def _program() -> Software:
     return Software(
         packages=tuple(Package(name) for name in PACKAGES),
         directories=folders(),
-        files=(script(PACKAGE, "install-fluentd.j2", program=path(PROGRAM)),),
+        files=(script("logs/install-fluentd.sh.j2", program=path(PROGRAM)),),
         setup=(step("install-fluentd", creates=PROGRAM),),
     )
 
@@ -120,7 +119,7 @@ def _configuration(variables: Fluentd, machine: str, service: str) -> File:
 
 
 def _service() -> Service:
-    """It runs as root, to read the journal; it listens on no port."""
+    """Fluentd runs as root, to read the journal; it listens on no port."""
     return Service(
         NAME,
         (path(PROGRAM), "--config", path(FILE), "--no-supervisor"),

@@ -38,7 +38,7 @@ CREDENTIALS = f"{FOLDER}/config.json"
 """Both podman (`--authfile`) and docker (`--config`, its folder) read this form of it."""
 
 AUTHORITIES = {"podman": "/etc/containers/certs.d", "docker": "/etc/docker/certs.d"}
-"""Where each looks for the authorities of registries, in folders of their names."""
+"""Where each runtime looks for CAs, in a folder named after the registry."""
 
 HUB = "docker.io"
 HUBS = frozenset((HUB, "index.docker.io", "registry-1.docker.io", "hub.docker.com"))
@@ -152,8 +152,7 @@ def container_software(
     container: Container,
     *,
     install: bool,
-    package: str = "pgstead.modules.parts",
-    template: str = "container.j2",
+    template: str = "containers/container.sh.j2",
     **values: object,
 ) -> Software:
     """Runtime, credentials, and the script that pulls and runs the image (`run_in`)."""
@@ -161,7 +160,6 @@ def container_software(
     image = hashlib.sha256(container.image.encode()).hexdigest()[:12]
     pulled = f"{DONE}/{container.name}-image-{image}"
     file = script(
-        package,
         template,
         name=_script(container.name),
         service=container.name,

@@ -48,7 +48,7 @@ def download_software(archive: Archive, software: str, programs: tuple[str, ...]
     return Software(
         packages=(Package("ca-certificates"), Package("curl")),
         directories=(*folders(), Directory(f"/opt/{software}", mode=0o755)),
-        files=(script("pgstead.modules.parts", "download.j2"),),
+        files=(script("packages/download.sh.j2"),),
         setup=(
             Command(
                 f"download-{software}",

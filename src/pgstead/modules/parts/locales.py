@@ -133,8 +133,7 @@ def _made(locale: str, name: str, *, install: bool, running: bool = False) -> So
     done = f"{DONE}/locale-{locale}"
     plain = locale.replace(".UTF-8", "")
     file = script(
-        "pgstead.modules.parts",
-        "make-locale.j2",
+        "postgres/make-locale.sh.j2",
         name=name,
         locale=locale,
         plain=plain,

@@ -152,7 +152,7 @@ def _from_postgresql(wanted: tuple[Package, ...]) -> Software:
     return Software(
         packages=(Package("ca-certificates"), Package("postgresql-common")),
         directories=folders(),
-        files=(script("pgstead.modules.parts", "install-from-postgresql.j2", done=path(done)),),
+        files=(script("packages/install-from-postgresql.sh.j2", done=path(done)),),
         setup=(
             Command(
                 "postgresql-packages",

@@ -31,7 +31,6 @@ def folders() -> tuple[Directory, ...]:
 
 
 def script(
-    package: str,
     template: str,
     /,
     *,
@@ -39,11 +38,14 @@ def script(
     service: str | None = None,
     **values: object,
 ) -> File:
-    """The script of a template, as a file; `service` is restarted when it changes."""
-    name = name or template.removesuffix(".j2")
+    """A template of `agent/` as a file on the machine; `service` is restarted when it changes.
+
+    Without `name`, the template `pooler/pgbouncer.sh.j2` becomes the file `pgbouncer`.
+    """
+    name = name or template.rpartition("/")[2].removesuffix(".sh.j2")
     return File(
         f"{FOLDER}/{name}",
-        render(package, template, word=word, **values),
+        render("pgstead.agent", template, word=word, **values),
         mode=0o755,
         on_change=OnChange.RELOAD if service is None else OnChange.RESTART,
         service=service,
@@ -51,10 +53,10 @@ def script(
 
 
 def call(name: str, *arguments: str) -> tuple[str, ...]:
-    """The command line that runs such a script."""
+    """The command line that runs an installed script."""
     return ("/bin/sh", path(f"{FOLDER}/{name}"), *arguments)
 
 
 def step(name: str, *arguments: str, creates: str) -> Command:
-    """Such a script as a setup command."""
+    """An installed script as a setup command."""
     return Command(name, call(name, *arguments), creates=creates)

@@ -381,7 +381,7 @@ def _watchdog(variables: PatroniServer, context: Context) -> Software:
         files=(
             File("/etc/modules-load.d/pgstead.conf", f"{module}\n", mode=0o644),
             File("/etc/udev/rules.d/61-pgstead-watchdog.rules", rule, mode=0o644),
-            script(PACKAGE, "watchdog.j2", module=module, done=path(f"{DONE}/watchdog")),
+            script("patroni/watchdog.sh.j2", module=module, done=path(f"{DONE}/watchdog")),
         ),
         setup=(step("watchdog", creates=f"{DONE}/watchdog"),),
     )
@@ -491,8 +491,7 @@ def _orphans(context: Context) -> Software:
         directories=folders(),
         files=(
             script(
-                "pgstead.modules.patroni_server",
-                f"{ORPHANS}.j2",
+                "patroni/postgres-orphans.sh.j2",
                 service=ORPHANS,
                 shared=context.facts.shares_host,
             ),

@@ -36,7 +36,6 @@ RULES = f"{FOLDER}/rules"
 TLS = f"{FOLDER}/tls"
 RUN = "/run/pgbouncer"
 VERSION = f"{RUN}/version.ini"
-PACKAGE = "pgstead.modules.parts"
 SPARE_FILES = 1000
 """For connections to servers, and what a program has open anyway."""
 
@@ -69,8 +68,7 @@ def pooler_software(
         version=path(VERSION),
     )
     start = script(
-        PACKAGE,
-        "pgbouncer.j2",
+        "pooler/pgbouncer.sh.j2",
         service="pgbouncer",
         program=binary("pgbouncer"),
         mode=pooler.mode,

@@ -202,8 +202,8 @@ def _haproxy(
 def _reload(haproxy: HAProxy) -> File:
     """A Lua script for what HAProxy itself does not keep across a reload."""
     text = render(
-        "pgstead.modules.postgres_load_balancer",
-        "reload.lua.j2",
+        "pgstead.agent",
+        "load_balancer/reload.lua.j2",
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
@@ -217,7 +217,7 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     """A master that stays in the foreground, and workers that it replaces.
 
     USR2 starts a new worker on the same sockets; the old one stops listening and ends with
-    its last session (`reload.lua.j2`).
+    its last session (`agent/load_balancer/reload.lua.j2`).
     """
     socket = f"{path(MASTER_SOCKET)},mode,600"
     words = ("-W", "-db", "-f", path(CONFIGURATION), "-S", socket)
@@ -281,7 +281,7 @@ def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str]]:
 
 
 def _digest(metrics: MetricsWithPassword) -> str:
-    """What HAProxy compares a login with: it never has the password itself."""
+    """The hash that HAProxy compares a login with: it never has the password itself."""
     login = f"{METRICS_USER}:{reveal(metrics.password)}"
     return sha256(login.encode()).hexdigest().upper()
 

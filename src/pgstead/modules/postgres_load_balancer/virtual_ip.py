@@ -61,8 +61,7 @@ def virtual_ip_software(
         files=(
             File(CONFIGURATION, text, mode=0o644, on_change=OnChange.RELOAD, service="keepalived"),
             script(
-                "pgstead.modules.postgres_load_balancer",
-                "keepalived.j2",
+                "load_balancer/keepalived.sh.j2",
                 service="keepalived",
                 configuration=path(CONFIGURATION),
                 run=path(RUN),

@@ -230,7 +230,7 @@ def in_container(
         container_software(
             _container(variables),
             install=install,
-            package="pgstead.modules.postgres_server",
+            template="containers/postgres-container.sh.j2",
             data=DATA,
             inside=f"{INSIDE}/data",
             deadline=FIRST_START_SECONDS,
@@ -264,7 +264,7 @@ def _container(variables: PostgresServer) -> Container:
 
 
 def _environment(variables: PostgresServer, password: str, locale: Locale) -> File:
-    """What the first start makes; later passwords go to the server itself."""
+    """The image's variables for the first start; later passwords go to the server itself."""
     options = {"encoding": "UTF8", **locale.options}
     initdb = " ".join(f"--{name}={value}" for name, value in options.items())
     values = {

@@ -17,6 +17,7 @@ from math import ceil
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.upgrades.fallback import NAME
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.backups.full_wal import has_backups
@@ -45,7 +46,6 @@ from pgstead.membership import PostgresAccess
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.parts.scripts import FOLDER, python
-from pgstead.modules.parts.way_back_on_machine import NAME
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations import plan as planning
@@ -204,7 +204,7 @@ def too_late(session: Session, left: Upgrading) -> Refused:
 
 
 def unfinished(session: Session) -> Upgrading | None:
-    """What an interrupted upgrade was about to do."""
+    """The note that an interrupted upgrade left."""
     with suppress(OSError, ValueError, TypeError):
         found = json.loads(session.upgrading.read_text(encoding="utf-8"))
         way = found["way"] and WayBack(**found["way"])
@@ -632,7 +632,7 @@ class Upgrade:
         self._write(converted=made["system"], way=way)
 
     def _fetch(self, size: int) -> str:
-        """What the leader has packed."""
+        """The archive that the leader has packed for the standbys."""
         leader = self.note.leader
         reach, file = self.session.platform.reach(leader), f"{self._data(leader)}.upgrade.pack"
         words = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
@@ -740,7 +740,7 @@ class Upgrade:
         follow(self.session, self.target, list(self.linked))
 
     def _keep(self, follower: str) -> None:
-        """Its old data goes to a server of its own, which the machine's service starts."""
+        """Give a standby's old data to a server of its own, which a service starts."""
         if not self._serves(follower):
             stop_servers(self.session, follower, self.target.service)
             self._call(follower, "stay")

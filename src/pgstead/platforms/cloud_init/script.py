@@ -20,7 +20,7 @@ NO_AUTOSTART = "/usr/sbin/policy-rc.d"
 """Keeps packages from starting services that are not set up yet (Debian's invoke-rc.d)."""
 
 VOLATILE = "/etc/tmpfiles.d/00-pgstead.conf"
-"""Its name sorts first, so its lines override packages' own for the same folder."""
+"""This file's name sorts first, so its lines override packages' own for the same folder."""
 
 LABEL = "pgstead-data"
 DONE = "pgstead: first boot is done"
@@ -54,8 +54,8 @@ def first_boot_script(
     software, disk = machine.software, machine.guest.data_disk
     folders = [one for one in software.directories if not one.data]
     return render(
-        "pgstead.platforms.cloud_init",
-        "first-boot.j2",
+        "pgstead.agent",
+        "guests/first-boot.sh.j2",
         done=DONE,
         failed=FAILED if setup.done is None else f"pgstead: the setup of {machine.name} failed",
         label=LABEL,

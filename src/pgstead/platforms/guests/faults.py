@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, ip_address
 from typing import Protocol
 
+from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError, Refused
 from pgstead.platforms.faults import Breakage, Cut, Process
 from pgstead.reach.base import Finished, Reach
@@ -21,39 +22,6 @@ SECONDS = 30.0
 TABLE = "pgstead_drill"
 """The table of nftables for lost packets; nothing else is in it."""
 
-STAT = r"""
-import json, os, signal, sys
-def fields(pid):
-    try:
-        with open(f"/proc/{pid}/stat", errors="replace") as file:
-            name, _, rest = file.read().partition("(")[2].rpartition(")")
-    except OSError:
-        return None
-    state, parent, *others = rest.split()
-    return None if state in "ZX" else (int(parent), name, f"{pid}:{others[17]}")
-"""
-
-_PROCESSES = f"""{STAT}
-found = []
-for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-    seen = fields(pid)
-    if seen:
-        found.append([pid, *seen])
-print(json.dumps(sorted(found, key=lambda one: int(one[3].split(":")[1]))))
-"""
-
-SIGNAL = f"""{STAT}
-for identity in sys.argv[2:]:
-    pid = int(identity.split(":")[0])
-    try:
-        handle = os.pidfd_open(pid)
-    except ProcessLookupError:
-        continue
-    seen = fields(pid)
-    if seen and seen[2] == identity:
-        signal.pidfd_send_signal(handle, int(sys.argv[1]))
-    os.close(handle)
-"""
 
 _SET_CLOCK = "import sys, time; time.clock_settime(time.CLOCK_REALTIME, float(sys.argv[1]))"
 _STEP_CLOCK = (
@@ -97,12 +65,14 @@ class GuestBreaking:
 
     def processes(self, machine: str) -> tuple[Process, ...]:
         """The machine's processes, the oldest first."""
-        found = json.loads(self._python(machine, _PROCESSES).stdout)
+        said = self._done(machine, agent.command("guests/processes.py", "list"))
+        found = json.loads(said.stdout)["processes"]
         return tuple(Process(*one) for one in found)
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
         """Send a signal to those very processes."""
-        self._python(machine, SIGNAL, str(number), *identities)
+        words = agent.command("guests/processes.py", "signal", str(number), *identities)
+        self._done(machine, words)
 
     def freeze(self, machine: str, boot: str) -> None:
         self.suspender.suspend(machine, boot)

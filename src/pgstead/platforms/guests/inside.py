@@ -1,4 +1,4 @@
-"""What is in a machine: its files, folders and services, read with one request."""
+"""Observe a machine: its files, folders and services, read with one request."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
 
+from pgstead import agent
 from pgstead.engine.resource import Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import Machine
@@ -25,68 +26,6 @@ from pgstead.platforms.software import (
 from pgstead.reach.base import Reach
 
 SECONDS = 60.0
-
-_LOOK = r"""
-import base64, json, os, stat, subprocess, sys
-asked = json.loads(base64.b64decode(sys.argv[1]))
-def look(path):
-    try:
-        found = os.stat(path)
-        text = None
-        if stat.S_ISREG(found.st_mode) and path in asked["files"]:
-            with open(path, "rb") as file:
-                text = base64.b64encode(file.read()).decode()
-        mode, folder = stat.S_IMODE(found.st_mode), stat.S_ISDIR(found.st_mode)
-        return {"mode": mode, "folder": folder, "text": text}
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-def packages(*names):
-    shown = "${Package}\t${db:Status-Status}\t${Version}\t${Provides}\n"
-    said = subprocess.run(
-        ["dpkg-query", "-W", "-f", shown, *names], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    )
-    found, provided = {}, {}
-    for line in said.stdout.decode().splitlines():
-        name, status, version, provides = line.split("\t")
-        if status == "installed":
-            found[name] = version
-            provided.update((one.split()[0], "") for one in provides.split(",") if one.strip())
-    return {**provided, **found}
-def room(mount):
-    # bytes of the disk below a mount, and of the file system there; None for another kind
-    words = ["findmnt", "-no", "SOURCE,FSTYPE", mount]
-    found = subprocess.run(words, stdout=subprocess.PIPE).stdout.decode().split()
-    if len(found) != 2 or not found[0].startswith("/dev/"):
-        return None
-    device, kind = found
-    with open(device, "rb") as disk:
-        head = disk.read(2048)
-    if kind == "xfs":
-        size = int.from_bytes(head[4:8], "big") * int.from_bytes(head[8:16], "big")
-    elif kind.startswith("ext"):
-        blocks = head[1028:1032] + (head[1360:1364] if head[1120] & 0x80 else b"")
-        size = int.from_bytes(blocks, "little") * (1024 << head[1048])
-    else:
-        return None
-    words = ["lsblk", "-dno", "PKNAME", device]
-    parent = subprocess.run(words, stdout=subprocess.PIPE).stdout.decode().strip()
-    with open("/dev/" + parent if parent else device, "rb") as disk:
-        return [disk.seek(0, os.SEEK_END), size]
-there = packages(*asked["packages"]) if asked["packages"] else {}
-if not there.keys() >= set(asked["packages"]):  # other packages may provide it: ask for all
-    there = packages()
-units = {}
-if asked["units"]:
-    said = subprocess.run(["systemctl", "is-active", *asked["units"]], stdout=subprocess.PIPE)
-    units = dict(zip(asked["units"], said.stdout.decode().split()))
-paths = {path: look(path) for path in asked["paths"]}
-versions = {name: there.get(name) for name in asked["packages"]}
-rooms = {mount: room(mount) for mount in asked["mounts"]}
-print(json.dumps({"paths": paths, "units": units, "packages": versions, "rooms": rooms}))
-"""
-"""`room` reads superblocks: XFS's sb_blocksize and sb_dblocks; ext4's s_blocks_count_lo,
-s_log_block_size, the flag 64bit in s_feature_incompat, and s_blocks_count_hi (Linux,
-Documentation/filesystems/ext4/super.rst)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +78,7 @@ def look(reach: Reach, keys: Iterable[str], mounts: Iterable[str] = ()) -> Seen:
         "mounts": sorted(mounts),
     }
     packed = base64.b64encode(json.dumps(asked).encode()).decode()
-    done = reach.run(["python3", "-c", _LOOK, packed], timeout=SECONDS)
+    done = reach.run(agent.command("guests/observe.py", packed), timeout=SECONDS)
     try:
         found = json.loads(done.stdout)
     except ValueError:

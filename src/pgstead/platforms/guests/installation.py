@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import Command, File, Package, bind
 from pgstead.platforms.cloud_init import NO_CLUSTER, ON_A_GUEST, SetupFiles, after_boot, apt_version
-from pgstead.platforms.guests.packages import QUIETLY
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.base import PushesMany
 from pgstead.run import tail
@@ -25,7 +25,7 @@ _OUTPUT_LINES = 15
 def install(guest: RunningMachine, packages: Iterable[Package]) -> None:
     """Install packages in their versions; services are left alone. Raises `PlatformError`."""
     if words := as_words(packages):
-        guest.install(INSTALL, "install", *words, timeout=SECONDS)
+        guest.install(agent.source("packages/install.sh"), "install", *words, timeout=SECONDS)
 
 
 def as_words(packages: Iterable[Package]) -> list[str]:
@@ -39,7 +39,9 @@ def as_words(packages: Iterable[Package]) -> list[str]:
 def set_up(guest: RunningMachine, commands: Iterable[Command]) -> None:
     """Run setup commands in order. Raises `PlatformError` for one that fails."""
     for one in commands:
-        guest.install(_SET_UP, one.name, one.user, *one.argv, timeout=SECONDS)
+        guest.install(
+            agent.source("guests/run-as.sh"), one.name, one.user, *one.argv, timeout=SECONDS
+        )
 
 
 def lay_down(guest: RunningMachine, bindings: Mapping[str, str], data_ids: Sequence[str]) -> None:
@@ -94,41 +96,3 @@ def _run_script(guest: RunningMachine, script: str) -> None:
 
 OFFLINE = "PGSTEAD_OFFLINE"
 """The variable that is set where packages are brought, so that apt's lists cannot be fetched."""
-
-# A version may be an older one; a file that pgstead wrote is never replaced by a package's own.
-_INSTALLING = f"""{QUIETLY}install_packages() {{
-    apt-get -q -y -o DPkg::Lock::Timeout=300 \\
-        -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold \\
-        --allow-downgrades install "$@" >/dev/null
-}}
-"""
-
-INSTALL = f"""{_INSTALLING}
-[ -n "${{{OFFLINE}:-}}" ] || apt-get -q -o DPkg::Lock::Timeout=300 update >/dev/null
-install_packages "$@"
-"""
-
-# Only what was asked for counts as installed by hand, as if apt had found the rest itself.
-INSTALL_FILES = f"""{_INSTALLING}
-folder=$1 new=
-shift
-for file in "$folder"/*.deb; do
-    name=$(dpkg-deb --field "$file" Package)
-    there=$(dpkg-query -W -f='${{db:Status-Status}}' "$name" 2>/dev/null) || there=
-    [ "$there" = installed ] || new="$new $name"
-done
-install_packages "$folder"/*.deb
-for name in $new; do
-    case " $* " in *" $name "* | *" $name="*) ;; *) apt-mark -qq auto "$name" >/dev/null ;; esac
-done
-"""
-"""Installs all packages in a folder; the other arguments are those that were asked for."""
-
-_SET_UP = """set -eu
-export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-export LANG=C.UTF-8
-user=$1
-shift
-cd /
-exec setpriv --reuid="$user" --regid="$(id -gn "$user")" --init-groups -- "$@"
-"""

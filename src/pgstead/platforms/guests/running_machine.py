@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 
+from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.machine import Directory, File, Machine, Service
 from pgstead.platforms.cloud_init import unit_name, unit_path
@@ -178,28 +179,22 @@ class RunningMachine:
         self.run(["systemctl", "restart", unit_name(name)], timeout=seconds)
         self.wait_ready([service])
 
-    def stop_services(self) -> None:
-        """Stop all services cleanly, the last one first."""
-        for service in reversed(self.machine.software.services):
-            self.run(
-                ["systemctl", "stop", unit_name(service.name)], timeout=service.stop_seconds + 30
-            )
-
     def grow_root(self, size: int) -> None:
         """Grow the system's partition and file system to the disk's size, `size` GiB."""
         self._wait_grown("/", size)
-        self.run(["sh", "-c", _GROW_ROOT], timeout=120)
+        self.run(agent.command("disks/grow-root.sh"), timeout=120)
 
     def grow(self, mount: str, size: int) -> None:
         """Grow the file system at `mount` to its disk's size, `size` GiB."""
         self._wait_grown(mount, size)
-        self.run(["sh", "-c", _GROW, "grow", mount], timeout=300)
+        self.run(agent.command("disks/grow.sh", mount), timeout=300)
 
     def _wait_grown(self, mount: str, size: int) -> None:
         """Wait until the machine sees the disk's new size: in a cloud that takes a while."""
 
         def grown() -> bool:
-            return int(self.run(["sh", "-c", _DISK_SIZE, "size", mount]).stdout) >= size * GIB
+            said = self.run(agent.command("disks/size.sh", mount)).stdout
+            return int(said) >= size * GIB
 
         wait(
             grown,
@@ -247,33 +242,3 @@ def wait_answers(reach: Reach, name: str, seconds: float) -> None:
 
     what = f"{name} to answer"
     wait(look, deadline=seconds, what=what, error=lambda: reasons[0], interval=POLL)
-
-
-_DISK_SIZE = """set -eu
-device=$(findmnt -no SOURCE "$1")
-parent=$(lsblk -dno PKNAME "$device")
-blockdev --getsize64 "${parent:+/dev/}${parent:-$device}"
-"""
-
-_GROW = """set -eu
-device=$(findmnt -no SOURCE "$1")
-case $(findmnt -no FSTYPE "$1") in
-    xfs) xfs_growfs "$1" ;;
-    btrfs) btrfs filesystem resize max "$1" ;;
-    *) resize2fs "$device" ;;
-esac
-"""
-
-_GROW_ROOT = (
-    """set -eu
-device=$(findmnt -no SOURCE /)
-parent=$(lsblk -no PKNAME "$device")
-number=$(cat "/sys/class/block/$(basename "$device")/partition")
-code=0
-growpart "/dev/$parent" "$number" || code=$?
-[ "$code" -le 1 ]
-set -- /
-"""
-    + _GROW
-)
-"""growpart ends with 1 where there is nothing to grow."""

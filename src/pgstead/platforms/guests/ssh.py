@@ -80,8 +80,8 @@ def let_in(doors: Sequence[Login], owner: str, keys: Keys) -> None:
         _as_owner(door, owner, "true\n")
     for door in doors:
         text = render(
-            "pgstead.platforms.guests",
-            "let-in.j2",
+            "pgstead.agent",
+            "guests/let-in.sh.j2",
             host=keys.host(door.machine),
             admin=keys.admin(),
             user=door.user,

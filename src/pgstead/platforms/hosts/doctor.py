@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from pgstead import programs
+from pgstead import agent, programs
 from pgstead.errors import PgsteadError
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
@@ -26,22 +26,10 @@ TESTED = ("debian 12", "debian 13")
 UNTESTED = ("ubuntu 24.04",)
 """Releases that pgstead is written for, but was never run on."""
 
-_LOOK = """set -eu
-. /etc/os-release
-echo "$ID ${VERSION_ID:-}"
-echo "$PRETTY_NAME"
-sed -n 's/^MemTotal: *\\([0-9]*\\) kB$/\\1/p' /proc/meminfo
-there=$1
-while [ ! -d "$there" ]; do there=$(dirname -- "$there"); done
-df -PB1 -- "$there" | awk 'NR == 2 { print $4 }'
-date +%Z%z
-date +%s.%N
-"""
-
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """What a host says of itself; sizes in bytes, `ahead` is its clock's lead in seconds."""
+    """A host's system and resources; sizes in bytes, `ahead` is its clock's lead in seconds."""
 
     release: str
     name: str
@@ -85,7 +73,7 @@ def _look(deployment: Deployment, host: str) -> Host | Finding:
     try:
         way.run(["true"], timeout=SECONDS)  # opens the connection, which takes its time
         began = time.time()
-        words = ["sh", "-c", _LOOK, "look", deployment.settings.folder]
+        words = agent.command("hosts/doctor.sh", deployment.settings.folder)
         done = way.run(words, timeout=SECONDS)
         here = (began + time.time()) / 2
     except PgsteadError as error:
@@ -116,7 +104,7 @@ def _own(host: str, seen: Host, folder: str) -> Iterator[Finding]:
 
 
 def _alike(seen: Mapping[str, Host]) -> Iterator[Finding]:
-    """What should be the same on all hosts."""
+    """Check the settings that should be the same on all hosts."""
     if len(seen) < 2:  # noqa: PLR2004 - one alone differs from none
         return
     clocks = [one.ahead for one in seen.values()]

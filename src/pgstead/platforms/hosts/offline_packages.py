@@ -21,13 +21,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from pgstead import agent
 from pgstead.caches import cache_folder
 from pgstead.errors import CommandFailed, MissingSoftware, PlatformError
 from pgstead.image.recipe import Recipe
 from pgstead.image.sources import ARCHITECTURE
 from pgstead.image.wheels import fetch_wheels
 from pgstead.machine import Machine
-from pgstead.platforms.guests.installation import INSTALL_FILES
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.places import wheels_folder
@@ -44,19 +44,6 @@ ASK_SECONDS = 60.0
 FRESH_SECONDS = 3600.0
 """For how long downloaded Python packages count as the newest."""
 
-# What apt needs to know of a host. Links are followed: keys are often links to other folders.
-_TELL = """
-cd /
-set --
-for one in etc/apt/sources.list etc/apt/sources.list.d etc/apt/preferences etc/apt/preferences.d \\
-    etc/apt/trusted.gpg etc/apt/trusted.gpg.d etc/apt/keyrings usr/share/keyrings \\
-    var/lib/dpkg/status; do
-    [ ! -e "$one" ] || set -- "$@" "$one"
-done
-dpkg --print-architecture
-python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])'
-tar -chz "$@" | base64 -w0
-"""
 
 _KEYRING = re.compile(r"(signed-by\s*[=:]\s*)/", re.IGNORECASE)
 
@@ -79,9 +66,9 @@ def push(deployment: Deployment, host: str, guest: RunningMachine, lacking: Sequ
             _pack(host, deployment.on_host(login), lacking, wheels, archive)
         with waiting_for(f"packages to be copied to {host}", SECONDS):
             deployment.connection(login).send(archive, target, timeout=SECONDS)
-    words = [target, wheels_folder(of_stack), INSTALL_FILES, *lacking]
+    words = [target, wheels_folder(of_stack), agent.source("packages/install-files.sh"), *lacking]
     with waiting_for("packages to be installed", SECONDS):
-        guest.run(["sh", "-c", _UNPACK, "unpack", *words], timeout=SECONDS)
+        guest.run(agent.command("packages/install-archive.sh", *words), timeout=SECONDS)
 
 
 def _pack(
@@ -93,22 +80,6 @@ def _pack(
             packed.add(one, f"debs/{one.name}")
         if wheels:
             packed.add(apt.fetch_wheels(wheels), "wheels")
-
-
-_UNPACK = """set -eu
-archive=$1 wheels=$2 install=$3
-shift 3
-folder=$(dirname "$archive")
-trap 'rm -rf "$folder"' EXIT
-tar -x -f "$archive" -C "$folder" --no-same-owner
-rm "$archive"
-if [ -d "$folder/wheels" ]; then
-    rm -rf "$wheels"
-    mv "$folder/wheels" "$wheels"
-    chmod -R a+rX "$wheels"
-fi
-[ ! -d "$folder/debs" ] || sh -c "$install" install "$folder/debs" "$@"
-"""
 
 
 def _python_packages(guest: RunningMachine, machines: Iterable[Machine]) -> list[str]:
@@ -207,7 +178,7 @@ def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
             "this computer has no apt-get, which downloads the hosts' packages",
             hint="run pgstead on Debian or Ubuntu, or use platform.packages: install",
         )
-    done = way.run(["sh", "-c", _TELL], timeout=ASK_SECONDS)
+    done = way.run(agent.command("packages/export-apt.sh"), timeout=ASK_SECONDS)
     lines = done.stdout.splitlines()
     if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what `_TELL` prints
         raise PlatformError(f"host {host} does not tell its packages: {done.stderr.strip()}")

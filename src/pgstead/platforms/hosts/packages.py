@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import threading
 
+from pgstead import agent
 from pgstead.machine import File, Package
-from pgstead.platforms.guests.installation import INSTALL, SECONDS, as_words
+from pgstead.platforms.guests.installation import SECONDS, as_words
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts import offline_packages
 from pgstead.platforms.hosts.deployment import Deployment
@@ -27,35 +28,6 @@ LEFT_ALONE = File(
 """Keeps needrestart from restarting servers after an upgrade of their libraries, maybe all at once.
 
 Ubuntu has it by default; on other hosts it may be installed later.
-"""
-
-_LACKING = """
-for one; do
-    name=${one%%=*}
-    there=$(dpkg-query -W -f='${db:Status-Status}' "$name" 2>/dev/null) || there=
-    [ "$one" = "$name" ] && [ "$there" = installed ] || printf '%s\\n' "$one"
-done
-"""
-"""Prints the packages that are not there, and those that are wanted in a certain version."""
-
-# What a package starts with the system would be there after the next boot, on ports that pgstead
-# uses. The note keeps the names for a run that comes after an interrupted one.
-_ALONE = """set -eu
-note=$1
-shift
-mkdir -p "$(dirname "$note")"
-for one; do printf '%s\\n' "${one%%=*}"; done >>"$note"
-"""
-_SWITCH_OFF = """set -eu
-note=$1
-[ -e "$note" ] || exit 0
-for name in $(sort -u "$note"); do
-    dpkg -L "$name" 2>/dev/null
-done | sed -nE 's#^(/usr)?/lib/systemd/system/([^/]*[^@]\\.(service|timer))$#\\2#p' |
-while read -r unit; do
-    systemctl is-active -q "$unit" || systemctl disable -q "$unit"
-done
-rm -f "$note"
 """
 
 
@@ -84,14 +56,14 @@ def _install(
 ) -> None:
     folder = f"{deployment.settings.folder}/{deployment.stack}"
     note = f"{folder}/new-packages"
-    lacking = host.run(["sh", "-c", _LACKING, "lacking", *as_words(packages)]).stdout.split()
+    lacking = host.run(agent.command("packages/missing.sh", *as_words(packages))).stdout.split()
     if lacking:
         host.way.push(NO_MAIN_CLUSTER)
-        host.run(["sh", "-c", _ALONE, "note", note, *lacking])
+        host.run(agent.command("packages/note-new.sh", note, *lacking))
     if deployment.settings.packages == "push":
         offline_packages.push(deployment, name, host, lacking)
     elif lacking:
         count = "1 package" if len(lacking) == 1 else f"{len(lacking)} packages"
         with waiting_for(f"{count} to be installed", SECONDS):
-            host.install(INSTALL, "install", *lacking, timeout=SECONDS)
-    host.run(["sh", "-c", _SWITCH_OFF, "off", note])
+            host.install(agent.source("packages/install.sh"), "install", *lacking, timeout=SECONDS)
+    host.run(agent.command("packages/disable-units.sh", note))

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.platforms.guests.roles import served
@@ -29,7 +30,7 @@ PROGRAMS = {
     "apt-get": "apt",
     "ss": "iproute2",
 }
-"""What pgstead needs on a host, with Debian's package."""
+"""The programs that pgstead needs on a host, each with Debian's package."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +144,7 @@ def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, l
 
 
 def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str, HostReport]:
-    """What those hosts say, each of which tries the ports of the others. Raises `PlatformError`."""
+    """The answers of the hosts, each of which tries the others' ports. Raises `PlatformError`."""
     addresses = {host: deployment.settings.hosts[host].address for host in ports}
 
     def ask(host: str) -> HostReport:
@@ -159,7 +160,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
             "seconds": MEETING_SECONDS,
             "mark": f"/pgstead_{deployment.stack}_",
         }
-        done = way.run(["python3", "-c", _MEET, json.dumps(asked)], timeout=SECONDS)
+        done = way.run(agent.command("hosts/check_ports.py", json.dumps(asked)), timeout=SECONDS)
         if done.code != 0:
             raise PlatformError(f"host {host} cannot be looked at: {done.stderr.strip()}")
         told = json.loads(done.stdout)
@@ -171,71 +172,3 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
 
 
 _PROGRAMS = 'for one; do command -v "$one" >/dev/null || echo "$one"; done'
-
-# All hosts do this at the same time: each listens on its ports, where nobody does yet, and tries
-# those of the others until they answer. It ends early once everybody met everybody.
-_MEET = r"""
-import json, re, socket, subprocess, sys, threading, time
-asked = json.loads(sys.argv[1])
-until = time.monotonic() + asked["seconds"]
-def ours(pid):
-    try:
-        with open(f"/proc/{pid}/cgroup") as file:
-            return asked["mark"] in file.read()
-    except OSError:
-        return False
-def listeners():
-    said = subprocess.run(["ss", "-Hltnp"], stdout=subprocess.PIPE, check=True).stdout.decode()
-    found = {}
-    for line in said.splitlines():
-        place = line.split()[3]
-        address, _, port = place.rpartition(":")
-        address = address.strip("[]").partition("%")[0]
-        if int(port) in asked["ports"] and address in ("*", "0.0.0.0", "::", asked["address"]):
-            who = re.search(r'\("([^"]*)",pid=(\d+)', line)
-            if not (who and ours(who[2])):
-                found[port] = f"{who[1]} (process {who[2]})" if who else "somebody"
-    return found
-there = listeners()
-try:
-    socket.create_server((asked["address"], 0)).close()
-    has_address = True
-except OSError:
-    has_address = False
-inside, met = [], []
-for port in asked["ports"]:
-    try:
-        inside.append(socket.create_server((asked["address"], port)))
-    except OSError:
-        pass
-def accept(server):
-    server.settimeout(0.2)
-    seen = set()
-    while time.monotonic() < until and len(seen) < len(asked["others"]):
-        try:
-            connection, (address, _) = server.accept()
-            connection.close()
-            seen.add(address)
-        except OSError:
-            pass
-def meet(address, port):
-    while time.monotonic() < until:
-        try:
-            socket.create_connection((address, port), 1, (asked["address"], 0)).close()
-            met.append((address, port))
-            return
-        except OSError:
-            time.sleep(0.1)
-work = [threading.Thread(target=accept, args=(one,)) for one in inside]
-pairs = [(address, port) for address, ports in asked["others"].items() for port in ports]
-work += [threading.Thread(target=meet, args=one) for one in pairs]
-for one in work:
-    one.start()
-for one in work:
-    one.join()
-lost = {}
-for address, port in pairs:
-    if (address, port) not in met:
-        lost.setdefault(address, []).append(port)
-print(json.dumps({"listeners": there, "unreachable": lost, "has_address": has_address}))
-"""

@@ -7,10 +7,10 @@ import signal
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from pgstead import agent
 from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.base import Power
 from pgstead.platforms.faults import Process
-from pgstead.platforms.guests.faults import SIGNAL, STAT
 from pgstead.platforms.hosts.places import Places
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import GuestReach
@@ -19,25 +19,6 @@ from pgstead.waiting import wait
 SECONDS = 30.0
 STOP_SECONDS = 300.0
 KILL_SECONDS = 10.0
-
-# systemd gives each unit a cgroup of its own, whose processes stay in it whatever becomes of their
-# parents.
-_PROCESSES = f"""{STAT}
-found = []
-for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-    try:
-        with open(f"/proc/{{pid}}/cgroup") as file:
-            mine = "/" + sys.argv[1] in file.read()
-    except OSError:
-        continue
-    seen = fields(pid) if mine else None
-    if seen:
-        found.append([pid, *seen])
-with open("/proc/sys/kernel/random/boot_id") as file:
-    boot = file.read().strip()
-found.sort(key=lambda one: int(one[3].split(":")[1]))
-print(json.dumps({{"boot": boot, "processes": found}}))
-"""
 
 
 @dataclass(frozen=True)
@@ -102,12 +83,15 @@ class Processes:
     def signal(self, identities: Collection[str], number: int) -> None:
         """Send a signal to exactly those processes."""
         if identities:
-            self._done(["python3", "-c", SIGNAL, str(int(number)), *identities])
+            self._ask("signal", str(int(number)), *identities)
 
     def _look(self) -> tuple[str, tuple[Process, ...]]:
-        said = self._done(["python3", "-c", _PROCESSES, self.places.units])
+        said = self._ask("list", self.places.units)
         found = json.loads(said.stdout)
         return str(found["boot"]), tuple(Process(*one) for one in found["processes"])
+
+    def _ask(self, *words: str) -> Finished:
+        return self._done(agent.command("guests/processes.py", *words))
 
     def _systemctl(self, *words: str) -> None:
         units = (word if word.startswith("-") else f"{word}.service" for word in words[1:])

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from pgstead import agent
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import File, Machine, OnChange
@@ -123,7 +124,7 @@ _FATES = {
 
 def _stop(way: GuestReach, places: Places) -> None:
     """Stop its services for good; what one leaves behind ends as well."""
-    _run(way, ["sh", "-c", _STOP, "stop", places.units], STOP_SECONDS)
+    _run(way, agent.command("hosts/stop-units.sh", places.units), STOP_SECONDS)
     here = Processes(places.machine, way, places, ())
     if left := here.running():
         here.signal([one.identity for one in left], signal.SIGKILL)
@@ -134,19 +135,28 @@ def _stop(way: GuestReach, places: Places) -> None:
 def _remove(way: GuestReach, places: Places, folders: list[str], data: Data) -> None:
     aside = f"{places.of_stack}/{ASIDE}/{places.machine}-{stamp()}"
     tmpfiles = places.setup_files().volatile
-    _run(way, ["sh", "-c", _REMOVE_UNITS, "remove", places.units, tmpfiles, places.runtime])
+    _run(
+        way,
+        agent.command("hosts/remove-units.sh", places.units, tmpfiles, places.runtime),
+    )
     words = [data.value, KEPT, places.folder, aside, *folders]
-    _run(way, ["python3", "-c", _REMOVE, *words], REMOVE_SECONDS)
+    _run(way, agent.command("hosts/remove_machine.py", *words), REMOVE_SECONDS)
 
 
 def kept(deployment: Deployment) -> tuple[Path, ...]:
     """Data of removed machines, and old copies of others."""
-    return _on_all(deployment, _KEPT)
+    return _on_all(deployment, "hosts/kept-data.sh")
 
 
 def dispose(deployment: Deployment, data: Data) -> tuple[Path, ...]:
     """Remove what the stack's machines shared on each host; gives the places of remaining data."""
-    left = _on_all(deployment, _DISPOSE, data.value, NO_MAIN_CLUSTER.path, LEFT_ALONE.path)
+    left = _on_all(
+        deployment,
+        "hosts/remove-stack.sh",
+        data.value,
+        NO_MAIN_CLUSTER.path,
+        LEFT_ALONE.path,
+    )
     return () if data is Data.DELETE else left
 
 
@@ -156,7 +166,7 @@ def _on_all(deployment: Deployment, script: str, *words: str) -> tuple[Path, ...
 
     def ask(host: str) -> list[Path]:
         way = deployment.on_host(deployment.login(host))
-        argv = ["sh", "-c", script, "pgstead", base, deployment.stack, *words]
+        argv = agent.command(script, base, deployment.stack, CARD, ASIDE, KEPT, *words)
         said = _run(way, argv, REMOVE_SECONDS).stdout
         return [Path(f"{host}:{line}") for line in said.splitlines()]
 
@@ -174,85 +184,3 @@ def _run(way: GuestReach, argv: list[str], seconds: float = 60.0) -> Finished:
 
 ASIDE = "kept"
 """The folder of a stack, on its hosts, for data that is put aside."""
-
-# The units' files name them, whatever the state knows of them.
-_STOP = """set -eu
-cd /etc/systemd/system
-begin=$1
-set --
-for unit in "$begin"*.service; do
-    [ ! -e "$unit" ] || set -- "$@" "$unit"
-done
-[ $# -eq 0 ] || { systemctl disable -q "$@"; systemctl stop "$@"; }
-"""
-
-_REMOVE_UNITS = """set -eu
-rm -f -- /etc/systemd/system/"$1"*.service "$2"
-systemctl daemon-reload
-systemctl reset-failed "$1*" 2>/dev/null || true
-rm -rf -- "$3"
-"""
-
-# Data is never moved away and back: whoever is interrupted finds it where it was, or put aside.
-_REMOVE = """
-import glob, os, shutil, sys
-fate, mark, folder, aside, *data = sys.argv[1:]
-full = [
-    one for path in data for one in (path, *glob.glob(glob.escape(path + mark) + "*"))
-    if os.path.isdir(one) and os.listdir(one)
-]
-if fate == "aside":
-    for one in full:
-        target = aside + one[len(folder):]
-        os.makedirs(os.path.dirname(target), exist_ok=True)
-        os.rename(one, target)
-stay = full if fate == "keep" else []
-def clear(place):
-    if place in stay:
-        return
-    if any(one.startswith(place + "/") for one in stay):
-        for each in os.listdir(place):
-            clear(os.path.join(place, each))
-    elif os.path.isdir(place) and not os.path.islink(place):
-        shutil.rmtree(place)
-    elif os.path.lexists(place):
-        os.unlink(place)
-clear(folder)
-"""
-
-_KEPT = f"""set -eu
-cd "$1/$2" 2>/dev/null || exit 0
-for one in */; do
-    one=${{one%/}}
-    [ -d "$one" ] || continue
-    if [ "$one" = {ASIDE} ]; then
-        for each in "$one"/*; do [ ! -d "$each" ] || echo "$PWD/$each"; done
-    elif [ ! -e "$one/{CARD}" ]; then
-        echo "$PWD/$one"
-    else
-        find "$PWD/$one" -xdev -type d -name '*{KEPT}*' -prune
-    fi
-done
-"""
-
-_DISPOSE = f"""set -eu
-base=$1 stack=$2 fate=$3 no_main=$4 left_alone=$5
-if [ -d "$base/$stack" ]; then
-    rm -rf -- "$base/$stack/new-packages" "$base/$stack/.wheels"
-    if [ "$fate" = delete ] && ! ls "$base/$stack"/*/{CARD} >/dev/null 2>&1; then
-        rm -rf -- "$base/$stack"
-    else
-        find "$base/$stack" -xdev -depth -type d -empty -delete
-    fi
-fi
-rmdir -- "/run/pgstead/$stack" /run/pgstead 2>/dev/null || true
-if [ -z "$(ls -A "$base" 2>/dev/null)" ]; then
-    for file in "$no_main" "$left_alone"; do
-        rm -f -- "$file"
-        folder=$(dirname -- "$file")
-        [ ! -d "$folder" ] || dpkg-query -S "$folder" >/dev/null 2>&1 ||
-            rmdir -p --ignore-fail-on-non-empty -- "$folder"
-    done
-    rmdir -- "$base" 2>/dev/null || true
-fi
-{_KEPT}"""

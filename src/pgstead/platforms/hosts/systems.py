@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.platforms.hosts.deployment import Deployment
 
@@ -18,12 +19,6 @@ ANYWHERE = ("C", "POSIX", "C.UTF-8")
 
 OWN_POSTGRESQL = {"debian 12": "15", "debian 13": "17", "ubuntu 24.04": "16"}
 """The version that a release brings, for a host that has no lists of packages yet."""
-
-_ASK = """
-. /etc/os-release
-printf '%s\\n%s\\n' "$ID $VERSION_ID" "$PRETTY_NAME"
-LC_ALL=C apt-cache policy postgresql | sed -n 's/^  Candidate: //p'
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +31,7 @@ class System:
 
 
 class Systems:
-    """What the hosts say of their systems; they are asked when that is first needed."""
+    """The hosts' systems; they are asked when that is first needed."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
@@ -76,7 +71,7 @@ class Systems:
 
     def _ask(self, host: str) -> System:
         way = self._deployment.on_host(self._deployment.login(host))
-        done = way.run(["sh", "-c", _ASK], timeout=SECONDS)
+        done = way.run(agent.command("hosts/system.sh"), timeout=SECONDS)
         lines = done.stdout.splitlines()
         if done.code != 0 or len(lines) < 2:  # noqa: PLR2004 - what every system has
             said = done.stderr.strip() or "it has no /etc/os-release"

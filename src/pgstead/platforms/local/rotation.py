@@ -15,6 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from pgstead.platforms.local.places import Places
+from pgstead.render import render
 
 NAME = "rotate"
 MAX_BYTES = 10 * 1024 * 1024
@@ -26,7 +27,7 @@ BEAT = "TICK_5"
 
 
 def listener(value: Callable[[str | Path], str]) -> str:
-    """Its part of the supervisor's configuration; `value` quotes a value for that file."""
+    """The listener's part of the supervisor's configuration; `value` quotes a value for it."""
     return f"""\
 [eventlistener:{NAME}]
 command = /bin/sh {value(NAME)}
@@ -45,22 +46,7 @@ def script(places: Places, max_bytes: int = MAX_BYTES) -> str:
     stays.
     """
     older = " ".join(str(number) for number in range(KEPT - 1, 0, -1))
-    return f"""\
-#!/bin/sh
-cd {shlex.quote(str(places.machines))} || exit 1
-PATH=/usr/bin:/bin
-rotate() {{
-    cp "$1" "$1.new" 2>/dev/null || {{ rm -f "$1.new"; return; }}
-    for number in {older}; do
-        [ ! -e "$1.$number" ] || mv -f "$1.$number" "$1.$((number + 1))"
-    done
-    mv -f "$1.new" "$1.1" && : >"$1"
-}}
-echo READY
-while read -r header; do
-    head -c "${{header##*len:}}" >/dev/null
-    find ./*/log -maxdepth 1 -name '*.log' -type f -size +{max_bytes}c 2>/dev/null |
-        while read -r log; do rotate "$log"; done
-    printf 'RESULT 2\\nOKREADY\\n'
-done
-"""
+    machines = shlex.quote(str(places.machines))
+    return render(
+        "pgstead.agent", "logs/rotate.sh.j2", machines=machines, older=older, max_bytes=max_bytes
+    )

@@ -178,7 +178,7 @@ class Supervisor:
         began = time.time()
 
         def stays_down() -> bool:
-            """One that has just died can only be stopped once it is started again."""
+            """A service that has just died can only be stopped once it is started again."""
             self.tell_to_stop(program)
             found = self.programs().get(program)
             if found is None or found.state in (State.STOPPED, State.FATAL, State.UNKNOWN):
@@ -214,7 +214,7 @@ class Supervisor:
         wait(ended, deadline=STOP_SECONDS, what="the supervisor to end")
 
     def pid(self) -> int | None:
-        """Its process id; None if it does not run."""
+        """The supervisor's process id; None if it does not run."""
         try:
             return int(self._call("getPID"))
         except (NotListeningError, xmlrpc.client.Fault):
@@ -222,12 +222,12 @@ class Supervisor:
 
     @property
     def config_file(self) -> Path:
-        """Its configuration."""
+        """The supervisor's configuration file."""
         return self._places.supervisor / "supervisord.conf"
 
     @property
     def command(self) -> list[str]:
-        """What starts it: it holds a lock as long as it lives, so that there is never a second."""
+        """The supervisor's command. It holds a lock, so that there is never a second one."""
         lock = str(self._places.supervisor / "lock")
         exclusive = ["flock", "--no-fork", "--nonblock", "--conflict-exit-code", str(_LOCKED), lock]
         daemon = [str(interpreter(self._places.account)), str(self._script)]
@@ -239,9 +239,11 @@ class Supervisor:
         return self._places.supervisor / SCRIPT
 
     def prepare(self) -> None:
-        """Make its folders and its configuration."""
+        """Create the supervisor's folders and configuration."""
         account = self._places.account
-        script = files(__package__).joinpath(SCRIPT).read_text()  # that user may not read it here
+        # Both come from pgstead's own files, which that user may not be allowed to read.
+        script = files(__package__).joinpath(SCRIPT).read_text()
+        rotate = rotation.script(self._places)
         with account.acting():
             for folder in (self._places.supervisor, self._active, self._stopped):
                 make_folder(folder)
@@ -250,7 +252,7 @@ class Supervisor:
                 own_folder(self._places.short, account.uid)
             write_file(self.config_file, self._config())
             write_file(self._script, script)
-            write_file(self._places.supervisor / rotation.NAME, rotation.script(self._places))
+            write_file(self._places.supervisor / rotation.NAME, rotate)
 
     def _start(self) -> None:
         provide(self._places.account)

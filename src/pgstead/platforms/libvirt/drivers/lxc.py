@@ -104,7 +104,7 @@ class Lxc:
             domain=domain,
             metadata_uri=URI,
             metadata=escaped(domain.metadata),
-            script=render(PACKAGE, "container-init.j2", at=MOUNTS),
+            script=render("pgstead.agent", "guests/lxc-init.sh.j2", at=MOUNTS),
             at=MOUNTS,
             base=f"{system.path}/{BASE}",
             system=system.path,

@@ -1,4 +1,4 @@
-# Starts PostgreSQL with settings on a scratch data folder, as pgstead's trial.py asks for it.
+# Starts PostgreSQL with settings on a scratch data folder, for clusters/postgres/trial.py.
 #
 #   sh trial.sh BIN MODE <SETTINGS
 #
@@ -7,6 +7,7 @@
 # a folder of its own, archiving nothing.
 # Writes what the machine has and PostgreSQL needs, then `refused` or `started`, and the server's
 # own words; exits with 0. Any other exit code says that nothing could be found out.
+# shellcheck disable=SC2317 # a trap calls it
 umask 077
 export LC_ALL=C.UTF-8
 bin=$1 mode=$2

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.modules.parts.major_on_machine import PAGE, Failed, Upgrade
+from pgstead.agent.upgrades.major import PAGE, Failed, Upgrade
 
 TABLE, MAP, UNLOGGED = "base/5/16384", "base/5/16384_fsm", "base/5/16400"
 WAL = "wal".ljust(3 * PAGE, "\0") + "end"

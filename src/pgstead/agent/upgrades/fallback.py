@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING or __package__:
-    from pgstead.modules.parts import major_on_machine as major
+    from pgstead.agent.upgrades import major
 else:
     import major_on_machine as major
 

@@ -1,0 +1,1 @@
+"""Measure, grow and fill disks."""

@@ -1,0 +1,1 @@
+"""Set up and observe a machine that has an operating system."""

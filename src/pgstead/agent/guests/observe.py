@@ -1,0 +1,90 @@
+"""observe QUESTION: print a machine's files, units, packages and disk sizes as JSON.
+
+QUESTION is JSON in base64, with the lists `paths`, `files` (the paths whose text is wanted),
+`units`, `packages` and `mounts`.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import stat
+import subprocess
+import sys
+
+
+def output(*words: str, stderr: int | None = None) -> str:
+    return subprocess.run(words, stdout=subprocess.PIPE, stderr=stderr, check=False).stdout.decode()
+
+
+def describe(path: str, *, with_text: bool) -> dict[str, object] | None:
+    try:
+        found = os.stat(path)
+        text = None
+        if stat.S_ISREG(found.st_mode) and with_text:
+            with open(path, "rb") as file:
+                text = base64.b64encode(file.read()).decode()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    mode, folder = stat.S_IMODE(found.st_mode), stat.S_ISDIR(found.st_mode)
+    return {"mode": mode, "folder": folder, "text": text}
+
+
+def packages(*names: str) -> dict[str, str]:
+    """The versions of installed packages; empty for a name that another package provides."""
+    shown = "${Package}\t${db:Status-Status}\t${Version}\t${Provides}\n"
+    said = output("dpkg-query", "-W", "-f", shown, *names, stderr=subprocess.DEVNULL)
+    found: dict[str, str] = {}
+    provided: dict[str, str] = {}
+    for line in said.splitlines():
+        name, status, version, provides = line.split("\t")
+        if status == "installed":
+            found[name] = version
+            provided.update((one.split()[0], "") for one in provides.split(",") if one.strip())
+    return {**provided, **found}
+
+
+def room(mount: str) -> list[int] | None:
+    """The bytes of the disk below a mount, and of its file system; None unless XFS or ext.
+
+    The superblock has them: XFS's sb_blocksize and sb_dblocks; ext4's s_blocks_count_lo,
+    s_log_block_size, the flag 64bit in s_feature_incompat, and s_blocks_count_hi (Linux,
+    Documentation/filesystems/ext4/super.rst).
+    """
+    try:
+        device, kind = output("findmnt", "-no", "SOURCE,FSTYPE", mount).split()
+    except ValueError:
+        return None
+    if not device.startswith("/dev/"):
+        return None
+    with open(device, "rb") as disk:
+        head = disk.read(2048)
+    if kind == "xfs":
+        size = int.from_bytes(head[4:8], "big") * int.from_bytes(head[8:16], "big")
+    elif kind.startswith("ext"):
+        blocks = head[1028:1032] + (head[1360:1364] if head[1120] & 0x80 else b"")
+        size = int.from_bytes(blocks, "little") * (1024 << head[1048])
+    else:
+        return None
+    parent = output("lsblk", "-dno", "PKNAME", device).strip()
+    with open("/dev/" + parent if parent else device, "rb") as disk:
+        return [disk.seek(0, os.SEEK_END), size]
+
+
+def main(asked: dict[str, list[str]]) -> None:
+    there = packages(*asked["packages"]) if asked["packages"] else {}
+    if not there.keys() >= set(asked["packages"]):  # other packages may provide it: ask for all
+        there = packages()
+    states = output("systemctl", "is-active", *asked["units"]).split() if asked["units"] else []
+    answer = {
+        "paths": {one: describe(one, with_text=one in asked["files"]) for one in asked["paths"]},
+        "units": dict(zip(asked["units"], states)),
+        "packages": {name: there.get(name) for name in asked["packages"]},
+        "rooms": {mount: room(mount) for mount in asked["mounts"]},
+    }
+    print(json.dumps(answer))
+
+
+if __name__ == "__main__":
+    main(json.loads(base64.b64decode(sys.argv[1])))

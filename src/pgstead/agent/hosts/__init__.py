@@ -1,0 +1,1 @@
+"""Check existing hosts, and remove machines from them."""

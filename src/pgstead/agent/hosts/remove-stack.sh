@@ -1,0 +1,25 @@
+# remove-stack BASE STACK CARD ASIDE MARK FATE NO_MAIN LEFT_ALONE: removes what machines shared.
+#
+# The first five arguments are those of kept-data.sh, which prints what remains. If FATE is
+# `delete`, the data goes too. The files NO_MAIN and LEFT_ALONE go with the host's last stack.
+set -eu
+base=$1 stack=$2 card=$3 fate=$6 no_main=$7 left_alone=$8
+if [ -d "$base/$stack" ]; then
+    rm -rf -- "$base/$stack/new-packages" "$base/$stack/.wheels"
+    if [ "$fate" = delete ] && ! ls "$base/$stack"/*/"$card" >/dev/null 2>&1; then
+        rm -rf -- "${base:?}/${stack:?}"
+    else
+        find "$base/$stack" -xdev -depth -type d -empty -delete
+    fi
+fi
+rmdir -- "/run/pgstead/$stack" /run/pgstead 2>/dev/null || true
+if [ -z "$(ls -A "$base" 2>/dev/null)" ]; then
+    for file in "$no_main" "$left_alone"; do
+        rm -f -- "$file"
+        folder=$(dirname -- "$file")
+        [ ! -d "$folder" ] || dpkg-query -S "$folder" >/dev/null 2>&1 ||
+            rmdir -p --ignore-fail-on-non-empty -- "$folder"
+    done
+    rmdir -- "$base" 2>/dev/null || true
+fi
+. ./kept-data.sh

@@ -1,0 +1,1 @@
+"""Log forwarding and rotation."""

@@ -1,0 +1,1 @@
+"""Major upgrades, their fallback, and the installed versions."""
