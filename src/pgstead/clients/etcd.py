@@ -99,7 +99,7 @@ class EtcdClient:
     token: Token = field(default_factory=Token, repr=False)
 
     def at(self, host: str, port: int, *, timeout: float | None = None) -> EtcdClient:
-        """The same client for one endpoint only; both share their login."""
+        """A client for one endpoint only, which shares this client's login."""
         seconds = self.timeout if timeout is None else timeout
         who = self.user, self.password
         return EtcdClient([(host, port)], self.tls, *who, seconds, self.earlier, self.token)
@@ -218,17 +218,9 @@ class EtcdClient:
         """Give a role to a user; giving it twice is fine."""
         self.call("/v3/auth/user/grant", {"user": user, "role": role})
 
-    def user_delete(self, user: str) -> None:
-        """Remove a user."""
-        self.call("/v3/auth/user/delete", {"name": user})
-
     def role_add(self, role: str) -> None:
         """Add a role without permissions."""
         self.call("/v3/auth/role/add", {"role": role, "name": role})
-
-    def role_delete(self, role: str) -> None:
-        """Remove a role, and take it from its users."""
-        self.call("/v3/auth/role/delete", {"role": role})
 
     def role_grant(self, role: str, permission: Permission) -> None:
         """Give a role a permission; it replaces one of another kind for the same keys."""
@@ -245,7 +237,7 @@ class EtcdClient:
         self.call("/v3/auth/role/revoke", {"role": role, **keys})
 
     def role_permissions(self, role: str) -> frozenset[Permission]:
-        """What a role may do; ranges that are neither a prefix nor one key are left out."""
+        """A role's permissions; ranges that are neither a prefix nor one key are left out."""
         answer = self.call("/v3/auth/role/get", {"role": role})
         found = map(Permission.parse, answer.get("perm", ()))
         return frozenset(permission for permission in found if permission is not None)

@@ -60,11 +60,6 @@ Lookup = Callable[[Reference], Any]
 """Gives the value of a reference, as a `SecretStr` if it is secret. Raises `UnknownName`."""
 
 
-def has_reference(text: str) -> bool:
-    """Whether a text has a reference or an escape."""
-    return "${" in text
-
-
 def strings(tree: Tree, path: TreePath = ()) -> Iterator[tuple[TreePath, str]]:
     """Every string below `path` that holds a reference or an escape, in the file's order."""
     if isinstance(tree, str):

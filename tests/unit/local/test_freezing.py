@@ -49,7 +49,12 @@ class Two:
         return [found for pid in pids if (found := processes.find(pid))]
 
     def states(self) -> str:
-        return "".join(one.state for one in self.processes())
+        letters = {
+            psutil.STATUS_SLEEPING: "S",
+            psutil.STATUS_DISK_SLEEP: "D",
+            psutil.STATUS_STOPPED: "T",
+        }
+        return "".join(letters.get(one.state, "?") for one in self.processes())
 
 
 @pytest.fixture

@@ -1,10 +1,14 @@
-"""Which of a machine's processes is a service's main one."""
+"""What is known of a machine's processes, and which of them is a service's main one."""
 
+import os
+import subprocess
+import sys
+import time
 from pathlib import Path
 
+import psutil
 import pytest
 
-from pgstead import procfs
 from pgstead.platforms.local import processes
 from pgstead.platforms.local.processes import Process, holders
 
@@ -35,16 +39,16 @@ def test_a_worker_of_one_that_was_seen_before_it_got_the_lock_is_none_either() -
 @pytest.mark.parametrize(
     ("name", "command", "becoming"),
     [
-        ("supervisord", b"supervisord\0-c", True),  # the copy that fork made
-        ("flock", b"flock\0lock", True),
-        ("etcd", b"etcd\0--config-file", False),
-        ("etcd", b"", False),
+        ("supervisord", ["supervisord", "-c"], True),  # the copy that fork made
+        ("flock", ["flock", "lock"], True),
+        ("etcd", ["etcd", "--config-file"], False),
+        ("etcd", [], False),
     ],
 )
 def test_a_process_that_is_not_the_server_yet(
-    monkeypatch: pytest.MonkeyPatch, name: str, command: bytes, *, becoming: bool
+    monkeypatch: pytest.MonkeyPatch, name: str, command: list[str], *, becoming: bool
 ) -> None:
-    commands = {SUPERVISOR: b"supervisord\0-c", 20: command}
+    commands = {SUPERVISOR: ["supervisord", "-c"], 20: command}
     monkeypatch.setattr(processes, "_command", commands.__getitem__)
     assert processes.is_becoming(Process(20, SUPERVISOR, 5, name)) is becoming
 
@@ -53,12 +57,42 @@ def test_a_process_that_begins_another_program_is_asked_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As HAProxy when it is reloaded: the kernel shows nothing of it for a moment."""
-    shown = iter([b"", b"", b"", b"PATH=/bin\0PGSTEAD_MACHINE=stack/one\0"])
-    monkeypatch.setattr(procfs, "read", lambda _, name: next(shown) if name == "environ" else b"")
-    monkeypatch.setattr(processes, "find", lambda pid: Process(pid, 1, 5, "haproxy"))
-    assert processes._environment(20) == {"PGSTEAD_MACHINE": "stack/one"}
+    shown = iter([{}, {}, {}, {"PGSTEAD_MACHINE": "stack/one"}])
+    monkeypatch.setattr(psutil.Process, "environ", lambda _: next(shown))
+    monkeypatch.setattr(psutil.Process, "cmdline", lambda _: [])
+    assert processes._environment(os.getpid()) == {"PGSTEAD_MACHINE": "stack/one"}
 
 
 def test_a_process_without_any_environment_has_no_marks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(procfs, "read", lambda _, name: b"env\0-i" if name == "cmdline" else b"")
-    assert processes._environment(20) == {}
+    shown = iter([{}, {}])
+    monkeypatch.setattr(psutil.Process, "environ", lambda _: next(shown))
+    assert processes._environment(os.getpid()) == {}
+
+
+def test_a_process_is_found_whatever_its_name_holds_and_until_it_ends() -> None:
+    rename = "import sys; open('/proc/self/comm', 'w').write('a) (b')"
+    words = [sys.executable, "-c", f"{rename}; print(flush=True); sys.stdin.read()"]
+    before = time.time()
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        assert child.stdout
+        assert child.stdin
+        child.stdout.readline()
+        found = processes.find(child.pid)
+        child.stdin.close()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert processes.find(child.pid) is None, "it is a zombie"
+    assert found is not None
+    assert (found.name, found.parent) == ("a) (b", os.getpid())
+    assert before - 0.02 <= processes.started_at(found) <= time.time()
+    assert not processes.alive(found)
+
+
+def test_an_identity_has_the_kernels_start_even_while_the_clock_is_set(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ticks = Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19]
+    real, former = psutil.boot_time, iter([psutil.boot_time() - 3600])
+    monkeypatch.setattr(psutil, "boot_time", lambda: next(former, None) or real())
+    found = processes.find(os.getpid())
+    assert found is not None
+    assert found.identity == f"{os.getpid()}:{ticks}"

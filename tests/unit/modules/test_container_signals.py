@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
-from pgstead import procfs
 from pgstead.machine import Machine, replace_tokens
 from pgstead.waiting import wait
 
@@ -93,8 +93,7 @@ def script(
 
 def _listens(script: subprocess.Popen[bytes]) -> bool:
     """Whether it waits for its server, as it does once all that it hears is set."""
-    seen = procfs.stat(script.pid)
-    return seen is not None and seen.state == "S"
+    return psutil.Process(script.pid).status() == psutil.STATUS_SLEEPING
 
 
 def _program(path: Path, text: str) -> None:

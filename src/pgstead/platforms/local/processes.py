@@ -1,12 +1,9 @@
-"""The processes of a stack's machines, from /proc (proc(5)).
+"""The processes of a stack's machines.
 
 A process belongs to a machine if its environment has the machine's mark, or if one of its
 ancestors' has. PostgreSQL's processes overwrite the memory that /proc shows as their
 environment; they are recognized by their program and by a working folder inside the machine's
 folder.
-
-psutil needs four times as long to list the same, and while servers start, they are listed every
-few hundredths of a second.
 """
 
 from __future__ import annotations
@@ -14,12 +11,13 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from pgstead import procfs
+import psutil
+
 from pgstead.waiting import latest
 
 MACHINE_MARK = "PGSTEAD_MACHINE"
@@ -36,9 +34,9 @@ BEFORE_THE_SERVER = ("sh", "env", WAITING_FOR_LOCK)
 REPLACING_SECONDS = 1.0
 """Seconds that a process may take, on a busy machine, to start another program (execve(2))."""
 
-_DEAD = ("Z", "X")
-_STOPPED = ("T", "t")
-_HELD = "D"
+_DEAD = (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
+_STOPPED = (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP)
+_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +49,7 @@ class Process:
     name: str
     machine: str = ""
     service: str = ""
-    state: str = "S"
+    state: str = psutil.STATUS_SLEEPING
 
     @property
     def identity(self) -> str:
@@ -74,10 +72,7 @@ def of_stack(stack_id: str, machines: Path, uid: int) -> list[Process]:
 
 def find(pid: int) -> Process | None:
     """The process of that id, if it lives."""
-    found = procfs.stat(pid)
-    if found is None or found.state in _DEAD:
-        return None
-    return Process(pid, found.parent, found.started, found.name, state=found.state)
+    return next(iter(_living([pid])), None)
 
 
 def alive(process: Process) -> bool:
@@ -93,7 +88,7 @@ def is_becoming(process: Process) -> bool:
     server.
     """
     command = _command(process.pid)
-    return process.name in BEFORE_THE_SERVER or command == _command(process.parent) != b""
+    return process.name in BEFORE_THE_SERVER or command == _command(process.parent) != []
 
 
 def is_frozen(process: Process) -> bool:
@@ -103,7 +98,7 @@ def is_frozen(process: Process) -> bool:
 
 def is_held(process: Process) -> bool:
     """Whether the kernel made it wait, usually for a disk: no signal stops it meanwhile."""
-    return process.state == _HELD
+    return process.state == psutil.STATUS_DISK_SLEEP
 
 
 def catches(process: Process, number: int) -> bool:
@@ -117,7 +112,8 @@ def catches(process: Process, number: int) -> bool:
 
 def started_at(process: Process) -> float:
     """When it started, in seconds since the epoch, accurate to a hundredth."""
-    return time.time() - procfs.age(process.started)
+    # Not psutil's `create_time`, which adds a boot time in whole seconds.
+    return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + process.started / _TICKS
 
 
 def send(process: Process, number: int) -> None:
@@ -157,17 +153,32 @@ def open_sockets(processes: Iterable[Process]) -> frozenset[int]:
     return frozenset(int(name[8:-1]) for name in names if name.startswith("socket:["))
 
 
-def _all(uid: int) -> Iterator[Process]:
-    for pid in _pids():
+def _all(uid: int) -> list[Process]:
+    own = []
+    for pid in psutil.pids():
         with suppress(OSError):
             if os.stat(f"/proc/{pid}").st_uid == uid:  # noqa: PTH116 - hundreds of times
-                process = find(pid)
-                if process:
-                    yield process
+                own.append(pid)
+    return _living(own)
 
 
-def _pids() -> list[int]:
-    return [int(name) for name in os.listdir("/proc") if name.isdigit()]  # noqa: PTH208
+def _living(pids: Sequence[int]) -> list[Process]:
+    """The processes of those ids that have not ended.
+
+    psutil adds the time of the boot to a process's start, and that time moves when the clock is
+    set. An identity must not, so it is subtracted again; if it moved meanwhile, all is read again.
+    """
+    while True:
+        boot, found = psutil.boot_time(), []
+        for pid in pids:
+            with suppress(psutil.Error, OSError):
+                one = psutil.Process(pid)
+                with one.oneshot():
+                    if (state := one.status()) not in _DEAD:
+                        started = round((one.create_time() - boot) * _TICKS)
+                        found.append(Process(pid, one.ppid(), started, one.name(), state=state))
+        if psutil.boot_time() == boot:
+            return found
 
 
 def _marked(process: Process, stack_id: str, machines: Path) -> Process:
@@ -188,26 +199,30 @@ def _child(process: Process, parent: Process) -> Process:
     return _belonging(process, parent.machine, parent.service)
 
 
-def _command(pid: int) -> bytes:
-    return procfs.read(pid, "cmdline")
+def _command(pid: int) -> list[str]:
+    with suppress(psutil.Error, OSError):
+        return psutil.Process(pid).cmdline()
+    return []
 
 
 def _environment(pid: int) -> dict[str, str]:
-    """The marks in a process's environment; most have none, which a quick search shows.
+    """A process's environment; empty if it may not be read, or the process is gone.
 
     While a process starts another program, as HAProxy does when it reloads, its environment and
     its arguments are empty for a moment: then it is read again.
     """
-    content = procfs.read(pid, "environ") or latest(
-        lambda: procfs.read(pid, "environ"),
+
+    def read() -> dict[str, str]:
+        with suppress(psutil.Error, OSError):
+            return psutil.Process(pid).environ()
+        return {}
+
+    return read() or latest(
+        read,
         lambda found: bool(found or _command(pid) or find(pid) is None),
         deadline=REPLACING_SECONDS,
         interval=(0.001, 0.02),
     )
-    if MACHINE_MARK.encode() not in content:
-        return {}
-    pairs = (entry.partition("=") for entry in content.decode(errors="replace").split("\0"))
-    return {key: value for key, _, value in pairs if key in (MACHINE_MARK, SERVICE_MARK)}
 
 
 def _machine_of_postgres(pid: int, machines: Path) -> str:
