@@ -61,6 +61,10 @@ def refusals(cluster: clusters.Cluster) -> Iterator[clusters.Finding]:
         yield ("load_balancer", *path), reason
 
 
+def has_reference(text: str) -> bool:
+    return "${" in text
+
+
 def milliseconds(duration: str) -> float:
     """A duration with its unit as a number. Raises `ValueError` for any other text."""
     return round(seconds(models.duration(duration)) * 1000, 3)

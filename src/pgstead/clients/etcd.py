@@ -218,9 +218,17 @@ class EtcdClient:
         """Give a role to a user; giving it twice is fine."""
         self.call("/v3/auth/user/grant", {"user": user, "role": role})
 
+    def user_delete(self, user: str) -> None:
+        """Remove a user."""
+        self.call("/v3/auth/user/delete", {"name": user})
+
     def role_add(self, role: str) -> None:
         """Add a role without permissions."""
         self.call("/v3/auth/role/add", {"role": role, "name": role})
+
+    def role_delete(self, role: str) -> None:
+        """Remove a role, and take it from its users."""
+        self.call("/v3/auth/role/delete", {"role": role})
 
     def role_grant(self, role: str, permission: Permission) -> None:
         """Give a role a permission; it replaces one of another kind for the same keys."""
