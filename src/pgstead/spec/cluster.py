@@ -481,7 +481,6 @@ def refusals(cluster: Cluster) -> Iterator[Finding]:
     yield from _under("postgres", _slots(cluster.postgres))
     yield from _under("timings", _timings(cluster))
     yield from _under("etcd", _compaction(cluster))
-    yield from _under("load_balancer", _virtual_ip(cluster.load_balancer))
     if cluster.load_balancer.metrics and not cluster.load_balancer.members:
         yield ("load_balancer", "metrics"), "needs a load balancer, which serves them; members is 0"
     if cluster.load_balancer.pooler and cluster.postgres.application.role == POOLER:
@@ -625,7 +624,8 @@ def _compaction(cluster: Cluster) -> Iterator[Finding]:
         yield ("auto_compaction_retention",), "must be a time span, e.g. 1h"
 
 
-def _virtual_ip(balancer: LoadBalancer) -> Iterator[Finding]:
+def unshared_virtual_ip(balancer: LoadBalancer) -> Iterator[Finding]:
+    """This is not one of `refusals`, since the default of `members` depends on the platform."""
     if balancer.virtual_ip is not None and balancer.members < 2:  # noqa: PLR2004 - one and another
         yield (
             ("virtual_ip",),

@@ -14,7 +14,7 @@ from pydantic import BaseModel, SecretStr
 
 from pgstead.errors import SpecError
 from pgstead.spec import expansion, scalars
-from pgstead.spec.cluster import Cluster, risks
+from pgstead.spec.cluster import Cluster, risks, unshared_virtual_ip
 from pgstead.spec.interpolation import NotHere, Reference, gather, interpolate, references
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.parser import Collected, parse
@@ -221,9 +221,12 @@ def _settings(tree: dict[str, Tree], source: SourceMap) -> StackSettings:
 
 
 def _check_hosts(cluster: Cluster, platform: Platform, source: SourceMap) -> None:
-    """Raise `SpecError` for members or ports that collide on the platform's hosts."""
+    """Raise `SpecError` for members, ports or a virtual IP that do not fit the platform."""
     shares_host = platform.kind in expansion.SHARING
-    found = expansion.port_conflicts(cluster.load_balancer, shares_host=shares_host)
+    found = (
+        *expansion.port_conflicts(cluster.load_balancer, shares_host=shares_host),
+        *unshared_virtual_ip(expansion.fitted(cluster, platform).load_balancer),
+    )
     lines = [source.line((*_AT, "load_balancer", *path), words) for path, words in found]
     crowded = expansion.crowded(cluster, platform)
     lines += [source.line((*_AT, *path), words) for path, words in crowded]

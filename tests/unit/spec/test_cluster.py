@@ -114,6 +114,15 @@ def test_a_risky_cluster_is_warned_about(cluster: str, words: str) -> None:
     assert words in warning
 
 
+def test_a_virtual_ip_counts_the_load_balancers_that_hosts_get_by_default() -> None:
+    text = """
+name: shop
+platform: {kind: hosts, hosts: {db1: 10.0.0.11, db2: 10.0.0.12, db3: 10.0.0.13}}
+cluster: {load_balancer: {virtual_ip: 10.0.0.100}}
+"""
+    assert "load-balancer-3" in loads(text, folder=Path("/stacks"), environ={}).modules
+
+
 def ports(cluster: str) -> list[int]:
     found = stack(cluster).modules["load-balancer-1"].variables["haproxy"]
     return [found["port"], *(found[key]["port"] for key in ("read_only", "api", "statistics"))]
