@@ -8,14 +8,13 @@ import psycopg
 import pytest
 
 from pgstead.waiting import wait
-from support.ledger import Ledger, writing
+from support.ledger import writing
 from support.members import members, session_of
 from support.stack import QUICKSTART, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.quick, pytest.mark.timeout(900)]
 
 BACKUP = {"verify": False}
-TIMELINE = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"
 
 
 def test_a_cluster_from_up_to_destroy(own_folder: Path) -> None:
@@ -51,14 +50,16 @@ def a_changed_setting_reaches_every_member(stack: Stack) -> None:
 
 def a_dead_leader_is_replaced_and_no_row_is_lost(stack: Stack) -> None:
     stack.becomes_whole()
-    leader, timeline = stack.leader(), query(stack, TIMELINE)
+    cluster, leader = members(stack), stack.leader()
+    timeline = cluster.timeline(leader)
     with writing(stack.dsn()) as ledger, session_of(stack) as session:
-        writes_go_on(ledger)
+        ledger.goes_on()
         session.platform.power_off(leader, session.platform.power(leader).boot)
-        writes_go_on(ledger)
-    assert query(stack, TIMELINE) > timeline
+        ledger.goes_on()
     stack.becomes_whole(120)
-    assert stack.leader() != leader
+    successor = stack.leader()
+    assert successor != leader
+    assert cluster.timeline(successor) > timeline
 
 
 def a_dropped_table_comes_back_from_a_backup(stack: Stack) -> None:
@@ -96,8 +97,3 @@ def query(stack: Stack, statement: str) -> list[tuple[Any, ...]]:
     with wait(connected, deadline=60, what="a connection") as connection:
         cursor = connection.execute(statement.encode())
         return cursor.fetchall() if cursor.description else []
-
-
-def writes_go_on(ledger: Ledger) -> None:
-    enough = len(ledger.acknowledged) + 10
-    wait(lambda: len(ledger.acknowledged) >= enough, deadline=120, what="acknowledged writes")
