@@ -1,7 +1,7 @@
 """The one jinja2 environment: strict, and with filters that quote for each format.
 
-Templates lie beside the code that uses them. An undefined name is an error. Whatever goes into
-a file passes through a quoting filter, so that no value can end its line.
+Templates lie beside the code that uses them, scripts in `agent`. An undefined name is an error.
+Whatever goes into a file passes through a quoting filter, so that no value can end its line.
 """
 
 from __future__ import annotations
