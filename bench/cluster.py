@@ -56,7 +56,7 @@ def by_hand(ground: Ground) -> float:
 def by_pgstead(ground: Ground) -> float:
     """Seconds until the first write that `pgstead up` saw through HAProxy."""
     whole, result = ground.up(document(ground, drawn()))
-    note(f"the whole of pgstead up: {whole:.1f} s")
+    note(f"pgstead up in total: {whole:.1f} s")
     return float(result["first_write_seconds"])
 
 

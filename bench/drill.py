@@ -54,7 +54,7 @@ SHIPPED = Variant("as shipped", "fast", sentinel=True)
 OTHERS = (
     Variant("without fencing", "fast", sentinel=False),
     Variant("Patroni's defaults", "patroni", sentinel=False),
-    Variant("the seeds' timings", "seeds", sentinel=False),
+    Variant("the Terraform modules' timings", "seeds", sentinel=False),
 )
 
 

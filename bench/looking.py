@@ -63,7 +63,7 @@ def measure(rounds: int = 11) -> list[Measure]:
         return [
             Measure("pgstead status", commands, limit=1.0),
             Measure("console: first page with the cluster", pages, limit=1.0),
-            Measure("console: processor time of a look", looks(file, rounds), "ms", 50),
+            Measure("console: processor time of a poll", looks(file, rounds), "ms", 50),
         ]
 
 

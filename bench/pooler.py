@@ -61,7 +61,7 @@ def measure(rounds: int = 3) -> list[Measure]:
             pooled.append(cost(name, through))
             note(f"round {number} of {rounds}: {direct[-1]:.1f} ms, pooled {pooled[-1]:.1f} ms")
     one = Measure("a short connection: servers' processor time", tuple(direct), "ms")
-    other = Measure("the same through the pooler", tuple(pooled), "ms")
+    other = Measure("a short connection through the pooler: processor time", tuple(pooled), "ms")
     return [one, other, ratio("pooled connections to direct ones", other, one, 0.34)]
 
 

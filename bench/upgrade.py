@@ -91,10 +91,10 @@ def measure(rounds: int = 1) -> list[Measure]:
         ask_for(file, 17)
         many = outage(file, uri)
     return [
-        Measure("major upgrade of 1 GB: writes stop", tuple(plain), limit=6),
-        Measure("the same, keeping a way back", tuple(kept)),
-        Measure("the way back: writes stop", tuple(back), limit=8),
-        Measure(f"major upgrade of {TABLES} tables: writes stop", (many,)),
+        Measure("major upgrade of 1 GB: write outage", tuple(plain), limit=6),
+        Measure("major upgrade of 1 GB with a fallback: write outage", tuple(kept)),
+        Measure("rollback: write outage", tuple(back), limit=8),
+        Measure(f"major upgrade of {TABLES} tables: write outage", (many,)),
     ]
 
 

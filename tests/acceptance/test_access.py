@@ -67,7 +67,7 @@ def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
 def test_roles_changed_by_hand_are_told_and_put_back(stack: Stack) -> None:
     changes = {
         "ALTER ROLE replicator NOREPLICATION": "role replicator: has the rights: login",
-        "DROP OWNED BY rewind": "role rewind: has the rights: not all that pg_rewind takes",
+        "DROP OWNED BY rewind": "role rewind: has the rights: not all that pg_rewind needs",
         "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC": "",
     }
     execute(stack, *changes)

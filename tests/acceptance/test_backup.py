@@ -132,9 +132,9 @@ def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> 
     run(stack, "CREATE TABLE here (id int)")
     with psycopg.connect(stack.dsn()) as session:
         assert "there is no backup from before" in restore(stack, "--to", "2020-01-01", code=1)
-        assert "yet to come" in restore(stack, "--to", "2999-01-01", code=2)
+        assert "is in the future" in restore(stack, "--to", "2999-01-01", code=2)
         assert "is not a valid time" in restore(stack, "--to", "yesterday", code=2)
-        assert "say what to go back to" in restore(stack, code=2)
+        assert "a restore target is required" in restore(stack, code=2)
         asked = stack.run("restore", str(stack.file), "--to", now(), code=2).stderr
         told = r"backup +\d+-.*timeline +\d.*takes +about \d.*lost +what was written.*Go on\?"
         assert re.search(told, asked, re.DOTALL)

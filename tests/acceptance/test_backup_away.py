@@ -115,7 +115,7 @@ def a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
     words = ["restore", str(stack.file), "--yes", "--to"]
     with psycopg.connect(stack.dsn()) as session:
         said = stack.run(*words, shown(hole["begin"] + 0.001), code=1).stderr
-        assert "can be restored: WAL is missing in the archive" in said
+        assert "can be restored: there is a gap in the WAL archive" in said
         assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
     for one in stack.root.glob("machines/*/var/lib/pgbackrest/notes/searched"):
         one.unlink()  # as ten minutes later
@@ -152,7 +152,7 @@ def without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
             ledger.goes_on()
             fill(stack, 10)
         assert ledger.interruptions == 1
-        told(stack, "WAL was dropped to spare the disk")
+        told(stack, "WAL was dropped to keep the disk from filling")
         for machine in stack.roles():
             assert size_of_wal(stack, machine) < MOST_WAL
     finally:
@@ -228,7 +228,7 @@ def test_a_full_repository_stops_nothing_and_room_is_enough_to_go_on(own_folder:
             fill(stack, 15)
             ledger.goes_on()
         assert ledger.errors == []
-        told(stack, "WAL was dropped to spare the disk")
+        told(stack, "WAL was dropped to keep the disk from filling")
         subprocess.run([*inside, "mount", "-o", "remount,size=1g", str(place)], check=True)
         stack.becomes_whole(200)
         assert catalog(stack)["taken"][-1]["kind"] == "full"

@@ -89,7 +89,7 @@ def test_a_switchover_shows_to_every_browser(
     before = page.text(LEADER)
     after = next(name for name in ("postgres-1", "postgres-2") if name != before)
     page.click("[data-ask=ask-switchover]")
-    page.shows("#ask-switchover", "Writes stop for about 2 s")
+    page.shows("#ask-switchover", "Write outage of about 2 s")
     page.click("[data-start=switchover]")
     page.shows("#log h2", "switchover")
     for each in (page, other):
@@ -154,7 +154,7 @@ def test_more_tabs_than_a_browser_has_connections_all_work(
 
 def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
     with open_session(stack.file) as session, lock(session.state, "rest"):
-        page.shows("h1", "rest is at work")
+        page.shows("h1", "rest is running")
         page.click("[data-ask=ask-switchover]")
         page.click("[data-start=switchover]")
         page.shows(".chip", "switchover failed")
@@ -222,7 +222,7 @@ def test_a_stack_that_is_down_and_a_console_that_is_gone(
     page.shows("#live", "Connection lost")
     again = Served(stack, "--port", console.port)
     try:
-        page.shows("#live", "This console has ended")
+        page.shows("#live", "This console has stopped")
         page.open(again.url)
         page.shows("#live", "live")
         assert page.ask("document.querySelector('[data-start]')") is None

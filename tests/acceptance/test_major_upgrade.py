@@ -270,7 +270,7 @@ def rolled_back_with_every_row(stack: Stack) -> Iterator[None]:
     another = """INSERT INTO "o'%s" DEFAULT VALUES RETURNING id"""
     with writing(stack.dsn()):
         (done,) = stack.json("upgrade", file, "--yes")
-        assert "is open until" in done["way_back"]
+        assert "is possible until" in done["way_back"]
         assert stack.plan() == {}
         ask(stack, "UPDATE kept SET text = 'new' WHERE id < 4; DELETE FROM kept WHERE id = 7")
         ask(stack, "CREATE TEMP TABLE mine (id serial PRIMARY KEY); DROP TABLE mine")
@@ -278,7 +278,7 @@ def rolled_back_with_every_row(stack: Stack) -> Iterator[None]:
         stack.becomes_whole()
         assert ask(stack, another, ODD) == 1
         wait(
-            lambda: "is open" in way_back(stack),
+            lambda: "is possible until" in way_back(stack),
             deadline=120,
             what="the old version to follow",
             interval=SLOWLY,
@@ -301,7 +301,7 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
     ask(stack, "CREATE TABLE documents (body json)")
     (found,) = stack.json("upgrade", file, "--check", code=1)
     assert "need a primary key (app: public.documents)" in found["problems"][0]
-    assert any("without a key" in one and "public.kept" in one for one in found["notes"])
+    assert any("without a primary key" in one and "public.kept" in one for one in found["notes"])
     ask(stack, "DROP TABLE documents")
     stack.run("upgrade", file, "--yes")
 
@@ -322,7 +322,7 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
             back(stack.file, accept=accept, say=print)
     assert ask(stack, "SELECT text FROM kept WHERE id = 0") == "last"
     wait(
-        lambda: "is open" in way_back(stack),
+        lambda: "is possible until" in way_back(stack),
         deadline=120,
         what="the old version to follow",
         interval=SLOWLY,
@@ -342,7 +342,9 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
     )
     with patch.dict(os.environ, HOME=str(stack.folder / "home")), open_session(stack.file) as seen:
         view = View(watched(seen.stack, seen.file, seen.machines), seen.platform)
-        assert "way back to PostgreSQL 15 has ended" in str(of_conditions(view, Filling()))
+        assert "rollback to PostgreSQL 15 is no longer possible" in str(
+            of_conditions(view, Filling())
+        )
 
     write(stack, 17, members=3)
     assert "--finish` first" in stack.run("up", file, "--yes", code=1).stderr

@@ -38,7 +38,7 @@ def test_data_put_aside_is_never_found_again(stack: LibvirtStack) -> None:
     stack.up(machine())
     (first,) = (name for name in stack.volumes() if "-data-" in name)
     titles = delete(stack, Data.ASIDE)
-    assert titles[-1].endswith(f"its data stays in default/{first}, put aside")
+    assert titles[-1].endswith(f"its data stays in default/{first}, and is not used again")
     assert {first, f"{first}.aside"} <= stack.volumes()
     assert stack.platform().kept() == (Path("default") / first,)
     stack.up(machine())

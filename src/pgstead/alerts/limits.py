@@ -127,7 +127,9 @@ def _ending(name: str, host: str, port: int, client: TlsClient, file: object) ->
     with suppress(OSError, PgsteadError):
         left = certificate_end(host, port, client) - time.time()
         if left < CERTIFICATE:
-            words = f"{name}: its certificate ends in {_span(left)}; `pgstead up {file}` renews it"
+            words = (
+                f"{name}: its certificate expires in {_span(left)}; `pgstead up {file}` renews it"
+            )
             return [Problem(words, f"{name} certificate")]
     return []
 
@@ -195,7 +197,7 @@ def unread(page: str, leader: str) -> Iterator[str]:
         slot = one.labels["slot_name"]
         if one.name.endswith("_pg_wal_lsn_diff") and one.value >= UNREAD and slot not in read:
             words = (
-                f"{leader}: nobody reads replication slot {slot}, and {in_words(one.value)} of WAL"
+                f"{leader}: replication slot {slot} is inactive, and {in_words(one.value)} of WAL"
                 " are kept for it: connect its subscriber, or drop it"
             )
             yield Problem(words, f"{leader} slot {slot}")

@@ -102,11 +102,11 @@ _TIMED_OUT = (124, 137, -9)
 
 
 def _late() -> NotReady:
-    return NotReady(f"the command did not end within {SECONDS} s")
+    return NotReady(f"the command timed out after {SECONDS} s")
 
 
 def _short(said: str) -> str:
-    return redact(" ".join(said.split()))[:SHOWN] or "it said nothing"
+    return redact(" ".join(said.split()))[:SHOWN] or "no output"
 
 
 class _NoRedirect(urllib.request.HTTPRedirectHandler):

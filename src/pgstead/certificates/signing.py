@@ -142,7 +142,7 @@ def _address(request: CertificateRequest, text: str) -> IPv4Address | IPv6Addres
     except ValueError:
         raise SpecError(
             f"{text!r} in certificate {request.name!r} is not an IP address",
-            hint="host names belong into `names`",
+            hint="host names belong in `names`",
         ) from None
 
 

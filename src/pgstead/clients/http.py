@@ -58,7 +58,7 @@ class Answer:
         try:
             return json.loads(self.text)
         except ValueError:
-            raise self.error("an answer that is no JSON") from None
+            raise self.error("an answer that is not JSON") from None
 
     def error(self, what: str = "") -> ClientError:
         """The error to raise when this answer is not the expected one."""

@@ -87,7 +87,7 @@ def check_slots(plan: Plan) -> None:
             if one.key == slots.REFUSED:
                 raise Refused(
                     str(one.before),
-                    hint="list the slot in `slots` as it is; once nobody reads it,"
+                    hint="list the slot in `slots` as it is; once it is inactive,"
                     f" {slots.how_to_drop('NAME')}",
                 )
 

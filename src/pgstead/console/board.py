@@ -206,7 +206,7 @@ class Board:
     def _begin(self, kind: str, seen: str) -> Job:
         jobs = self._jobs
         if not self.may_change or jobs is None or self._folder is None:
-            raise Refused("this console changes nothing", hint="start it with --allow-changes")
+            raise Refused("this console is read-only", hint="start it with --allow-changes")
         if kind == "backup":
             return jobs.start(kind, self.file)
         if kind == "switchover":
@@ -217,7 +217,7 @@ class Board:
             return jobs.start(kind, self.file, "--yes")
         planned = self._plan.latest()
         if planned is None or planned.saved is None or planned.fingerprint != seen:
-            raise NotReady("the plan has changed meanwhile: look at it again; nothing was done")
+            raise NotReady("the plan has changed meanwhile: review it again; nothing was done")
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         target = self._folder / PLAN_FILE
         plan.write(planned.saved, target)
@@ -252,7 +252,7 @@ def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
             at = datetime.fromisoformat(one.at)
             if one.text.endswith(HELD) and one.text != holder and at < opened:
                 holder = one.text
-                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}was at work")
+                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}was running")
             # Patroni tells of leaders.
             if one.kind is not Kind.SEEN or not one.text.endswith((LEADS, HELD)):
                 yield Event(at, "sentinel", one.text)

@@ -73,7 +73,9 @@ class Jobs:
         with (self._folder / "starting").open("w") as starting:
             fcntl.flock(starting, fcntl.LOCK_EX)  # other browsers and other consoles wait
             if (last := self.latest()) and last.running:
-                raise Refused(f"`{last.command}` is still running", hint="wait until it has ended")
+                raise Refused(
+                    f"`{last.command}` is still running", hint="wait until it has finished"
+                )
             self._drop_old()
             name = f"{datetime.now(UTC):{_STAMP}}-{kind}"
             log, ends = self._folder / f"{name}.log", self._folder / f"{name}.code"

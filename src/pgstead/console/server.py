@@ -85,10 +85,11 @@ class Listen:
             here = ip_address(self.address).is_loopback
         except ValueError:
             raise SpecError(
-                f"{self.address!r} is no IP address", hint="give one of this machine to --listen"
+                f"{self.address!r} is not an IP address",
+                hint="give --listen an address of this machine",
             ) from None
         if (self.certificate is None) != (self.key is None):
-            raise SpecError("--certificate and --key belong together")
+            raise SpecError("--certificate and --key must be given together")
         if not here and self.certificate is None:
             raise SpecError(
                 f"others can reach {self.address}, so the console needs a certificate there",
@@ -388,7 +389,9 @@ class Handler(BaseHTTPRequestHandler):
                     said = json.loads(body or b"{}")
                     seen = str(said["seen"])
                 except (ValueError, KeyError, TypeError):
-                    return self._json(HTTPStatus.BAD_REQUEST, {"error": "This is no request."})
+                    return self._json(
+                        HTTPStatus.BAD_REQUEST, {"error": "This request is not valid."}
+                    )
                 board.change(kind, seen)
                 return self._json(HTTPStatus.ACCEPTED, {"job": _parts(board, 0)[1]["job"]})
             case _:

@@ -186,10 +186,10 @@ def headline(facts: Facts) -> Headline:
     """How the stack is."""
     look = facts.look
     if look is None:
-        return Headline("none", f"Looking at {facts.name}", "This takes a moment.")
+        return Headline("none", f"Checking {facts.name}", "This takes a moment.")
     if look.error or look.status is None:
         error = look.error
-        hint = error.hint if error and error.hint else "Nothing can be seen of it."
+        hint = error.hint if error and error.hint else "Its status is unavailable."
         title = _sentence(error.message if error else "unknown").rstrip(".")
         return Headline("bad", title, _sentence(hint))
     status, first = look.status, leader(look.status)
@@ -197,7 +197,7 @@ def headline(facts: Facts) -> Headline:
         who = look.changing
         since = f"{who.since.astimezone():%H:%M:%S}"
         words = f"By {who.user} on {who.host}, since {since}. {_leads(status, first)}"
-        return Headline("busy", f"`{who.command}` is at work", words)
+        return Headline("busy", f"`{who.command}` is running", words)
     if status.whole:
         return Headline("good", "Everything works", _leads(status, first))
     if _settling(facts) and first:
@@ -372,11 +372,11 @@ def costs(plan: Plan, first: str) -> tuple[str, ...]:
     if any(one.address == f"{MACHINE}.{first}" or one.kind != MACHINE for one in disturbed):
         told.append(
             "Servers restart one at a time, standbys first. The leader hands over before its turn:"
-            " writes stop for about 2 s, and applications reconnect."
+            " there is a write outage of about 2 s, and applications reconnect."
         )
     elif disturbed:
         names = ", ".join(one.address.partition(".")[2] for one in disturbed)
-        told.append(f"Restarts {names}, one at a time. Writes go on.")
+        told.append(f"Restarts {names}, one at a time. No write outage.")
     if gone := [one for one in plan.pending if one.action is Action.DELETE]:
         names = ", ".join(one.address.partition(".")[2] for one in gone)
         told.append(f"Removes {names}; data is kept.")

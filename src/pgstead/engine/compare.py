@@ -128,7 +128,7 @@ def _sorted(after: Mapping[str, Collection[str]]) -> list[str]:
     except CycleError as error:
         circle = " -> ".join(error.args[1])
         raise SpecError(
-            f"resources depend on each other in a circle: {circle}",
+            f"resources depend on each other in a cycle: {circle}",
             hint="remove one of the references between these modules",
         ) from None
 

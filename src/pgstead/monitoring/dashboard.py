@@ -45,7 +45,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
                 "rollbacks": 'sum(rate(pg_stat_database_xact_rollback{stack="$stack"}'
                 f"[$__rate_interval]) {LEADS})",
             },
-            "On the primary, for each second.",
+            "On the primary, per second.",
         ),
         Panel(
             "Synchronous standbys",
@@ -58,7 +58,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     ),
     "Replication": (
         Panel(
-            "Behind the primary",
+            "Replication lag",
             "bytes",
             {
                 "{{application_name}}": f'pg_stat_replication_pg_wal_lsn_diff{{stack="$stack"}}'
@@ -66,7 +66,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             },
         ),
         Panel(
-            "Behind the primary, in time",
+            "Replication lag, in time",
             "s",
             {"{{instance}}": 'pg_replication_lag_seconds{stack="$stack"}'},
             "0 while a standby has replayed all that it has received, also if it receives nothing.",
@@ -75,7 +75,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "WAL kept for slots",
             "bytes",
             {"{{slot_name}}": f'pg_replication_slots_pg_wal_lsn_diff{{stack="$stack"}} {LEADS}'},
-            "A slot that nobody reads fills the disk in the end.",
+            "An inactive slot eventually fills the disk.",
         ),
     ),
     "PostgreSQL": (
@@ -84,7 +84,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "none",
             {
                 "{{instance}}": 'sum by (instance) (pg_stat_database_numbackends{stack="$stack"})',
-                "most on {{instance}}": 'pg_settings_max_connections{stack="$stack"}',
+                "limit on {{instance}}": 'pg_settings_max_connections{stack="$stack"}',
             },
         ),
         Panel(
@@ -102,7 +102,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             },
         ),
         Panel(
-            "Read from the cache",
+            "Cache hit ratio",
             "percentunit",
             {
                 "{{instance}}": "sum by (instance)"
@@ -160,7 +160,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
     ),
     "etcd": (
         Panel(
-            "Changes of the leader",
+            "Leader changes",
             "none",
             {
                 "{{instance}}": "increase(etcd_server_leader_changes_seen_total"
@@ -168,14 +168,14 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             },
         ),
         Panel(
-            "Time to write to the disk",
+            "Disk write latency",
             "s",
             {
                 "{{instance}}": "histogram_quantile(0.99,"
                 " rate(etcd_disk_wal_fsync_duration_seconds_bucket"
                 '{stack="$stack"}[$__rate_interval]))'
             },
-            "99 of 100 writes are faster. Above 0.1 s, etcd is at risk of losing its leader.",
+            "99th percentile. Above 0.1 s, etcd is at risk of losing its leader.",
         ),
         Panel(
             "Space in use",
@@ -196,7 +196,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             },
         ),
         Panel(
-            "Since a backup was last restored to check it",
+            "Time since the last restore test",
             "s",
             {
                 "age": 'time() - max(pgstead_backup_check_timestamp_seconds{stack="$stack"}'
@@ -205,7 +205,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Empty for a stack without backups.",
         ),
         Panel(
-            "Until the first certificate ends",
+            "Time until the first certificate expires",
             "s",
             {
                 "{{instance}}": "min by (instance)"

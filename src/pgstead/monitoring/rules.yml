@@ -69,7 +69,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.stack }} gives no metrics of PostgreSQL, its disks and backups"
+          summary: "{{ $labels.instance }} of {{ $labels.stack }} serves no PostgreSQL, disk or backup metrics"
           description: "Alerts about them cannot fire. `pgstead logs {{ $labels.instance }}` says why, and `pgstead up` starts the service again."
       - alert: PostgresDown
         expr: pg_up == 0 or on (stack, instance) patroni_postgres_running == 0
@@ -77,7 +77,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "PostgreSQL on {{ $labels.instance }} of {{ $labels.stack }} does not run"
-          description: "`pgstead logs {{ $labels.instance }}` says why. If its data is damaged, `pgstead rebuild {{ $labels.instance }}` makes it anew."
+          description: "`pgstead logs {{ $labels.instance }}` says why. If its data is damaged, `pgstead rebuild {{ $labels.instance }}` recreates it."
       - alert: ConnectionsAlmostUsedUp
         expr: |
           sum by (stack, instance) (pg_stat_database_numbackends)
@@ -104,14 +104,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.application_name }} of {{ $labels.stack }} is {{ $value | humanize1024 }}B behind"
-          description: "Look for long queries on it, or a slow disk or network. If it does not catch up, `pgstead rebuild {{ $labels.application_name }}` makes it anew."
+          description: "Look for long queries on it, or a slow disk or network. If it does not catch up, `pgstead rebuild {{ $labels.application_name }}` recreates it."
       - alert: StandbyDoesNotStream
         expr: patroni_replica == 1 and patroni_postgres_streaming == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} does not follow the leader"
-          description: "`pgstead logs {{ $labels.instance }}` says why; `pgstead rebuild {{ $labels.instance }}` makes it anew."
+          description: "`pgstead logs {{ $labels.instance }}` says why; `pgstead rebuild {{ $labels.instance }}` recreates it."
       - alert: SlotNotRead
         expr: |
           (pg_replication_slots_pg_wal_lsn_diff > 1024 * 1024 * 1024 and pg_replication_slots_active == 0)
@@ -119,8 +119,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Nobody reads slot {{ $labels.slot_name }}, and {{ $labels.instance }} of {{ $labels.stack }} keeps {{ $value | humanize1024 }}B of WAL for it"
-          description: "In the end the disk is full. Connect its subscriber, or drop the slot."
+          summary: "Replication slot {{ $labels.slot_name }} is inactive, and {{ $labels.instance }} of {{ $labels.stack }} keeps {{ $value | humanize1024 }}B of WAL for it"
+          description: "The disk will fill up. Connect its subscriber, or drop the slot."
       - alert: FailoverPaused
         expr: max by (stack) (patroni_is_paused) == 1
         for: 1h
@@ -135,7 +135,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.stack }} cannot reach etcd: writes go on, but no failover will happen"
+          summary: "{{ $labels.stack }} cannot reach etcd: writes continue, but no failover will happen"
           description: "`pgstead up` starts etcd's members again; see also `pgstead logs --grep etcd`."
       - alert: EtcdWithoutLeader
         expr: max by (stack) (etcd_server_has_leader) == 0
@@ -150,7 +150,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} does not reach etcd's leader"
-          description: "Check its network; `pgstead logs {{ $labels.instance }}` says whom it misses. Until then the cluster survives fewer failures."
+          description: "Check its network; `pgstead logs {{ $labels.instance }}` shows which members it cannot reach. Until then the cluster survives fewer failures."
       - alert: EtcdAlmostFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 5m
@@ -167,7 +167,7 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} needs {{ $value | humanizeDuration }} to write to its disk"
           description: "If it gets slower, the cluster may lose its leader. Give etcd a faster disk, or one of its own."
 
-      # -- what fills up or ends
+      # -- what fills up or expires
       - alert: DiskAlmostFull
         expr: pgstead_disk_free_bytes / pgstead_disk_size_bytes < 0.1
         for: 5m
@@ -182,7 +182,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The disk at {{ $labels.mountpoint }} of {{ $labels.instance }} is full within a day if it goes on like this"
+          summary: "The disk at {{ $labels.mountpoint }} of {{ $labels.instance }} will be full within a day at this rate"
           description: "Find out what grows: databases, or WAL that a slot or the archive keeps (`pgstead status`)."
       - alert: TransactionIdsRunOut
         expr: max by (stack, datname) (pg_database_wraparound_age_datfrozenxid_seconds) > 1e9
@@ -196,7 +196,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.datname }} of {{ $labels.stack }} has a transaction that has done nothing for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.datname }} of {{ $labels.stack }} has a session that is idle in transaction for {{ $value | humanizeDuration }}"
           description: "It keeps locks and dead rows. End it with pg_terminate_backend, and set idle_in_transaction_session_timeout."
       - alert: CertificateEnds
         expr: |
@@ -204,10 +204,10 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} of {{ $labels.stack }} ends in {{ $value | humanizeDuration }}"
+          summary: "A certificate of {{ $labels.instance }} of {{ $labels.stack }} expires in {{ $value | humanizeDuration }}"
           description: "`pgstead up` renews it without a restart."
 
-      # -- backups: only the leader takes them, and a former one keeps its old numbers
+      # -- backups: only the leader takes them, and a former one keeps its old metrics
       - alert: BackupFailed
         expr: |
           max by (stack) (
@@ -227,7 +227,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "A backup of {{ $labels.stack }} was restored to check it, and was not good"
+          summary: "A backup of {{ $labels.stack }} failed its restore test"
           description: "Run `pgstead backup --verify --full`, which takes a new one and checks it."
       - alert: ArchiveLate
         expr: |
@@ -238,7 +238,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "WAL of {{ $labels.stack }} has waited for the backups' repository for {{ $value | humanizeDuration }}"
-          description: "Bring the repository back. Otherwise WAL is dropped in the end, and some moments cannot be restored."
+          description: "Bring the repository back. Otherwise WAL is eventually dropped, and some moments cannot be restored."
       - alert: ArchiveHole
         expr: |
           max by (stack) (
@@ -247,5 +247,5 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "WAL of {{ $labels.stack }} was dropped to spare the disk: some moments cannot be restored"
-          description: "A full backup closes the hole; it begins by itself when the repository is back."
+          summary: "WAL of {{ $labels.stack }} was dropped to keep the disk from filling: there is a gap in the WAL archive"
+          description: "Moments in the gap cannot be restored. A full backup ends the gap; it starts by itself when the repository is available again."

@@ -83,7 +83,7 @@ def watch(view: Looking, teller: Teller) -> None:
         try:
             teller.tell((*of_members(view()), *conditions.latest()))
         except Exception as error:  # noqa: BLE001 - the next look may work
-            log(f"could not look at the stack: {_reason(error)}")
+            log(f"could not check the stack: {_reason(error)}")
         pause(OFTEN)
 
 
@@ -178,7 +178,7 @@ class Conditions:
         try:
             self.problems = of_conditions(self.view(), self.filling)
         except Exception as error:  # noqa: BLE001 - as above
-            log(f"could not look at disks and backups: {_reason(error)}")
+            log(f"could not check disks and backups: {_reason(error)}")
 
 
 def _reason(error: Exception) -> str:

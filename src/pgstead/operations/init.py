@@ -37,7 +37,7 @@ platform:
 # backups, and restores to any moment; `pgstead doctor --fix` installs what they need
 #backup: {}
 
-# who is told when something is wrong
+# where alerts go
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
@@ -69,7 +69,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# who is told when something is wrong; `pgstead sentinel` sends it
+# where alerts go; `pgstead sentinel` sends them
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
@@ -105,7 +105,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# who is told when something is wrong; `pgstead sentinel` sends it
+# where alerts go; `pgstead sentinel` sends them
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
@@ -149,7 +149,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# who is told when something is wrong; `pgstead sentinel` sends it
+# where alerts go; `pgstead sentinel` sends them
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER

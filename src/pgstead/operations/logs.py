@@ -93,12 +93,12 @@ class Wanted:
 
 
 def searched(text: str) -> re.Pattern[str]:
-    """The compiled search pattern. Raises `SpecError` if it is no regular expression."""
+    """The compiled search pattern. Raises `SpecError` if it is not a regular expression."""
     try:
         return re.compile(text)
     except re.error as error:
         raise SpecError(
-            f"{text!r} is no regular expression: {error}",
+            f"{text!r} is not a regular expression: {error}",
             hint="put a backslash before characters such as ( [ * + ?",
         ) from None
 

@@ -381,13 +381,14 @@ class Session:
             )
         if self.restoring.exists():
             found[RESTORE] = Refused(
-                f"a restore of {self.stack.name} was interrupted, and its PostgreSQL stands still",
-                hint=f"`pgstead restore {self.file}` finishes it, or give it another goal",
+                f"a restore of {self.stack.name} was interrupted, and its PostgreSQL is"
+                " unavailable",
+                hint=f"`pgstead restore {self.file}` finishes it, or give it another target",
             )
         if self.upgrading.exists():
             found[UPGRADE] = Refused(
                 f"an upgrade of PostgreSQL in {self.stack.name} was interrupted",
-                hint=f"`pgstead upgrade {self.file}` finishes it, and `--back` takes it back",
+                hint=f"`pgstead upgrade {self.file}` finishes it, and `--back` rolls it back",
             )
         return found
 

@@ -167,7 +167,9 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
 def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
     """Whether a major upgrade is at work, and whether its way back is open."""
     if session.upgrading.exists() and not session.is_idle:
-        return ("`pgstead upgrade` is at work: queries may be slow until it has made statistics",)
+        return (
+            "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",
+        )
     if session.platform.kind == "memory" or not any(one.fallback for one in session.machines):
         return ()
     from pgstead.clusters.upgrades import fallback  # noqa: PLC0415 - only for stacks that want one

@@ -93,12 +93,12 @@ def with_a_sentinel(stack: Stack) -> str:
         )
     elif power is not None:
         silent = (
-            "On a host that does not answer, the leader's lease has to end, unless"
+            "On a host that does not answer, the leader's lease has to expire, unless"
             " platform.power.state says that the host is off."
         )
     else:
         silent = (
-            "On a host that does not answer, the leader's lease has to end, since there is no"
+            "On a host that does not answer, the leader's lease has to expire, since there is no"
             " platform.power."
         )
     return (

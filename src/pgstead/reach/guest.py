@@ -137,7 +137,7 @@ class GuestReach:
         Raises `PlatformError` if there is no such service.
         """
         if not _NAME.fullmatch(service):
-            raise PlatformError(f"{service!r} is no name of a service")
+            raise PlatformError(f"{service!r} is not a valid service name")
         begin = [] if since is None else [f"--since=@{int(since)}"]
         found, cursor = self._journal(service, f"--lines={lines}", *begin)
         if not found:

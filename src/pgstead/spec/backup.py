@@ -94,7 +94,10 @@ class S3(Model):
         "/pgstead", description="The path in the bucket below which each stack has its own."
     )
     path_style: bool = Field(
-        True, description="Whether the bucket stands in the path of each address, not in its host."
+        True,
+        description=(
+            "Whether URLs have the bucket in their path (path style) instead of their host name."
+        ),
     )
     ca_certificate: Text | None = Field(
         None,
@@ -140,7 +143,7 @@ def _private_key(key: SecretStr) -> SecretStr:
 
 def _remote_folder(value: str) -> str:
     if not re.fullmatch(r"(/(?!\.\.?(/|$))[\w.@+-]+)+/?|/", value):
-        raise ValueError("must be a whole path of letters, digits and ._@+-, e.g. /srv/backups")
+        raise ValueError("must be an absolute path of letters, digits and ._@+-, e.g. /srv/backups")
     return value
 
 
@@ -175,7 +178,7 @@ class Repository(Model):
         description="A folder that every PostgreSQL server sees under this path, such as an NFS "
         "mount, and that the user postgres may write to.",
     )
-    s3: S3 | None = Field(None, description="A bucket of S3, or of what speaks its language.")
+    s3: S3 | None = Field(None, description="An S3 or S3-compatible bucket.")
     sftp: Sftp | None = Field(
         None, description="A folder on an SFTP server; needs pgBackRest 2.48 or newer."
     )
@@ -205,10 +208,8 @@ class Backup(Model):
     keep: Annotated[Duration, AfterValidator(_days)] = Field(
         "14d", description="How far back any moment can be restored."
     )
-    full: Pause = Field("7d", description="How often everything is copied.")
-    incremental: Pause = Field(
-        "1d", description="How often what changed since the last backup is copied."
-    )
+    full: Pause = Field("7d", description="How often a full backup is taken.")
+    incremental: Pause = Field("1d", description="How often an incremental backup is taken.")
     verify: PauseOrNever = Field(
         "7d",
         description="How often the newest backup is restored beside the leader's data and checked; "
@@ -216,8 +217,11 @@ class Backup(Model):
     )
     queue: Annotated[int, Field(ge=64, le=1 << 20)] = Field(
         4096,
-        description="MiB of WAL that may wait on each server while the repository is away. Beyond "
-        "it WAL is dropped rather than the disk filled, and a full backup follows.",
+        description=(
+            "MiB of WAL that may wait on each server while the repository is unavailable. Beyond"
+            " that, WAL is dropped so that the disk does not fill. This leaves a gap in the WAL"
+            " archive, and a full backup follows."
+        ),
     )
 
     @property

@@ -99,8 +99,8 @@ class Upgrade(Model):
     fallback: PauseOrNever = Field(
         False,
         description=(
-            "How long a server of the old version follows afterwards, e.g. 1d, so that"
-            " `pgstead upgrade --back` can return to it. It sets wal_level to logical."
+            "How long a server of the old version follows afterwards, e.g. 1d, so that a"
+            " rollback (`pgstead upgrade --back`) is possible. It sets wal_level to logical."
         ),
     )
 
@@ -607,7 +607,8 @@ def _target(cluster: Cluster, settings: Settings) -> Iterator[Finding]:
     if wanted is None or needed <= wanted:
         return
     reason = (
-        f"if the leader's machine dies, these timings stop writes for up to {needed:g} s; allow"
+        f"if the leader's machine dies, these timings cause a write outage of up to {needed:g} s;"
+        " allow"
         " more, or run `pgstead sentinel`"
     )
     alone = "there is no standby that could take over"
@@ -677,7 +678,7 @@ def _rules(cluster: Cluster) -> Iterator[Finding]:
                 yield (
                     ("access", at, "from"),
                     (
-                        "holds for direct connections alone: through a load balancer, clients come"
+                        "applies only to direct connections: through a load balancer, clients come"
                         " from anywhere; see load_balancer.allow_from"
                     ),
                 )

@@ -73,8 +73,7 @@ class PowerCommands(Model):
     off: Command | None = Field(
         None,
         description=(
-            "Takes a host's power away at once, without shutting it down. `state` must say off"
-            " within 60 s."
+            "Powers a host off at once, without shutting it down. `state` must say off within 60 s."
         ),
     )
     on: Command | None = Field(
@@ -178,7 +177,7 @@ class HostsPlatform(Model):
             "Commands by which `pgstead sentinel` sees and switches the power of a host that does"
             " not answer by ssh. They run beside the sentinel, without a shell; {host} and"
             " {address} in them stand for the host's. Without them, a leader on such a host keeps"
-            " its role until its lease ends."
+            " its role until its lease expires."
         ),
     )
 

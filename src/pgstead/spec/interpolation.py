@@ -148,7 +148,7 @@ def _as_text(value: Any, found: re.Match[str], source: SourceMap, path: TreePath
     if isinstance(value, str | int | float):
         return str(value)
     what = "nothing" if value is None else "a list or a mapping"
-    raise source.error(path, f"{found[0]} is {what}, which cannot stand inside a longer text")
+    raise source.error(path, f"{found[0]} is {what}, which cannot be used inside a longer text")
 
 
 def _value(found: re.Match[str], lookup: Lookup, source: SourceMap, path: TreePath) -> Any:

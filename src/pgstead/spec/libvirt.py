@@ -169,7 +169,7 @@ class LibvirtPlatform(Model):
         description=(
             "How pgstead connects to running machines. By default machines that have only"
             " macvtap interfaces are reached through the guest agent, since their host"
-            " cannot reach them by network. With none, pgstead cannot look into a machine"
+            " cannot reach them by network. With none, pgstead cannot inspect a machine"
             " or change it after its first boot: a change of its software replaces the"
             " machine."
         ),

@@ -88,7 +88,7 @@ def _plain(value: Any, source: SourceMap, path: TreePath) -> Tree:
         return value
     if isinstance(value, Path):
         return str(value)
-    raise source.error(path, f"a {type(value).__name__} cannot stand in a stack file")
+    raise source.error(path, f"a {type(value).__name__} cannot be used in a stack file")
 
 
 def _written_fields(model: BaseModel) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def _check_characters(text: str, source: SourceMap) -> None:
     if found:
         line = text.count("\n", 0, found.start()) + 1
         code = f"U+{ord(found[0]):04X}"
-        raise SpecError(f"{source.name}:{line}: the character {code} cannot stand in YAML")
+        raise SpecError(f"{source.name}:{line}: the character {code} cannot be used in YAML")
 
 
 def _without_surrogates(text: str) -> str:

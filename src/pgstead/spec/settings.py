@@ -222,7 +222,10 @@ class StackSettings(Model):
     )
     alerts: Alerts | None = Field(
         None,
-        description="Who is told when something is wrong with the stack. Nobody without this key.",
+        description=(
+            "Where alerts are sent when something is wrong with the stack. Without this key, no"
+            " alert is sent."
+        ),
     )
     certificate_authorities: dict[
         str,

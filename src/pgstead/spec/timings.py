@@ -115,8 +115,8 @@ class Timings(Model):
         description="The set of timings to start from; timings that are given beside it win."
         " fast (the default): the fastest safe set. patroni: what Patroni, HAProxy and PostgreSQL"
         " do by default. seeds: the example of the Terraform modules. slow: for machines that"
-        " stall for seconds. A time such as 40s: the most patient set with which losing the"
-        " leader's machine stops writes for no longer.",
+        " stall for seconds. A time such as 40s: the most tolerant set whose write outage is no"
+        " longer than that when the leader's machine is lost.",
     )
     ttl: int = _timing("patroni.ttl")
     loop_wait: int = _timing("patroni.loop_wait")

@@ -132,9 +132,19 @@ def _tcp(
     """How fast the kernel notices that the other side is gone; `{}` is each one's own name."""
     idle, interval, count, user = defaults
     rows: tuple[tuple[str, Literal["s", "ms", ""], Any, str], ...] = (
-        ("keepalives_idle", "s", idle, f"Silence before the kernel asks whether {whom} is alive."),
-        ("keepalives_interval", "s", interval, f"Time between two such questions to {whom}."),
-        ("keepalives_count", "", count, f"Unanswered questions until {whom} counts as gone."),
+        (
+            "keepalives_idle",
+            "s",
+            idle,
+            f"Idle time before the kernel sends a keepalive probe to {whom}.",
+        ),
+        ("keepalives_interval", "s", interval, f"Time between two keepalive probes to {whom}."),
+        (
+            "keepalives_count",
+            "",
+            count,
+            f"Unanswered keepalive probes until {whom} counts as gone.",
+        ),
         ("user_timeout", "ms", user, f"How long data sent to {whom} may stay unacknowledged."),
     )
     limits = {"keepalives_count": (1, 127), "user_timeout": (0, 3_600_000)}
@@ -246,7 +256,7 @@ TABLE: tuple[Timing, ...] = (
         default=-1,
         limits=(-1, 3600),
         meaning=(
-            "How long before the end of the leader's lease the watchdog resets the machine; -1:"
+            "How long before the leader's lease expires the watchdog resets the machine; -1:"
             " half of ttl."
         ),
         source=WATCHDOG,
@@ -300,7 +310,7 @@ TABLE: tuple[Timing, ...] = (
         module="checks.fastinter",
         written="time",
         default="300ms",
-        meaning="The same while a member changes between up and down.",
+        meaning="Time between two checks while a member changes between up and down.",
         source=HAPROXY,
     ),
     Timing(
@@ -309,7 +319,7 @@ TABLE: tuple[Timing, ...] = (
         module="checks.downinter",
         written="time",
         default="300ms",
-        meaning="The same while a member is down: how late a new primary is seen.",
+        meaning="Time between two checks while a member is down: how late a new primary is seen.",
         source=HAPROXY,
     ),
     Timing(

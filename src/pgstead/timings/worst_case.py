@@ -20,7 +20,7 @@ HA = "Patroni, patroni/ha.py"
 ASSUMED = "assumed"
 
 LEASE_CHECK = 0.5
-"""etcd looks for leases that ran out every half second."""
+"""etcd checks for expired leases every half second."""
 
 RACE = 2.0
 """Members that do not answer are asked with a timeout of two seconds."""
@@ -97,8 +97,8 @@ def no_outage(why: str) -> Bound:
 
 def lease(patroni: Patroni) -> Iterator[Term]:
     """The leader's lease ends, which was renewed just before, and etcd deletes its key."""
-    yield Term(patroni.ttl, "the leader's lease, just renewed, runs out", PATRONI)
-    yield Term(LEASE_CHECK, "etcd looks for leases that ran out", LESSOR)
+    yield Term(patroni.ttl, "the leader's lease, just renewed, expires", PATRONI)
+    yield Term(LEASE_CHECK, "etcd checks for expired leases", LESSOR)
 
 
 def race(patroni: Patroni) -> Iterator[Term]:
@@ -119,7 +119,7 @@ def replay() -> Iterator[Term]:
 
 def demotion() -> Iterator[Term]:
     """The former leader comes back as a standby."""
-    yield Term(DEMOTED, "the former leader, who has to confirm writes, pauses", HA)
+    yield Term(DEMOTED, "the former leader, which has to confirm writes, pauses", HA)
     yield Term(PROCESS, "it starts as a standby, and streams", ASSUMED)
 
 
@@ -239,7 +239,7 @@ def _unhung(settings: Settings, over: Bound, what: str) -> Bound:
     if balancer.shutdown_sessions:
         longer = [down, *seen_up(balancer)]
     elif what == "dead" and balancer.tcp_user_timeout:
-        gone = "data that nobody acknowledges ends the session (tcp_user_timeout)"
+        gone = "unacknowledged data closes the session (tcp_user_timeout)"
         longer = [Term(balancer.tcp_user_timeout, gone, HAPROXY)]
     else:
         words = f"a session hangs on the {what} member, since sessions are not cut"
@@ -320,7 +320,9 @@ def _cut_from_standbys(settings: Settings, patroni: Patroni) -> Bound:
     if replication is None or not replication.synchronous:
         return no_outage("no standby has to confirm a write")
     if replication.strict:
-        return until("until the cut is healed: the leader keeps its lease, nobody may confirm")
+        return until(
+            "until the cut is healed: the leader keeps its lease, and no standby can confirm writes"
+        )
     return _without_confirmation(settings, patroni, replication, 0)
 
 
@@ -334,7 +336,7 @@ def _cut_from_balancer(settings: Settings, patroni: Patroni) -> Bound:
 def _etcd_member_dead(settings: Settings, patroni: Patroni) -> Bound:
     if _bears_no_loss(settings.etcd):
         return _etcd_down(settings, patroni)
-    return no_outage("the other etcd members go on")
+    return no_outage("the other etcd members keep their quorum")
 
 
 def _bears_no_loss(etcd: Etcd | None) -> bool:
@@ -367,7 +369,7 @@ def _etcd_down(settings: Settings, patroni: Patroni) -> Bound:
 
 def _without_etcd(settings: Settings, patroni: Patroni) -> Bound:
     """The leader steps down, and takes over again once etcd is back."""
-    away = Term(OUTAGE, "etcd is away", "the drill")
+    away = Term(OUTAGE, "etcd is unavailable", "the drill")
     first = election(settings.etcd) if settings.etcd else ()
     return total([away], first, _handed_over(settings, patroni))
 
@@ -385,8 +387,9 @@ def _balancer_killed(settings: Settings, patroni: Patroni) -> Bound:
 def _disk_full(settings: Settings, patroni: Patroni) -> Bound:
     del settings, patroni
     return until(
-        "until there is room again: PostgreSQL refuses writes and runs on, and the lease is"
-        " renewed; where it crashes for want of room, as postgres-killed"
+        "until there is free disk space again: PostgreSQL refuses writes and runs on, and the"
+        " lease is"
+        " renewed; where it crashes for lack of space, as postgres-killed"
     )
 
 
@@ -397,7 +400,7 @@ def _restore(settings: Settings, patroni: Patroni) -> Bound:
 
 def _clock_ahead(settings: Settings, patroni: Patroni) -> Bound:
     del settings, patroni
-    return no_outage("leases and checks go by clocks that only go forward")
+    return no_outage("leases and checks use monotonic clocks")
 
 
 def _clock_back(settings: Settings, patroni: Patroni) -> Bound:

@@ -79,7 +79,7 @@ pg_replication_slots_pg_wal_lsn_diff{slot_name="read",slot_type="logical",databa
 
 def test_slots_that_nobody_reads_are_told_of() -> None:
     (found,) = unread(PAGE, "db")
-    assert found.startswith("db: nobody reads replication slot gone, and 3 GB of WAL are kept")
+    assert found.startswith("db: replication slot gone is inactive, and 3 GB of WAL are kept")
     assert about(found) == "db slot gone"
 
 
@@ -111,7 +111,7 @@ def test_all_that_runs_out_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 200, page))
     found = running_out(cast("Any", Platform(PAGE)), machines(), "db", "shop.yaml")
     assert [about(one) for one in found] == ["etcd-1 certificate", "etcd-1 space", "db slot gone"]
-    assert found[0] == "etcd-1: its certificate ends in 9 days; `pgstead up shop.yaml` renews it"
+    assert found[0] == "etcd-1: its certificate expires in 9 days; `pgstead up shop.yaml` renews it"
     assert found[1].startswith("etcd-1: etcd uses 858 MB of 954 MB")
 
 

@@ -25,7 +25,7 @@ def test_a_command_reads_the_text_and_no_shell_does(tmp_path: Path) -> None:
     [
         ("echo no route >&2; exit 3", "the command failed with exit code 3: no route"),
         ("no-such-program", "the command failed with exit code 127: .*not found"),
-        ("sleep 60 & wait", "the command did not end within 1 s"),
+        ("sleep 60 & wait", "the command timed out after 1 s"),
     ],
 )
 def test_a_command_that_fails_or_hangs(

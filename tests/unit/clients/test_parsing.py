@@ -55,7 +55,7 @@ class TestEtcd:
     def test_health(self) -> None:
         assert Health.parse(answer({"health": "true"})).ok
         assert not Health.parse(answer({"health": "false", "reason": "RAFT NO LEADER"}, 503)).ok
-        assert "no JSON" in Health.parse(answer("not ready", 503)).reason
+        assert "not JSON" in Health.parse(answer("not ready", 503)).reason
 
     def test_prefix_end(self) -> None:
         assert etcd.prefix_end("/service/x/") == "/service/x0"

@@ -198,7 +198,7 @@ def test_wal_is_read_across_the_file_in_which_a_timeline_ended() -> None:
     assert holes([backup], [ended, follows]) == ()
     later = replace(follows, archived=(Archived(50, 80),))
     assert holes([backup], [ended, later]) == (Hole(110.0, None),)
-    with pytest.raises(Refused, match=r"nothing after .* can be restored: WAL is missing"):
+    with pytest.raises(Refused, match=r"nothing after .* can be restored: there is a gap"):
         choose([backup], [ended, later], 115.0)
     assert choose([backup], [ended, later], 105.0).backup is backup
     second = replace(backup, label="two", end=130.0, timeline=2, position=65, first=61)

@@ -278,8 +278,8 @@ def test_a_port_in_use_is_told(browser: Browser, file: Path) -> None:
     [
         (Listen("10.0.0.5"), "needs a certificate"),
         (Listen("0.0.0.0"), "needs a certificate"),
-        (Listen("here"), "no IP address"),
-        (Listen(certificate=Path("a")), "belong together"),
+        (Listen("here"), "not an IP address"),
+        (Listen(certificate=Path("a")), "must be given together"),
         (Listen(certificate=Path("a"), key=Path("b")), "cannot be used"),
     ],
     ids=lambda one: one if isinstance(one, str) else "",

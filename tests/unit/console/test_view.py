@@ -148,7 +148,7 @@ def test_a_member_that_restarts_during_a_switchover_is_no_failure() -> None:
     stopped = server("pg-2", state="stopped", healthy=False)
     status = Status("shop", "local", (MEMBERS[2], stopped), ("pg-2: stopped",))
     changing = facts(look=Look(1, NOW, status, changing=holder))
-    assert view.headline(changing).title == "`switchover` is at work"
+    assert view.headline(changing).title == "`switchover` is running"
     assert 'class="machine busy' in view.parts(changing)["picture"]
     settled = facts(look=Look(1, NOW, status), succeeded=NOW - timedelta(seconds=3))
     assert view.headline(settled).tone == "busy"
@@ -195,8 +195,8 @@ def test_drift_is_marked_in_the_picture_and_in_the_plan() -> None:
 def test_what_a_plan_costs() -> None:
     assert view.costs(drifted(), "pg-1") == ("No downtime.",)
     restart = Plan((replace(drifted("pg-1").changes[0], exclusive=True),))
-    assert "writes stop for about 2 s" in view.costs(restart, "pg-1")[0]
-    assert view.costs(restart, "pg-2") == ("Restarts pg-1, one at a time. Writes go on.",)
+    assert "a write outage of about 2 s" in view.costs(restart, "pg-1")[0]
+    assert view.costs(restart, "pg-2") == ("Restarts pg-1, one at a time. No write outage.",)
     down = Difference("running:patroni", "patroni", "stopped", "running", OnChange.RESTART)
     start = Plan((Change("machine.pg-2", Action.UPDATE, (), (down,)),))
     assert view.costs(start, "pg-1") == ("No downtime.",)

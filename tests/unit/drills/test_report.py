@@ -126,7 +126,7 @@ def judged(tried: list[Any], **others: Any) -> Verdict:
 
 def test_a_drill_without_a_round_has_a_page_too() -> None:
     _, words = page(drilled(broken_off=NotReady("the cluster fell apart")))
-    assert "Broken off: the cluster fell apart" in words
+    assert "Aborted: the cluster fell apart" in words
 
 
 def test_the_picture_shows_when_writes_stood_still() -> None:

@@ -97,7 +97,7 @@ def test_what_says_whether_a_host_is_on(host: Host, command: str, on: bool) -> N
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        ("sh -c 'exit 2'", "does not say whether host db1 is on: it said nothing"),
+        ("sh -c 'exit 2'", "does not say whether host db1 is on: no output"),
         ("echo stopping", "does not say whether host db1 is on: stopping"),
         ("sh -c 'echo on; echo off'", "does not say"),
         ("sh -c 'echo off; exit 1'", r"state failed for host db1 \(exit code 1\): off"),

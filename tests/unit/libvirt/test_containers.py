@@ -147,7 +147,7 @@ def test_an_image_is_unpacked_once_and_again_if_that_was_interrupted(tmp_path: P
 def test_what_is_no_tar_and_where_containers_cannot_be_made(tmp_path: Path) -> None:
     image = tmp_path / "image.qcow2"
     image.write_bytes(b"QFI\xfb" + bytes(2000))
-    with pytest.raises(PlatformError, match="no tar of a root file system") as caught:
+    with pytest.raises(PlatformError, match="not a tar of a root file system") as caught:
         lxc.unpack_image(host(), "default", image, "-x")
     assert "--rootfs" in (caught.value.hint or "")
     with pytest.raises(PlatformError, match="containers cannot be made on here from here"):

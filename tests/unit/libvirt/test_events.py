@@ -185,7 +185,7 @@ def test_what_is_not_there_or_cannot_be_told_is_a_platforms_error(
 
     ground = platform(world.lookupByName(DOMAIN).UUIDString())
     monkeypatch.setattr(libvirt.virDomain, "isActive", fails)
-    with pytest.raises(PlatformError, match="look at one on host"):
+    with pytest.raises(PlatformError, match="inspection of one on host"):
         ground.power("one")
-    with pytest.raises(PlatformError, match="look at one on host"):
+    with pytest.raises(PlatformError, match="inspection of one on host"):
         ground.power_off("one", "1:x")

@@ -65,7 +65,7 @@ def test_a_network_can_be_given(taken: set[tuple[str, int]]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("network", "why"), [("10.0.0.0/24", "is not within 127"), ("127.7.0.0/99", "is no network")]
+    ("network", "why"), [("10.0.0.0/24", "is not within 127"), ("127.7.0.0/99", "is not a network")]
 )
 def test_a_network_that_is_none_is_refused(
     network: str, why: str, taken: set[tuple[str, int]]

@@ -126,7 +126,7 @@ CASES = [
         "PostgresMetricsMissing",
         {up("postgres", "a"): "0x99", up("patroni", "a"): "1x99"},
         {**OF_A, "job": "postgres"},
-        "a of shop gives no metrics of PostgreSQL, its disks and backups",
+        "a of shop serves no PostgreSQL, disk or backup metrics",
     ),
     Case("PostgresDown", {of("a", "pg_up"): "0x99"}, OF_A, "PostgreSQL on a of shop does not run"),
     Case(
@@ -172,7 +172,7 @@ CASES = [
             of("a", "pg_replication_slots_active", slot_name="s"): "0x99",
         },
         {**OF_A, "slot_name": "s"},
-        "Nobody reads slot s, and a of shop keeps 2GiB of WAL for it",
+        "Replication slot s is inactive, and a of shop keeps 2GiB of WAL for it",
         at="15m",
     ),
     Case(
@@ -186,7 +186,7 @@ CASES = [
         "EtcdUnreachable",
         {of("a", "patroni_failsafe_mode_is_active"): "1x99"},
         SHOP,
-        "shop cannot reach etcd: writes go on, but no failover will happen",
+        "shop cannot reach etcd: writes continue, but no failover will happen",
     ),
     Case(
         "EtcdWithoutLeader",
@@ -230,7 +230,7 @@ CASES = [
             of("a", "pgstead_disk_size_bytes", mountpoint="/d"): "9000x999",
         },
         {**OF_A, "mountpoint": "/d"},
-        "The disk at /d of a is full within a day if it goes on like this",
+        "The disk at /d of a will be full within a day at this rate",
         at="1h",
     ),
     Case(
@@ -252,7 +252,7 @@ CASES = [
             ): "7200x99"
         },
         {**OF_A, "datname": "x", "state": "idle in transaction"},
-        "x of shop has a transaction that has done nothing for 2h 0m 0s",
+        "x of shop has a session that is idle in transaction for 2h 0m 0s",
     ),
     Case(
         "CertificateEnds",
@@ -261,7 +261,7 @@ CASES = [
             of("a", "pgstead_certificate_expiry_timestamp_seconds", file="y"): "9e9x999",
         },
         A,
-        "A certificate of a of shop ends in 2d 0h 0m 0s",
+        "A certificate of a of shop expires in 2d 0h 0m 0s",
         at="2h",
     ),
     Case(
@@ -274,7 +274,7 @@ CASES = [
         "BackupDamaged",
         checks(0, 1),
         SHOP,
-        "A backup of shop was restored to check it, and was not good",
+        "A backup of shop failed its restore test",
     ),
     Case(
         "ArchiveLate",
@@ -286,7 +286,7 @@ CASES = [
         "ArchiveHole",
         {**LEADS, of("a", "pgstead_backup_wal_dropped"): "1x999"},
         SHOP,
-        "WAL of shop was dropped to spare the disk: some moments cannot be restored",
+        "WAL of shop was dropped to keep the disk from filling: there is a gap in the WAL archive",
         at="1h",
     ),
 ]

@@ -109,4 +109,4 @@ def test_nothing_ends_the_loop(
         alerting.watch(lambda: view, teller)
     said = capsys.readouterr().err
     assert "ValueError: a defect" in said
-    assert "could not look at the stack: no answer" in said
+    assert "could not check the stack: no answer" in said

@@ -144,7 +144,7 @@ def test_a_followed_machine_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_wrong_pattern_is_named() -> None:
-    with pytest.raises(SpecError, match=r"'\(' is no regular expression: missing \)"):
+    with pytest.raises(SpecError, match=r"'\(' is not a regular expression: missing \)"):
         searched("(")
 
 

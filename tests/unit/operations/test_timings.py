@@ -103,9 +103,9 @@ def test_the_command_prints_tables_and_one_json_document(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("power", "words"),
     [
-        ("", "the leader's lease has to end, since there is no platform.power."),
-        ("power: {state: s}", "has to end, unless platform.power.state says"),
-        ("power: {state: s, off: o, may_stop_everything: false}", "has to end, unless"),
+        ("", "the leader's lease has to expire, since there is no platform.power."),
+        ("power: {state: s}", "has to expire, unless platform.power.state says"),
+        ("power: {state: s, off: o, may_stop_everything: false}", "has to expire, unless"),
         ("power: {state: s, off: o, may_stop_everything: true}", "is switched off by"),
     ],
 )

@@ -179,7 +179,7 @@ def test_what_is_no_name_of_a_service_is_refused(name: str) -> None:
     if name == "--all":
         # It stands behind --unit= and is no option; there is just no such service.
         shell.answers["systemctl"] = [Finished(1, "", ""), Finished(0, "", "")]
-    with pytest.raises(PlatformError, match=r"no name of a service|has no service"):
+    with pytest.raises(PlatformError, match=r"not a valid service name|has no service"):
         list(GuestReach(shell).logs(name))
 
 

@@ -70,8 +70,8 @@ def test_host_keys_are_taken_from_a_scan_or_from_their_files() -> None:
         ("host_keys", "@revoked host ssh-rsa AAAAB3", "ssh-keyscan"),
         ("private_key", "keys/backup", "the private key itself"),
         ("private_key", "-----BEGIN ENCRYPTED PRIVATE KEY-----", "no passphrase"),
-        ("path", "backups", "a whole path"),
-        ("path", "/srv/../backups", "a whole path"),
+        ("path", "backups", "an absolute path"),
+        ("path", "/srv/../backups", "an absolute path"),
     ],
 )
 def test_an_sftp_server_that_cannot_work_is_refused(key: str, value: str, words: str) -> None:

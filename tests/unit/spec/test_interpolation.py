@@ -114,8 +114,8 @@ def test_a_file_that_is_too_large_is_refused(tmp_path: Path) -> None:
         ("${nonsense}", "${nonsense} is not a reference"),
         ("${modules.x}", "is not a reference"),
         ("${modules.x.ip", "no closing brace"),
-        ("a ${modules.x.list}", "a list or a mapping, which cannot stand inside"),
-        ("a ${modules.x.none}", "is nothing, which cannot stand inside"),
+        ("a ${modules.x.list}", "a list or a mapping, which cannot be used inside"),
+        ("a ${modules.x.none}", "is nothing, which cannot be used inside"),
     ],
 )
 def test_a_wrong_reference_is_refused(text: str, words: str) -> None:

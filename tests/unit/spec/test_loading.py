@@ -243,7 +243,7 @@ def test_a_program_can_build_a_stack() -> None:
     assert made.platform.folder == Path("/machines")
     assert made.passwords["superuser"].value == SecretStr("hunter2")
     assert len([key for key in made.modules if key.startswith("postgres")]) == 5
-    with pytest.raises(SpecError, match="<program>:1: name: a object cannot stand"):
+    with pytest.raises(SpecError, match="<program>:1: name: a object cannot be used"):
         from_tree({"name": object()}, folder=Path("/stacks"))
     with pytest.raises(SpecError, match="every key must be text"):
         from_tree({"modules": {1: {}}}, folder=Path("/stacks"))

@@ -81,7 +81,7 @@ def test_blanks_between_values_are_blanks(clean: str, saved: str, tmp_path: Path
         (("\ufeff" + CLEAN).encode("utf-16-le")[:-1], ":15: the file is not UTF-16 text, as which"),
         (CLEAN.replace("  postgres", "\tpostgres").encode(), ":11:1: .* a tab indents this line"),
         (b"```yaml\n" + CLEAN.encode(), ":1:1: .* no value begins with '`'"),
-        (CLEAN.replace("shop", "sh\0op").encode(), ":2: the character U[+]0000 cannot stand"),
+        (CLEAN.replace("shop", "sh\0op").encode(), ":2: the character U[+]0000 cannot be used"),
     ],
 )
 def test_what_cannot_be_read_is_told_with_its_line(

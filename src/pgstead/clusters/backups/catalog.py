@@ -182,7 +182,7 @@ def _look(
         answers = together(ask, {one: one for one in others}).values()
         found = next(filter(None, answers), None)
     if found is None:
-        raise NotReady(f"the backups of {target.name} cannot be seen: {'; '.join(said)}")
+        raise NotReady(f"the backups of {target.name} cannot be listed: {'; '.join(said)}")
     return found
 
 
@@ -216,7 +216,7 @@ def _in_words(found: Backups) -> str:
     since = window(found.taken, found.holes)
     tried = found.verified
     if tried is None or not tried.ok:
-        return f"{since}; unproved, since none was restored to try it"
+        return f"{since}; not verified, since none was restored as a test"
     return f"{since}; one was restored and checked on {shown(tried.at)}"
 
 
@@ -236,13 +236,19 @@ def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
             ),
         )
     if found.hole:
-        yield "hole", "WAL was dropped to spare the disk: a full backup is due"
+        yield (
+            "hole",
+            (
+                "WAL was dropped to keep the disk from filling, which left a gap in the WAL"
+                " archive: a full backup is due"
+            ),
+        )
     elif found.holes and found.holes[-1].end is None:
         yield (
             "hole",
             (
-                f"nothing {in_words(found.holes[-1])} can be restored, since WAL is missing in the"
-                " archive: a full backup is due"
+                f"nothing {in_words(found.holes[-1])} can be restored, since there is a gap in"
+                " the WAL archive: a full backup is due"
             ),
         )
     if found.verified and not found.verified.ok:

@@ -105,7 +105,7 @@ def look(session: StackView, cluster: EtcdCluster) -> Snapshots:
         else:
             failures += [(float(at), _reason(words))] if at else []
     if taken is None:
-        raise NotReady(f"the snapshots of {cluster.name} cannot be seen: {'; '.join(said)}")
+        raise NotReady(f"the snapshots of {cluster.name} cannot be listed: {'; '.join(said)}")
     # A member that led once may have failed before another one succeeded.
     since, failed = max(failures, default=(0.0, ""))
     return Snapshots(cluster.name, taken, failed if not taken or since > taken[-1].end else "")

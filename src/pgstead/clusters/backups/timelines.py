@@ -115,7 +115,7 @@ def choose(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], moment: 
     for hole in holes(taken, known):
         if hole.begin <= moment < (hole.end or inf):
             raise Refused(
-                f"nothing {in_words(hole)} can be restored: WAL is missing in the archive",
+                f"nothing {in_words(hole)} can be restored: there is a gap in the WAL archive",
                 hint=WHAT_CAN,
             )
     best = max(usable, key=lambda one: one.end)

@@ -108,7 +108,7 @@ def notes(
         if slot.name not in declared and not slot.active:
             yield (
                 f"keeps WAL for replication slot {slot.name} of database {slot.database}, which"
-                f" nobody reads now; if its subscriber is gone, {how_to_drop(slot.name)}"
+                f" is inactive; if its subscriber is gone, {how_to_drop(slot.name)}"
             )
 
 

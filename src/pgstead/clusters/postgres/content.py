@@ -163,7 +163,7 @@ def _rights_seen(server: PostgresClient, role: Role, there: RoleSeen) -> str:
     if lacking or there.bounds:
         return ", ".join(filter(None, [_rights(there) or NONE, there.bounds]))
     if _rewinds(role) and not server.may(role.name, HOME, REWIND_FUNCTIONS):
-        return "not all that pg_rewind takes"
+        return "not all that pg_rewind needs"
     return _rights(role)
 
 

@@ -99,7 +99,7 @@ def unread(machine: str, server: PostgresClient) -> Iterator[str]:
         if not slot.active and slot.retained >= UNREAD:
             how = "" if slot.name.startswith(OWN_SLOTS) else f" ({slots.how_to_drop(slot.name)})"
             yield (
-                f"nobody reads replication slot {slot.name}, and {machine} keeps"
+                f"replication slot {slot.name} is inactive, and {machine} keeps"
                 f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
                 f" drop it{how}"
             )

@@ -53,13 +53,15 @@ class Following:
         return not (self.ended or self.blocked)
 
     def __str__(self) -> str:
-        title = f"the way back to PostgreSQL {self.way.old}"
+        title = f"rollback to PostgreSQL {self.way.old}"
         if self.ended:
-            return f"{title} has ended: {self.ended}; `pgstead upgrade --finish` cleans up"
+            return (
+                f"{title} is no longer possible: {self.ended}; `pgstead upgrade --finish` cleans up"
+            )
         if self.blocked:
-            return f"{title} cannot be taken now: {self.blocked}"
+            return f"{title} is not possible now: {self.blocked}"
         return (
-            f"{title} is open until {shown(self.way.until)}: it follows on {self.way.follower},"
+            f"{title} is possible until {shown(self.way.until)}: it follows on {self.way.follower},"
             f" {in_words(self.behind)} behind"
         )
 

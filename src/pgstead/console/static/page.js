@@ -78,7 +78,7 @@ async function lost() {
   try {
     const answer = await fetch("events?once", { cache: "no-store" });
     if (answer.status === 403)
-      return say("lost", "This console has ended: open the address that the new one has printed");
+      return say("lost", "This console has stopped: open the address that the new one has printed");
   } catch {
     // still away
   }
@@ -116,7 +116,7 @@ async function start(button) {
       ask("log");
     } else answer.textContent = said.error;
   } catch {
-    answer.textContent = "The console does not answer. Look at the cluster before you try again.";
+    answer.textContent = "The console does not answer. Check the cluster before you try again.";
   }
   button.disabled = false;
 }

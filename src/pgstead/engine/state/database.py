@@ -225,7 +225,7 @@ _KNOWN = (
     (
         "database is locked",
         "another process is writing to the state {where}",
-        "wait until it has ended, then run the same command again",
+        "wait until it has finished, then run the same command again",
     ),
     (
         "to terminate",

@@ -171,11 +171,11 @@ def _refusal(stack: str, holder: Holder | None) -> StateError:
     if holder is None:
         return StateError(
             f"another command is changing the stack {stack!r}",
-            hint="wait until it has ended, then run the same command again",
+            hint="wait until it has finished, then run the same command again",
         )
     return StateError(
         f"another command is changing the stack {stack!r}: {holder}",
-        hint="wait until it has ended; if it hangs, end that process, which frees the lock",
+        hint="wait until it has finished; if it hangs, end that process, which frees the lock",
     )
 
 

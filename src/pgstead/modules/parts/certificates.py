@@ -30,7 +30,8 @@ class SigningAuthority(Model):
     key_algorithm: str = Field(
         default="",
         description=(
-            "Kind of the key, e.g. RSA or ECDSA; it has no effect, since the key itself tells."
+            "Kind of the key, e.g. RSA or ECDSA; it has no effect, since the kind is read from"
+            " the key."
         ),
     )
     certificate: str = Field(description="Certificate of the authority, in PEM.")

@@ -115,8 +115,8 @@ def _refusal(made: str, asked: str, *, can_be_upgraded: bool) -> tuple[str, ...]
     reason = f"PostgreSQL {asked} cannot open its data, which PostgreSQL {made} made"
     if can_be_upgraded:
         return reason, (
-            f"`pgstead upgrade` upgrades it, and `pgstead upgrade --check` tells first what that"
-            f" takes; or go back to version {made}"
+            "`pgstead upgrade` upgrades it, and `pgstead upgrade --check` shows first what that"
+            f" needs; or go back to version {made}"
         )
     return reason, (
         f"go back to version {made}; to change to {asked}, dump the databases (pg_dumpall)"

@@ -105,7 +105,7 @@ def restore(
         planned = _unfinished(session)
         if planned is None:
             if wanted is None:
-                raise SpecError("say what to go back to", hint="--to TIME or --latest")
+                raise SpecError("a restore target is required", hint="--to TIME or --latest")
             planned = _plan(session, wanted)
             if not accept(planned):
                 return None
@@ -117,7 +117,7 @@ def restore(
             _steps(session, cluster, planned),
             say=say,
             message=f"interrupted: etcd cluster {cluster.name} is not restored yet",
-            hint=f"`pgstead etcd restore {file}` goes on from here",
+            hint=f"`pgstead etcd restore {file}` continues from here",
             tell=tell,
         )
         await_serving(session, tuple(cluster.members))
@@ -147,7 +147,7 @@ def _write(session: Session, planned: Restoring) -> None:
 def _plan(session: Session, wanted: Wanted) -> Restoring:
     """Which snapshot. Raises `SpecError` and `Refused`; changes nothing."""
     if wanted.moment is not None and wanted.moment > time.time():
-        raise SpecError(f"{shown(wanted.moment)} is yet to come")
+        raise SpecError(f"{shown(wanted.moment)} is in the future")
     cluster = _cluster(session, wanted.target)
     _must_not_serve_patroni(session, cluster)
     chosen = _choose(look(session, cluster).taken, wanted.moment, cluster.name)
@@ -187,8 +187,8 @@ def _cluster(session: Session, name: str | None) -> EtcdCluster:
 def _of_patroni(cluster: str, scope: str) -> Refused:
     return Refused(
         f"etcd cluster {cluster} is not restored: Patroni cluster {scope} uses it, and an old"
-        " snapshot would name a leader of former times",
-        hint=f"if etcd's data is lost, `pgstead up --recreate etcd.{cluster}` makes it anew",
+        " snapshot would name a former leader",
+        hint=f"if etcd's data is lost, `pgstead up --recreate etcd.{cluster}` recreates it",
     )
 
 

@@ -141,7 +141,7 @@ def restore(
         if planned is None or (wanted is not None and not planned.recovered):
             if wanted is None:
                 raise SpecError(
-                    "say what to go back to", hint="--to TIME, --to-point NAME or --latest"
+                    "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
                 )
             planned = make_plan(session, wanted, planned)
             if not accept(planned):
@@ -166,7 +166,7 @@ def carry_out(
         _steps(session, target, planned),
         say=say,
         message=f"interrupted: {target.name} is not restored yet, and does not serve",
-        hint=f"`pgstead restore {session.file}` goes on from here",
+        hint=f"`pgstead restore {session.file}` continues from here",
         tell=tell,
     )
     kept = f"{planned.machine}: {_kept(session, planned)}" if planned.keep else None
@@ -193,7 +193,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     now = time.time()
     target = only_target(session, wanted.target or (before.target if before else None))
     if wanted.moment is not None and wanted.moment > now:
-        raise SpecError(f"{shown(wanted.moment)} is yet to come")
+        raise SpecError(f"{shown(wanted.moment)} is in the future")
     machine = before.machine if before else source(target)
     taken = parse_backups(call(session, machine, "info"))
     if not taken:
@@ -249,7 +249,7 @@ def _check_room(session: Session, machine: str) -> None:
     try:
         call(session, machine, "room")
     except NotReady as error:
-        hint = "make room, or give --overwrite: the data that is there goes then"
+        hint = "free disk space, or give --overwrite, which deletes the current data"
         raise Refused(error.message, hint=hint) from None
 
 
@@ -282,7 +282,7 @@ def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[St
     yield Step(f"start {first}", partial(lead, session, target, first))
     if others:
         yield Step("have the others follow", partial(follow, session, target, others))
-    yield Step("wait until all is whole", partial(await_serving, session, target.machines))
+    yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
     yield Step("set roles as the stack file says", partial(_set_roles, session, target))
     yield Step("note that it is done", partial(session.restoring.unlink, missing_ok=True))
 
@@ -498,7 +498,7 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
         if not keep:
             raise NotReady(
                 f"{self.target.name} was not restored, and does not serve: {error.message}",
-                hint="`pgstead restore --latest` goes back to the end of all",
+                hint="`pgstead restore --latest` restores to the end of the WAL archive",
             ) from error
         call(self.session, first, "back", f"{KEPT}{keep}")
         others = [one for one in self.target.machines if one != first]
@@ -519,7 +519,7 @@ def _forget(session: Session, target: Servers, planned: Restoring) -> None:
     client = etcd_of(session, scope)
     if client is None:
         raise PgsteadError(
-            f"{target.name} keeps who leads in an etcd that is not the stack's",
+            f"{target.name} keeps its leader key in an etcd that is not the stack's",
             hint=f"delete {', '.join(FORGOTTEN)} there, and run `pgstead restore` again",
         )
     forget(client, scope.prefix)

@@ -65,7 +65,7 @@ def backup(
         file,
         name,
         partial(_taken, full=full, say=say),
-        message="interrupted: a backup that has begun goes on",
+        message="interrupted: a backup that has begun continues",
         hint=f"`pgstead backups {file}` shows it once it is done",
         tell=tell,
         some=everything,
@@ -131,7 +131,7 @@ def verify(
         name,
         partial(_tried, say=say),
         message="interrupted: a copy that is being checked is removed once that is done",
-        hint=f"`pgstead backups {file}` shows how it ended",
+        hint=f"`pgstead backups {file}` shows the result",
         tell=tell,
         some=targets,
     )

@@ -73,7 +73,7 @@ def back(
         work, seen = _found(session, say)
         if seen.ended:
             raise Refused(str(seen), hint="nothing was stopped; pg_dump can carry the data back")
-        work.find_leader("go back")
+        work.find_leader("be rolled back")
         if not accept(work.target.name, work.await_following()):
             return None
         work.send()
@@ -89,7 +89,10 @@ def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgrade
         work.find_leader("finish its upgrade")
         if not accept(work.target.name, seen):
             return None
-        message, hint = "interrupted: the way back is not removed yet", "run the command again"
+        message, hint = (
+            "interrupted: the old version, kept for a rollback, is not removed yet",
+            "run the command again",
+        )
         steps = work.finishing()
         run_steps(
             session,
@@ -140,7 +143,7 @@ class _Return(Upgrade):
                 self._steps(),
                 say=self.say,
                 message=f"interrupted: {name} is not back at PostgreSQL {note.old} yet",
-                hint=f"{again} goes on from here",
+                hint=f"{again} continues from here",
                 tell=tell,
                 summary=f"PostgreSQL {note.new} back to {note.old}",
             )
@@ -150,9 +153,9 @@ class _Return(Upgrade):
             self.serve_again()
             kind = Interrupted if isinstance(error, Interrupted) else NotReady
             raise kind(
-                f"{name} did not go back, and serves with PostgreSQL {note.new} as before:"
+                f"{name} was not rolled back, and serves with PostgreSQL {note.new} as before:"
                 f" {error.message}",
-                hint=f"`pgstead status` tells whether the way back is open; {again} tries again",
+                hint=f"`pgstead status` shows whether a rollback is possible; {again} tries again",
             ) from error
         self._done()
         if has_backups(self.session.machine(self.way.follower)):
@@ -179,7 +182,7 @@ class _Return(Upgrade):
             yield Step("wait until it takes writes", self._serve)
         yield Step("have the others copy the data", partial(follow, session, self.target, others))
         yield Step("wait until all are healthy", partial(await_serving, session, self.everyone))
-        yield Step("look for what did not follow", self._name_outdated)
+        yield Step("check what was not replicated", self._name_outdated)
         yield Step("remove what only the upgrade needed", self.clean)
 
     def await_following(self) -> Following:
@@ -195,7 +198,7 @@ class _Return(Upgrade):
         names = (self.scope.members[one].name for one in (self.note.leader, self.way.source))
         patroni_steps.switch_over(self.scope, *names)
         await_serving(self.session, self.everyone)
-        self.find_leader("go back")
+        self.find_leader("be rolled back")
         if self.note.leader != self.way.source:
             raise NotReady(f"{self.way.source} did not take over")
         self.await_following()
@@ -214,7 +217,7 @@ class _Return(Upgrade):
             if machine == source:
                 self.sequences = json.dumps(self._call(source, "prove", **applied))
 
-        with waiting_for(f"{source} to tell whether anything is missing", STOP_SECONDS):
+        with waiting_for(f"{source} to report whether anything is missing", STOP_SECONDS):
             together(stop, {one: one for one in self.everyone})
 
     def _stop_member(self, machine: str) -> None:

@@ -168,7 +168,7 @@ def upgrade(
         if left := unfinished(session):
             if left.returning:
                 raise Refused(
-                    f"the return to PostgreSQL {left.old} was interrupted",
+                    f"the rollback to PostgreSQL {left.old} was interrupted",
                     hint=f"`pgstead upgrade {file} --back` finishes it",
                 )
             work = Upgrade(session, left, say)
@@ -186,7 +186,7 @@ def upgrade(
                 raise Refused(
                     f"{checked.name} cannot be upgraded to PostgreSQL {checked.new}:\n  "
                     + "\n  ".join(checked.problems),
-                    hint="nothing was stopped; `pgstead upgrade --check` looks again",
+                    hint="nothing was stopped; `pgstead upgrade --check` repeats the checks",
                 )
             if not accept(checked):
                 work.clean()
@@ -310,12 +310,12 @@ class Upgrade:
         note, leader = self.note, self.session.machine(self.note.leader)
         if not leader.fallback:
             asked = "; see `upgrade.fallback`" if note.standbys else ""
-            return [], [f"there is no way back once the new version has taken writes{asked}"]
+            return [], [f"no rollback is possible once the new version has taken writes{asked}"]
         if not slots.possible(self.scope.first.settings):
             return ["needs wal_level: logical"], []
         least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
         if len(self.everyone) < least:
-            return [f"needs {least} members, since one of them has to copy the data anew"], []
+            return [f"needs {least} members, since one of them has to copy the data again"], []
         way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
         self.note = replace(note, way=way)
         found, room = self._call(way.source, "survey"), self._call(way.follower, "room")
@@ -332,9 +332,12 @@ class Upgrade:
             words = "tables with generated columns or types such as json need a primary key"
             problems.append(f"{words} ({_some(found['hopeless'])})")
         if found["keyless"]:
-            notes.append(f"it follows slowly in tables without a key ({_some(found['keyless'])})")
+            notes.append(
+                "replication to it is slow for tables without a primary key"
+                f" ({_some(found['keyless'])})"
+            )
         if found["apart"]:
-            words = "it does not follow unlogged tables and materialized views"
+            words = "unlogged tables and materialized views are not replicated to it"
             notes.append(f"{words} ({_some(found['apart'])})")
         return problems, notes
 
@@ -348,12 +351,12 @@ class Upgrade:
         leader = scope.machine_of(view.leader.name) if view and view.leader else None
         if trouble or leader is None:
             raise Refused(
-                f"{scope.name} cannot {purpose} now: {trouble or 'nobody leads'}",
-                hint="an upgrade takes all members: see `pgstead status`",
+                f"{scope.name} cannot {purpose} now: {trouble or 'there is no leader'}",
+                hint="an upgrade needs all members: see `pgstead status`",
             )
         if etcd_of(self.session, scope) is None:
             raise Refused(
-                f"{scope.name} keeps who leads in an etcd that is not the stack's",
+                f"{scope.name} keeps its leader key in an etcd that is not the stack's",
                 hint="dump the databases (pg_dumpall) and restore them into a new cluster",
             )
         standbys = tuple(one for one in scope.members if one != leader)
@@ -364,7 +367,7 @@ class Upgrade:
             names = _some(found["subscriptions"])
             yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
-            yield f"open transactions are ended; the oldest has run for {found['longest']:.0f} s"
+            yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
 
     def _built(self, major: str) -> dict[str, Resource]:
         """The machines as they are with that version."""
@@ -484,7 +487,7 @@ class Upgrade:
                 self._steps(),
                 say=self.say,
                 message=message,
-                hint=f"`pgstead upgrade {session.file}` goes on from here",
+                hint=f"`pgstead upgrade {session.file}` continues from here",
                 tell=tell,
                 summary=f"PostgreSQL {note.old} to {note.new}",
             )
@@ -499,7 +502,7 @@ class Upgrade:
             raise kind(
                 f"{self.target.name} was not upgraded, and serves with PostgreSQL {note.old} as"
                 f" before: {error.message}",
-                hint="`pgstead upgrade --check` tells whether it would work now",
+                hint="`pgstead upgrade --check` shows whether it would work now",
             ) from error
         seen = self._following() if note.way else None
         return Upgraded(self.target.name, note.old, note.new, self.seconds, str(seen or ""))
@@ -624,7 +627,9 @@ class Upgrade:
         self.packed = self._fetch(made["packed"])
         self.behind = frozenset(one for one in note.standbys if answers[one] != self.position)
         if note.way and note.way.follower in self.behind:
-            raise NotReady(f"{note.way.follower} lacks the last writes, and cannot be the way back")
+            raise NotReady(
+                f"{note.way.follower} lacks the last writes, and cannot be used for a rollback"
+            )
         self.session.materials.remember(materials_key(note.owner), note.new)
         self.session.materials.save()
         until = time.time() + self.session.machine(note.leader).fallback

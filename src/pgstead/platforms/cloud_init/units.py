@@ -61,5 +61,5 @@ def _assignment(key: str, value: str) -> str:
 def _signal(name: str) -> str:
     short = name.removeprefix("SIG")
     if short not in _SIGNALS:
-        raise ValueError(f"{name!r} is no signal that a service takes")
+        raise ValueError(f"{name!r} is not a signal that a service accepts")
     return f"SIG{short}"

@@ -176,12 +176,12 @@ def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
     if find("apt-get") is None:
         raise MissingSoftware(
             "this computer has no apt-get, which downloads the hosts' packages",
-            hint="run pgstead on Debian or Ubuntu, or use platform.packages: install",
+            hint="run pgstead on Debian (or Ubuntu, not tested), or use platform.packages: install",
         )
     done = way.run(agent.command("packages/export-apt.sh"), timeout=ASK_SECONDS)
     lines = done.stdout.splitlines()
     if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what `_TELL` prints
-        raise PlatformError(f"host {host} does not tell its packages: {done.stderr.strip()}")
+        raise PlatformError(f"host {host} cannot list its packages: {done.stderr.strip()}")
     architecture, python, told = lines
     cache = cache_folder() / "packages" / architecture
     cache.mkdir(parents=True, exist_ok=True)

@@ -272,7 +272,7 @@ def _last_word(line: str) -> str:
 
 
 def _short(said: str) -> str:
-    return " ".join(tail(said, 3).split())[:SHOWN] or "it said nothing"
+    return " ".join(tail(said, 3).split())[:SHOWN] or "no output"
 
 
 def _late(key: str, host: str, seconds: int) -> PlatformError:

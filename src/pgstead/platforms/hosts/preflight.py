@@ -162,7 +162,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         }
         done = way.run(agent.command("hosts/check_ports.py", json.dumps(asked)), timeout=SECONDS)
         if done.code != 0:
-            raise PlatformError(f"host {host} cannot be looked at: {done.stderr.strip()}")
+            raise PlatformError(f"host {host} cannot be checked: {done.stderr.strip()}")
         told = json.loads(done.stdout)
         listeners = {int(port): str(who) for port, who in told["listeners"].items()}
         return HostReport((), listeners, told["unreachable"], has_address=told["has_address"])

@@ -117,7 +117,7 @@ def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
 
 _FATES = {
     Data.KEEP: "; its data stays there",
-    Data.ASIDE: "; its data is put aside",
+    Data.ASIDE: "; its data is moved and kept",
     Data.DELETE: ", with its data",
 }
 

@@ -200,7 +200,7 @@ class LibvirtPlatform:
         """Whether the domain runs, and which boot it is."""
         place = self._record(machine).place
         host, domain = self.deployment.host(place), self.deployment.domain(place)
-        with explained(f"look at {machine}", host.name):
+        with explained(f"inspection of {machine}", host.name):
             if not domains.is_on(domain):
                 return Power(on=False)
             return Power(on=True, boot=domains.boot(domain))
@@ -222,7 +222,7 @@ class LibvirtPlatform:
         """Force the domain off. Raises `Refused` if it has been restarted since that boot."""
         place = self._record(machine).place
         host, domain = self.deployment.host(place), self.deployment.domain(place)
-        with explained(f"look at {machine}", host.name):
+        with explained(f"inspection of {machine}", host.name):
             if not domains.is_on(domain):
                 return
             if domains.boot(domain) != boot:
@@ -258,7 +258,7 @@ class DomainSuspender:
         """Suspend the domain. Raises `Refused` if it is off, or was restarted since that boot."""
         place = self.place(machine)
         host, domain = self.deployment.host(place), self.deployment.domain(place)
-        with explained(f"look at {machine}", host.name):
+        with explained(f"inspection of {machine}", host.name):
             if not domains.is_on(domain):
                 raise Refused(f"{machine} is off and cannot be frozen")
             if domains.boot(domain) != boot:

@@ -92,15 +92,14 @@ class RunningDomain(RunningMachine):
                 f"{error.message}\nits console's last lines:\n{console.tail()}",
                 hint=_NO_CLOUD_INIT
                 if console.says("login:") and not console.says("cloud-init")
-                else "run the command again to go on waiting, or raise"
-                " platform.cloud_init_deadline",
+                else "run the command again to keep waiting, or raise platform.cloud_init_deadline",
             ) from None
 
     def _check_runs(self, console: Console) -> None:
         with explained(f"state of {self.name}", self.host.name):
             if not self.domain.isActive():
                 raise PlatformError(
-                    f"{self.name} ended during its first boot\n{console.tail()}",
+                    f"{self.name} stopped during its first boot\n{console.tail()}",
                     hint=f"see /var/log/libvirt/{self.host.driver}/{self.domain.name()}.log on"
                     " the host",
                 )
@@ -122,7 +121,7 @@ class RunningDomain(RunningMachine):
         listed = "\n".join(f"  {line}" for line in lines)
         return PlatformError(
             f"the first boot of {self.name} failed: {words}\n{listed}",
-            hint="in the machine, /var/log/cloud-init-output.log tells more; remove the machine"
+            hint="in the machine, /var/log/cloud-init-output.log has details; remove the machine"
             " (`virsh destroy` and `virsh undefine`) and run the command again to start over",
         )
 

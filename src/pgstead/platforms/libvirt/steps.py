@@ -432,7 +432,7 @@ def _fate(deployment: Deployment, place: Mapping[str, Any], data: Data) -> str:
     if where is None or data is Data.DELETE:
         return ""
     stays = f"; its data stays in {'/'.join(where)}"
-    return f"{stays}, put aside" if data is Data.ASIDE else stays
+    return f"{stays}, and is not used again" if data is Data.ASIDE else stays
 
 
 def _let_go(deployment: Deployment, place: Mapping[str, Any], domain: Any) -> None:

@@ -102,7 +102,7 @@ def _checked(network: str) -> IPv4Network:
     try:
         found = IPv4Network(network)
     except ValueError as error:
-        raise PlatformError(f"platform.network {network!r} is no network: {error}") from None
+        raise PlatformError(f"platform.network {network!r} is not a network: {error}") from None
     if not found.subnet_of(LOOPBACK):
         raise PlatformError(
             f"platform.network {network} is not within 127.0.0.0/8",

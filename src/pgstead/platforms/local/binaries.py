@@ -117,7 +117,7 @@ class Binaries:
     def folder(self, software: str, major: str | None = None) -> Path:
         """The folder of a software's programs. Raises `MissingSoftware`."""
         if software not in SOFTWARE:
-            raise MissingSoftware(f"{software!r} is no software that pgstead knows")
+            raise MissingSoftware(f"{software!r} is not software that pgstead knows")
         return self.require(software, major if software == "postgresql" else None).path.parent
 
     def lacks_extension(self, name: str, major: str | None) -> bool:

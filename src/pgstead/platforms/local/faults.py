@@ -122,7 +122,7 @@ class Cutting:
     @cached_property
     def _reason(self) -> str | None:
         if os.geteuid() != 0:
-            return "on the local platform only root may have the kernel lose packets"
+            return "on the local platform only root may have the kernel drop packets"
         if self._nft is None:
             return "nft is not installed (the package nftables)"
         if self._groups is None or not writable(self._groups.root):
@@ -135,7 +135,7 @@ class Cutting:
             groups.make(_TRIED.machine)
             self._tell("--check", "-f", "-", rules=rules(self.table, _TRIED, groups, [], []))
         except PgsteadError as error:
-            return f"the kernel cannot lose packets by control group: {error.message}"
+            return f"the kernel cannot drop packets by control group: {error.message}"
         finally:
             groups.dissolve(lambda: None)
         return None

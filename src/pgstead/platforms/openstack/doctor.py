@@ -105,5 +105,5 @@ def _quotas(cloud: Cloud) -> Iterator[Finding]:
         f"{left} more of {most}",
         hint=None
         if left >= SERVERS
-        else f"a whole cluster takes {SERVERS}: ask the cloud's operators for a higher quota",
+        else f"a complete cluster needs {SERVERS}: ask the cloud's operators for a higher quota",
     )

@@ -29,7 +29,7 @@ NO_HOST = (
 )
 ADDRESS = (
     "give the machine another `ip`, or platform.addresses a range that nobody else takes"
-    " addresses from; a stack that serves nobody yet can be destroyed and made again"
+    " addresses from; a stack that is not in use yet can be destroyed and recreated"
 )
 ZONE = (
     "see `openstack availability zone list`; volumes may have zones of their own:"

@@ -267,7 +267,7 @@ def _wait_acted(deployment: Deployment, server: Server, before: str, after: str)
         if now.status == before and not now.task:
             raise PlatformError(
                 f"the server {server.name} is still {before}, not {after}",
-                hint="`openstack server event list` tells why the cloud gave up; try again",
+                hint="`openstack server event list` shows why the cloud gave up; try again",
             )
         return now.status == after and not now.task
 

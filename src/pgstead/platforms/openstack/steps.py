@@ -243,7 +243,7 @@ class SettingUp:
         if errors:
             raise PlatformError(
                 f"the first boot of {guest.name} failed: {'; '.join(errors)}",
-                hint="in the machine, /var/log/cloud-init-output.log tells more",
+                hint="in the machine, /var/log/cloud-init-output.log has details",
             )
         return errors is not None
 
@@ -464,7 +464,7 @@ def _fate(deployment: Deployment, name: str, data: Data) -> str:
     if found is None:
         return ""
     stays = f"; its data stays in {found.name}"
-    return f"{stays}, put aside" if data is Data.ASIDE else stays
+    return f"{stays}, and is not used again" if data is Data.ASIDE else stays
 
 
 def _let_go(deployment: Deployment, recorded: Recorded) -> None:

@@ -71,7 +71,7 @@ def _problem(name: str, value: Spelling, major: int, *, patroni: bool) -> str | 
     if parameter is None:
         return UNKNOWN + _instead(name, major)
     if parameter.context == "internal":
-        return "cannot be set: the server tells it"
+        return "cannot be set: it is read-only"
     least = PATRONIS_LEAST.get(name.lower()) if patroni else None
     wrong = _value(parameter, value, patroni=patroni)
     if wrong or least is None:

@@ -174,7 +174,7 @@ def unpack_image(host: Host, pool: str, file: Path, suffix: str) -> Volume:
     """
     if not _is_tar(file):
         raise PlatformError(
-            f"{file} is no tar of a root file system, which containers are made from",
+            f"{file} is not a tar of a root file system, which containers are made from",
             hint="`pgstead image build --rootfs FILE` writes one",
         )
     made = make_folder(host, pool, volumes.image_name(file, suffix))
