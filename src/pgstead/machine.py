@@ -1,4 +1,4 @@
-"""What a machine is, independent of any platform: the narrow waist between two layers.
+"""The description of a machine, independent of any platform: the interface between two layers.
 
 Modules make machines; platforms turn them into processes or virtual machines. Neither knows the
 other.

@@ -1,4 +1,4 @@
-"""What runs out: the space of disks and of etcd, certificates, and WAL that is kept for a slot.
+"""Alerts on limits: disk and etcd space, certificate expiry, and WAL kept for inactive slots.
 
 None of it needs a login: servers show their certificates to everybody, etcd its metrics to those
 with a certificate, and PostgreSQL's numbers are read on its own machine.

@@ -1,4 +1,4 @@
-"""What is to be told, and when: at the beginning of a problem, once a day, and at its end. Pure.
+"""Decides which alerts are due: when a problem begins, once a day, and when it is resolved. Pure.
 
 A problem is known by what it is about (`clusters.condition.about`), since the figures in its words
 change. Those that pass soon are never told.

@@ -1,4 +1,4 @@
-"""Keeps track of a stack's problems, across restarts, and sends what is to be told."""
+"""Keeps track of a stack's problems, across restarts, and sends the alerts that are due."""
 
 from __future__ import annotations
 

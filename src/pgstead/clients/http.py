@@ -105,7 +105,7 @@ class Https:
 
 @dataclass(slots=True)
 class KeptHttps:
-    """The same over a connection that stays open, for one thread that asks again and again.
+    """An HTTPS client with a persistent connection, for one thread that polls.
 
     It reconnects where the server has closed the connection meanwhile.
     """
@@ -121,7 +121,7 @@ class KeptHttps:
         *,
         headers: Mapping[str, str] | None = None,
     ) -> Answer:
-        """As `Https.ask`."""
+        """Send one request over the persistent connection, and return the answer."""
         server = self.server
         asked = f"{method} https://{server.host}:{server.port}{path}"
         data = None if body is None else json.dumps(body)
@@ -169,7 +169,7 @@ class _Idle:
         body: object,
         headers: Mapping[str, str] | None,
     ) -> Answer:
-        """As `Https.ask`, over a connection that is open already, if there is one."""
+        """Send one request, over an idle connection to that server if there is one."""
         began = time.monotonic()
         if began - self._silent.get(server, -ASKED_AGAIN) < ASKED_AGAIN:
             hurried = KeptHttps(replace(server, timeout=HURRIED))

@@ -633,7 +633,7 @@ def connect(login: Login, *, seconds: int = CONNECT_SECONDS) -> Iterator[Postgre
 def connect_with_any(
     login: Login, earlier: Collection[str], *, seconds: int = CONNECT_SECONDS
 ) -> AbstractContextManager[PostgresClient]:
-    """As `connect`, for a server that may still have one of the `earlier` passwords."""
+    """Connect to a server that may still have one of the `earlier` passwords."""
 
     def accepted(password: str) -> bool:
         with suppress(WrongPassword), connect(replace(login, password=password), seconds=seconds):

@@ -31,7 +31,7 @@ def health(machines: Iterable[Machine], *, without: str = "") -> Health:
 
 
 def of_groups(groups: Groups, *, without: str = "", space: bool = True) -> Health:
-    """The same for known clusters; with `space`, an etcd that accepts no writes is unhealthy."""
+    """The health of these clusters; with `space`, an etcd that accepts no writes is unhealthy."""
     reasons = [_etcd(cluster, without, space=space) for cluster in groups.etcd.values()]
     reasons += [_patroni(scope, without) for scope in groups.patroni.values()]
     found = tuple(reason for reason in reasons if reason)

@@ -1,4 +1,4 @@
-"""What the resources of clusters have in common: they live inside machines, and go with them."""
+"""The base of providers for cluster resources, which live inside machines and go with them."""
 
 from __future__ import annotations
 

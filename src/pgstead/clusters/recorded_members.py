@@ -1,4 +1,4 @@
-"""What the state records of cluster members, so that a removed machine can leave its cluster."""
+"""Cluster members as the state records them, so that a removed machine can leave its cluster."""
 
 from __future__ import annotations
 

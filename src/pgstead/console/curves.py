@@ -10,7 +10,7 @@ from pgstead.console.record import LONG, Outage, Point
 
 WIDTH, HEIGHT = 600.0, 100.0
 STEPS = 200
-"""So many places on the curve at most: each shows the highest figure of its time."""
+"""Maximum number of points on a curve; each shows the highest value of its interval."""
 
 SHORTEST = 60
 """Seconds that the axis shows at least."""

@@ -1,4 +1,4 @@
-"""What the pages are made of: frozen, so that a page can be made from any moment."""
+"""The data that the console's pages show: frozen, so that a page can be made from any moment."""
 
 from __future__ import annotations
 

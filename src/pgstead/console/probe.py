@@ -1,4 +1,4 @@
-"""Measures how long a write takes, and how long writes stand still, by writing.
+"""Measures write latency and write outages, by writing.
 
 Each write is a message in the WAL (`pg_logical_emit_message`): it is confirmed like any other
 commit, and leaves no table and no row behind.

@@ -1,4 +1,4 @@
-"""What was seen of a stack since the console was opened: lag, commands, times without writes."""
+"""A stack's history since the console was opened: replication lag, commands, write outages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a round works with: clients, a table, a way to look at the cluster, a way to stop."""
+"""The setup of a round: clients, a table, a way to poll the cluster, a way to stop."""
 
 from __future__ import annotations
 

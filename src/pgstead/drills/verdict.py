@@ -1,4 +1,4 @@
-"""What a round cost: made by `judge`, summarised by `series`, shown by `report`."""
+"""The result of a round: made by `judge`, summarised by `series`, shown by `report`."""
 
 from __future__ import annotations
 

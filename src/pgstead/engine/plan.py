@@ -213,7 +213,7 @@ class Plan:
         return f"Plan: {text}; {same} unchanged." if same else f"Plan: {text}."
 
     def with_last(self, last: Collection[str]) -> Plan:
-        """The same plan, with those addresses and what depends on them last in their phases."""
+        """A copy of the plan, with those addresses and their dependents last in their phases."""
         late: set[str] = set()
         for change in self.changes:
             known = change.resource or change.recorded

@@ -1,4 +1,4 @@
-"""What every module gets besides its variables: facts about the platform, and materials."""
+"""The inputs of every module besides its variables: facts about the platform, and materials."""
 
 from __future__ import annotations
 

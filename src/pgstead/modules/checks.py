@@ -1,4 +1,4 @@
-"""Checks that concern several modules of a stack."""
+"""Checks that span several modules of a stack."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""PostgreSQL's numbers: the program that finds them, and the service that load balancers ask.
+"""PostgreSQL metrics: the exporter, and the service that load balancers ask.
 
 `exporter.py` runs on the machine itself, so that it needs no login over the network, and also knows
 disks and backups.

@@ -1,4 +1,4 @@
-"""The software for a major upgrade of PostgreSQL, and for its fallback."""
+"""A machine's programs and service for a major upgrade of PostgreSQL, and for its rollback."""
 
 from __future__ import annotations
 

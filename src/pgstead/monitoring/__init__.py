@@ -1,4 +1,4 @@
-"""What Prometheus and Grafana need for all stacks: alert rules, a dashboard, pages of metrics."""
+"""Files for Prometheus and Grafana, for all stacks: alert rules, a dashboard, pages of metrics."""
 
 from importlib import resources
 

@@ -1,1 +1,1 @@
-"""What a user does with a stack: a file per operation."""
+"""The operations that a user runs on a stack: a file per operation."""

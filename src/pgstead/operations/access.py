@@ -1,4 +1,4 @@
-"""Who is let in by PostgreSQL, and by which rule."""
+"""Check whether PostgreSQL accepts a login, and by which rule of pg_hba.conf."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The process that sends a stack's alerts: it looks at the stack as `pgstead status` does.
+"""The process that sends a stack's alerts: it checks the stack as `pgstead status` does.
 
 On the local platform it is the machine `alerts` (`python -m pgstead.operations.alerting CONFIG`),
 elsewhere a child of `pgstead sentinel`. So it delays no sentinel, whatever it waits for.

@@ -1,4 +1,4 @@
-"""How an operation asks the user and shows its progress."""
+"""The callbacks by which an operation asks the user and shows its progress."""
 
 from __future__ import annotations
 

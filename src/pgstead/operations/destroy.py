@@ -1,4 +1,4 @@
-"""Remove a stack; its data only when told so."""
+"""Remove a stack; its data only on request."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ class StandIns:
         return asked
 
     def facts(self, found: Facts) -> Facts:
-        """The same facts, but with placeholders for a cloud's ports if nobody answers."""
+        """The platform's facts, with placeholders for a cloud's ports if it does not answer."""
 
         def port_address(port: str) -> str | None:
             try:

@@ -1,4 +1,4 @@
-"""Look at a stack again and again: one thread looks, any number listen.
+"""Poll a stack's status: one thread polls, any number listen.
 
 `pgstead status --watch` and the console share it.
 """
@@ -80,7 +80,7 @@ class Slowly(Generic[T]):
             return self._found
 
     def latest(self) -> T | None:
-        """The same; begins to look again when it is time."""
+        """The last result, or None so far; starts a new poll when one is due."""
         with self._guard:
             if not self._running and time.monotonic() >= self._due:
                 self._running = True

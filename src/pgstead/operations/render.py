@@ -1,4 +1,4 @@
-"""Write every machine's configuration files to a folder, to look at."""
+"""Write every machine's configuration files to a folder, for review."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Show a stack's failover timings, and how long writes stop at most after each fault."""
+"""Show a stack's failover timings, and the longest write outage after each fault."""
 
 from __future__ import annotations
 

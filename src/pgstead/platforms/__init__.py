@@ -1,1 +1,1 @@
-"""Where machines run: on this machine, on libvirt hosts, in an OpenStack cloud."""
+"""Platforms that machines run on: this computer, existing hosts, libvirt, OpenStack."""

@@ -150,7 +150,7 @@ class SwitchesHosts(Protocol):
     """A platform that can switch whole hosts off and on, with everything on them: for sentinels."""
 
     def power_from_outside(self, machine: str) -> Power:
-        """As `Platform.power`; of a silent host's machine, whether the host has power."""
+        """Whether a machine is on; if its host does not answer, whether the host has power."""
 
     def switch_host_off(self, machine: str) -> None:
         """Take the power of the machine's host away, and verify that it is off.

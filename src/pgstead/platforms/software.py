@@ -1,4 +1,4 @@
-"""What every platform shares: a machine's software as attributes that can be compared.
+"""A machine's software as attributes that can be compared, for every platform.
 
 Keys, by what they tell:
 

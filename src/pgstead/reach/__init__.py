@@ -1,1 +1,1 @@
-"""What happens on a machine that runs: push, run, read, follow."""
+"""Access to a running machine: push, run, read, follow."""

@@ -1,4 +1,4 @@
-"""The commands that pgstead runs in a Linux guest, whatever transports them."""
+"""The commands that reach into a Linux guest, whatever transports them."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class WritesMany(Protocol):
     """A transport that writes many files with one request."""
 
     def write_all(self, files: Sequence[Text]) -> None:
-        """As `Transport.write`, for each of them."""
+        """Write several files with one request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class GuestReach:
         self.transport.write(file.path, content, owner=file.owner, mode=file.mode)
 
     def push_all(self, files: Sequence[File]) -> None:
-        """As `push`, for many files, with one request where the transport can do that."""
+        """Write many files, each atomically, with one request where the transport can do that."""
         texts = [(one.path, self.text(one.content), one.owner, one.mode) for one in files]
         if isinstance(self.transport, WritesMany):
             self.transport.write_all(texts)

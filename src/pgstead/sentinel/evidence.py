@@ -1,4 +1,4 @@
-"""What several looks prove together. Pure: each look adds to the evidence so far."""
+"""Evidence from several polls. Pure: each poll adds to the evidence so far."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def parse(patroni: Mapping[str, KeyValue], own: Mapping[str, KeyValue]) -> Dcs:
 
 
 def with_lease(dcs: Dcs, lease: Lease | None) -> Dcs:
-    """The same, with the leader's lease."""
+    """A copy of `dcs` with the leader's lease."""
     return replace(dcs, lease=lease)
 
 

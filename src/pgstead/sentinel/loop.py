@@ -1,4 +1,4 @@
-"""The sentinel's loop: look, decide, act, pause.
+"""The sentinel's loop: poll, decide, act, pause.
 
 Writes continue 1 to 2 s after a machine died, and 4 to 5 s after one froze:
 

@@ -1,4 +1,4 @@
-"""What one look at a cluster sees. Whatever could not be seen is None, never a guess."""
+"""The result of one poll of a cluster. Whatever could not be seen is None, never a guess."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looks at a cluster: etcd first, then everything else in parallel, with short timeouts."""
+"""Polls a cluster: etcd first, then everything else in parallel, with short timeouts."""
 
 from __future__ import annotations
 

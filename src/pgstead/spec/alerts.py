@@ -1,4 +1,4 @@
-"""Alerts: who is told when something is wrong with a stack."""
+"""The key `alerts`: where alerts are sent when something is wrong with a stack."""
 
 from __future__ import annotations
 

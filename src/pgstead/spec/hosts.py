@@ -1,4 +1,4 @@
-"""What a stack file says under `platform` for hosts that exist already, reached by SSH."""
+"""The keys under `platform` for existing hosts, reached by SSH."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a stack file says under `platform` for machines on libvirt hosts."""
+"""The keys under `platform` for machines on libvirt hosts."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ def loads(
     folder: Path,
     environ: Mapping[str, str] | None = None,
 ) -> Stack:
-    """As `load`, from a text; relative paths in it start from `folder`."""
+    """The stack that a text describes; relative paths in it start from `folder`."""
     source = SourceMap(name, folder)
     tree, marks = read(text.removeprefix("\ufeff"), source)
     return _stack(tree, replace(source, root=marks), environ)
@@ -65,7 +65,7 @@ def from_tree(
     folder: Path,
     environ: Mapping[str, str] | None = None,
 ) -> Stack:
-    """As `load`, from values that a program made: plain ones, and the models of this package."""
+    """The stack that a program's values describe: plain ones, and the models of this package."""
     source = SourceMap(name, folder)
     return _stack(
         {key: _plain(value, source, (key,)) for key, value in tree.items()}, source, environ

@@ -1,4 +1,4 @@
-"""What a cluster says about its machines, if they are virtual machines.
+"""The keys that describe a cluster's machines, if they are virtual machines.
 
 Modules use some of these models, too.
 """

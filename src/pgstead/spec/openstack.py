@@ -1,4 +1,4 @@
-"""What a stack file says under `platform` for servers of an OpenStack cloud."""
+"""The keys under `platform` for servers of an OpenStack cloud."""
 
 from __future__ import annotations
 

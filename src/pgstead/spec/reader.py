@@ -86,7 +86,7 @@ def _without_surrogates(text: str) -> str:
 
 
 def _with_plain_blanks(text: str) -> str:
-    """The same with plain spaces for other blanks between values, where only a space can be meant.
+    """Replace other blanks between values by plain spaces, where only a space can be meant.
 
     Texts copied from a web page have no-break spaces there, and YAML allows tabs where they do not
     indent, which the parser does not know. Inside of values every character stays.

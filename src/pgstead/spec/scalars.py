@@ -1,4 +1,4 @@
-"""What a plain (unquoted) YAML scalar stands for: the core schema of YAML 1.2, and stricter.
+"""The meaning of plain (unquoted) YAML scalars: the core schema of YAML 1.2, and stricter.
 
 Only `true` and `false` are booleans: `on`, `off`, `yes` and `no` stay text, since that is
 what PostgreSQL's parameters want. A number with leading zeros, an infinity and a date stay

@@ -1,4 +1,4 @@
-"""What must hold between timings, and what is safe but has drawbacks.
+"""Rules between timings, and warnings about those that are safe but have drawbacks.
 
 A cluster with unsafe timings is refused; modules only get a warning.
 """

@@ -1,4 +1,4 @@
-"""How long writes stop at most, for each fault of `pgstead drill` and a client that reconnects.
+"""The longest write outage for each fault of `pgstead drill`, for a client that reconnects.
 
 A bound is the sum of its steps. Settings limit most of them; for the others a limit is assumed, for
 machines that are not overloaded, with little WAL to replay: at least twice what was measured.

@@ -1,4 +1,4 @@
-"""What the backup repository holds, and what is wrong with it. Only reads."""
+"""The contents of the backup repository, and its problems. Read-only."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def targets(session: StackView, name: str | None = None) -> tuple[Servers, ...]:
 
 
 def everything(session: StackView, name: str | None = None) -> tuple[Servers | EtcdCluster, ...]:
-    """The same, with the etcd clusters that have snapshots."""
+    """All backup targets: PostgreSQL servers, and the etcd clusters that have snapshots."""
     return _named((*servers(session), *etcd_snapshots.clusters(session)), name)
 
 
@@ -139,7 +139,7 @@ def look(session: StackView, target: Servers) -> Backups:
 
 
 def glance(session: StackView, target: Servers) -> Backups:
-    """The same, but the archive as a machine listed it some minutes ago: that takes a while."""
+    """A target's backups, with a listing of the WAL archive that may be some minutes old."""
     return _look(session, target, _noted_holes)
 
 

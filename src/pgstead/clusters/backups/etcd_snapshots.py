@@ -1,4 +1,4 @@
-"""Snapshots of the etcd clusters that serve others than the stack's own Patroni."""
+"""Snapshots of standalone etcd clusters, which the stack's own Patroni does not use."""
 
 from __future__ import annotations
 

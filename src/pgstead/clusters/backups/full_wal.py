@@ -84,7 +84,7 @@ def steps(
 
 
 def alone(platform: Platform, machine: str) -> Steps:
-    """The same for a standalone server; the caller starts it."""
+    """Free the WAL disk of a standalone server; the caller starts it."""
 
     def make_room() -> None:
         _make_room(platform, machine, PUSH)

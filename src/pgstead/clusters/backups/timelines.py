@@ -1,4 +1,4 @@
-"""Which backup and which timeline bring back a moment. Pure."""
+"""Chooses the backup and the timeline for a point-in-time recovery. Pure."""
 
 from __future__ import annotations
 

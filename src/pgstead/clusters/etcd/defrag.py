@@ -1,4 +1,4 @@
-"""Free space in an etcd cluster; each run looks again, so a rerun resumes.
+"""Free space in an etcd cluster; each run reads its status again, so a rerun resumes.
 
 The history is dropped, then each member rewrites its file, then the alarm is cleared (etcd's
 manual, "Maintenance"). A member does not answer while it rewrites its file. So it is one member

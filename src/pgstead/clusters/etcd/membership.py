@@ -1,4 +1,4 @@
-"""What to do next so that an etcd member joins, leaves or restarts. Pure.
+"""Decides the next step when an etcd member joins, leaves or restarts. Pure.
 
 Each decision depends only on what is observed now, so a rerun after any interruption continues
 where the work stopped. The rules are etcd's own: a member that lost its data folder is a

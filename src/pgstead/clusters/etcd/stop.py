@@ -35,7 +35,7 @@ def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
 
 
 def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) -> Step:
-    """The same step; if it stops that machine's etcd, it kills it first."""
+    """Wrap a step so that, if it stops that machine's etcd, it kills etcd first."""
 
     def run() -> None:
         _kill(platform, cluster, machine)

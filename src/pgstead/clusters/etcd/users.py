@@ -176,7 +176,7 @@ class EtcdProvider(ClusterProvider):
         yield from self._steps(resource)
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
-        """The same: what is right already is left alone."""
+        """Correct users and authentication; what is right already is left alone."""
         del changed
         yield from self._steps(resource)
 

@@ -1,4 +1,4 @@
-"""Looking at an etcd cluster: which members it lists, and which of them serve."""
+"""The status of an etcd cluster: which members it lists, and which of them serve."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def look(cluster: EtcdCluster) -> View | None:
 
 
 def glance(cluster: EtcdCluster) -> View | None:
-    """The same, for callers that only ask whether all members are healthy.
+    """A quick view of the cluster, for callers that only ask whether all members are healthy.
 
     Health needs no login. Where no login works, the members that should be there are reported,
     with ids that are not etcd's.

@@ -1,4 +1,4 @@
-"""What to do next when members of a Patroni cluster are restarted or removed. Pure.
+"""Decides the next step when members of a Patroni cluster are restarted or removed. Pure.
 
 One member at a time, only while all others serve; standbys first and the leader last, after a
 switchover. The exception are parameters that must be lowered on the primary before its standbys

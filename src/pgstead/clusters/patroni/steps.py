@@ -1,4 +1,4 @@
-"""What is done to a Patroni cluster as a whole. Each function is safe to repeat."""
+"""Steps that act on an entire Patroni cluster. Each function is safe to repeat."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looking at a Patroni cluster: from its members' answers to the view that `rolling` uses."""
+"""The status of a Patroni cluster, from its members' answers, as `rolling_restart` uses it."""
 
 from __future__ import annotations
 

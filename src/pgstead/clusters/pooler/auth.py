@@ -1,4 +1,4 @@
-"""What PostgreSQL must have for a connection pooler: a function that tells how to check a password.
+"""The function in PostgreSQL by which a connection pooler checks passwords.
 
 It stands in every database, and in the template of new ones: PgBouncer before 1.19 asks in the
 database that the client wants. It tells nothing about superusers, replication and ended passwords.

@@ -67,7 +67,7 @@ def outdated(target: Target, previous: Previous) -> Iterator[Outdated]:
 def outdated_on(
     target: Target, primary: str, server: PostgresClient, previous: Previous
 ) -> Iterator[Outdated]:
-    """The same, for a caller that is connected to the primary."""
+    """The databases whose collation changed, read over an open connection to the primary."""
     for (name,) in server.rows(_DATABASES) if server.version >= FIRST else ():
         with connected(target, primary, previous, database=name) as database:
             database.distrust_owner()

@@ -1,4 +1,4 @@
-"""What a PostgreSQL should hold, compared with what it holds."""
+"""Compares the desired roles, databases and settings of a PostgreSQL with the actual ones."""
 
 from __future__ import annotations
 

@@ -107,7 +107,7 @@ class ExtensionsProvider(ClusterProvider):
         yield from self.update(resource, dict.fromkeys(resource.attributes, OnChange.RELOAD))
 
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
-        """The same for some databases."""
+        """Create missing extensions and update old ones, in the databases that changed."""
         target = self.targets[resource.address]
         for name, wanted in _wanted(target).items():
             if name in changed:

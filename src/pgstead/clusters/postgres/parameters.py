@@ -1,4 +1,4 @@
-"""What PostgreSQL runs with, by its own account, against what the stack file says. Pure."""
+"""Compares the parameters that PostgreSQL reports with those of the stack file. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is wrong inside running PostgreSQL servers, in words, for `status` and alerts."""
+"""Problems inside running PostgreSQL servers, in words, for `status` and alerts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a server's log says about why it does not start, or does not accept a setting."""
+"""Finds in a server's log why it does not start, or does not accept a setting."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether a cluster can go back to the version that it had before a major upgrade.
+"""Checks whether a rollback of a major upgrade is possible.
 
 The machines keep all that is known of it: see `agent/upgrades/fallback.py`.
 """

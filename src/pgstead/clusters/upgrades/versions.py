@@ -1,4 +1,4 @@
-"""The versions of the servers' programs: what runs, what is installed, and what can be had.
+"""The versions of the servers' programs: running, installed and available.
 
 What runs is what the server itself says. What is installed, and what can be had, comes from the
 machine's own lists of packages; nothing is asked of the network.

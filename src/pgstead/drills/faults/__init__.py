@@ -1,4 +1,4 @@
-"""What a drill can break: a file per kind of fault.
+"""The faults that a drill can inject: a file per kind.
 
 `choosing` picks machines and says why a fault is not possible; `striking` does the damage,
 `undoing` repairs it, and `notes` keeps on disk what has to be repaired, in case the drill is

@@ -1,4 +1,4 @@
-"""Frozen machines and processes: their connections stay open, but nobody answers."""
+"""Frozen machines and processes: their connections stay open, but do not answer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What has to be brought back, written down before it is broken.
+"""Notes of the repairs that a fault will need, written before it is injected.
 
 If a drill is killed, the cluster stays broken; the next command reads here how to repair it. The
 file exists only while something may be broken.

@@ -1,4 +1,4 @@
-"""What an operator does on purpose: a switchover."""
+"""A planned interruption: the switchover."""
 
 from __future__ import annotations
 

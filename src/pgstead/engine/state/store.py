@@ -1,4 +1,4 @@
-"""What pgstead made and did, row by row: resources, materials' ciphertexts, applies, steps."""
+"""The rows of the state: resources, materials' ciphertexts, applies, steps."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What a machine needs for backups: pgBackRest, and access to the repository."""
+"""Backups on a machine: pgBackRest, and access to the repository."""

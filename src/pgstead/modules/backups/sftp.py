@@ -21,7 +21,7 @@ def sftp_files(sftp: Sftp, folder: str, *, owner: str) -> Iterator[File]:
 
 
 def sftp_texts(sftp: Sftp, folder: str) -> dict[str, str]:
-    """The same by name. Only the stack file's keys count, none of the user's or the system's."""
+    """The files for an SFTP login, by name. Only the stack file's keys are used."""
     options = {
         "HostName": sftp.host,
         "Port": sftp.port,

@@ -1,1 +1,1 @@
-"""What a machine needs to forward its logs."""
+"""Log forwarding on a machine."""

@@ -1,1 +1,1 @@
-"""What several modules share: certificates, disks and networks, packages, logs, metrics."""
+"""Parts that several modules share: certificates, disks and networks, packages, logs, metrics."""

@@ -72,7 +72,7 @@ RequiredPort = Annotated[
 MaybePort = Annotated[
     NetworkPort | None, BeforeValidator(_named, json_schema_input_type=NetworkPort | str | None)
 ]
-"""The same, or none, which an empty text is as well."""
+"""An optional network port; an empty text means none."""
 
 
 class CloudServer(Model):

@@ -1,4 +1,4 @@
-"""What belongs to the whole Patroni cluster: its dynamic configuration and its roles."""
+"""Settings of the entire Patroni cluster: its dynamic configuration and its roles."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What a machine needs for the connection pooler."""
+"""The connection pooler on a machine."""

@@ -142,7 +142,7 @@ class OpenstackEtcdServer(CloudServer, SystemVariables, DataDisk, Issuing):
         return self.certificate_validity_period - self.certificate_early_renewal_period
 
     def translated(self) -> EtcdServer:
-        """The same, in the variables of `etcd-server`."""
+        """This module's variables, translated to those of `etcd-server`."""
         alike = EtcdServer.model_fields.keys() & self.model_fields_set - _OTHER_MEANING
         return Member(
             **{

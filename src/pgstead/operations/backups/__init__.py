@@ -1,1 +1,1 @@
-"""What a user does with backups: take, check, preview and restore them."""
+"""Operations on backups: take, check, preview and restore them."""

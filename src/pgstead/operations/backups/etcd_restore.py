@@ -1,4 +1,4 @@
-"""Take an etcd cluster that serves others back to a snapshot.
+"""Restore a standalone etcd cluster from a snapshot.
 
 The new data is laid beside the old while etcd runs, so that a damaged snapshot stops nothing. What
 is being done is noted in a file first: a run that was killed is finished by the next.

@@ -1,4 +1,4 @@
-"""Look at an earlier moment of a server's data, before anything is decided.
+"""Open a read-only copy of a server's data at an earlier moment, before a restore.
 
 A copy is opened beside the data, for reading, and removed afterwards.
 """

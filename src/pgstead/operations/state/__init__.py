@@ -1,1 +1,1 @@
-"""What a user does with a stack's state: export, import, move or rebuild it."""
+"""Operations on a stack's state: export, import, move or rebuild it."""

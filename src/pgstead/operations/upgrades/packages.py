@@ -279,7 +279,7 @@ class _Upgrade:
     def _explained(
         self, machine: Machine, behind: list[Program], run: Callable[[], None]
     ) -> Callable[[], None]:
-        """The same work; if the server does not come back, the error says what to do."""
+        """Wrap `run` so that, if the server does not come back, the error says what to do."""
 
         def explained() -> None:
             try:

@@ -54,7 +54,7 @@ def word(text: str) -> str:
 
 
 def _assignment(key: str, value: str) -> str:
-    """As `word`, but a dollar sign is no reference here."""
+    """KEY=VALUE, quoted for a unit file; a dollar sign is literal there."""
     return word(f"{key}={value}").replace("$$", "$")
 
 

@@ -1,1 +1,1 @@
-"""What all platforms of virtual machines share: how to inspect and change a running machine."""
+"""Code that all platforms of virtual machines share, to inspect and change a running machine."""

@@ -1,4 +1,4 @@
-"""Observe a machine: its files, folders and services, read with one request."""
+"""A machine's files, folders and services, read with one request."""
 
 from __future__ import annotations
 

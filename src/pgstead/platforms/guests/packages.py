@@ -1,4 +1,4 @@
-"""The versions of a machine's packages: what is there, what can be had, and how it is brought in.
+"""The versions of a machine's packages, installed and available, and their installation.
 
 What can be had is read from the machine's own lists of packages; `update_lists` gets new ones.
 """

@@ -1,4 +1,4 @@
-"""What a state records of virtual machines."""
+"""The state's records of virtual machines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the machines of each role serve, and to whom: for the rules of firewalls. Pure."""
+"""The ports that machines of each role serve, and to whom, for firewall rules. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Machines side by side on Debian and Ubuntu hosts that exist already, reached by SSH."""
+"""Machines side by side on existing hosts, reached by SSH: Debian, or Ubuntu (not tested)."""
 
 from pgstead.platforms.hosts.platform import HostsPlatform
 

@@ -1,4 +1,4 @@
-"""Where a machine's things are on a host that it shares with others.
+"""The paths of a machine on a host that it shares with others.
 
 All of a machine is below one folder of its own, laid out as on a machine that has a system to
 itself, and its units have names of their own. So it cannot get in the way of anything else there.

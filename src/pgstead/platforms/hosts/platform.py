@@ -200,7 +200,7 @@ class HostsPlatform:
         self.deployment.connection(login).close()
 
     def power_from_outside(self, machine: str) -> Power:
-        """As `power`; of a silent host's machine, whether the host has power."""
+        """Whether a machine is on; if its host does not answer, whether the host has power."""
         return self.host_power.power(machine) if self.host_power else self.power(machine)
 
     def switch_host_off(self, machine: str) -> None:

@@ -1,4 +1,4 @@
-"""The power of whole hosts, for hosts that do not answer by ssh: by commands of the user's.
+"""Power control of hosts that do not answer by ssh, through the user's commands.
 
 A machine on a host that answers is looked at and killed there (`processes`), alone.
 """

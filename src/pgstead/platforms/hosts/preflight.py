@@ -1,4 +1,4 @@
-"""Look at the hosts before anything starts there: what is in the way, and who cannot reach whom.
+"""Check the hosts before anything starts there: conflicts, and hosts that cannot reach others.
 
 Only machines that are not there yet are looked at.
 """

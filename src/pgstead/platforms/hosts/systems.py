@@ -1,4 +1,4 @@
-"""What the hosts run: their releases, and the version of PostgreSQL that their packages have."""
+"""The hosts' operating system releases, and the version of PostgreSQL in their packages."""
 
 from __future__ import annotations
 

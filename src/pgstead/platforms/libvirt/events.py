@@ -1,4 +1,4 @@
-"""What hosts tell by themselves: that a domain has started, ended, or stands still.
+"""Events from libvirt hosts: a domain has started, stopped, or is paused.
 
 libvirt brings events through one event loop of the process, and only over connections that were
 opened after it was there; so those used here are of their own. One that breaks is opened again,

@@ -1,4 +1,4 @@
-"""pgstead's metadata in a domain: which stack it belongs to, and what it was made from."""
+"""The metadata in a domain: which stack it belongs to, and what it was made from."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def of_domain(domain: Any) -> dict[str, Any]:
 
 
 def of_tree(tree: Element) -> dict[str, Any]:
-    """The same from a domain's XML."""
+    """The metadata in a domain's XML; empty for a domain that is not pgstead's."""
     found = tree.find(f"metadata/{{{URI}}}machine")
     return {} if found is None else _values(found.text)
 

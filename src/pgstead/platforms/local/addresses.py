@@ -62,7 +62,7 @@ def occupied(addresses: Mapping[str, str], own: Callable[[], frozenset[int]]) ->
 
 
 def _occupied(addresses: Mapping[str, str], own: Callable[[], frozenset[int]]) -> dict[str, str]:
-    """The same at this moment: a port on which the machine itself serves does not count.
+    """The addresses that others use right now; a machine's own ports do not count.
 
     Neither does one whose server has ended meanwhile: its owner cannot be known any more.
     """

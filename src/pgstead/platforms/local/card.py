@@ -1,4 +1,4 @@
-"""What pgstead notes in a machine's folder, to manage the machine without its stack file."""
+"""The record in a machine's folder, by which pgstead manages it without its stack file."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Card:
         )
 
     def without(self, services: tuple[str, ...]) -> Card:
-        """The same without those services."""
+        """A copy of the card without those services."""
         left = tuple(one for one in self.services if one.name not in services)
         return replace(self, services=left)
 

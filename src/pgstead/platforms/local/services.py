@@ -120,7 +120,7 @@ class Services:
         self._clear()
 
     def discard(self) -> None:
-        """As `cut_off`, for a machine that is to be deleted with its data.
+        """Kill everything on a machine that is to be deleted with its data.
 
         With a clean stop, servers would first hand over: the last member of an etcd cluster
         looks for a successor for seven seconds. Only PostgreSQL gets a signal, for its

@@ -1,4 +1,4 @@
-"""What the cloud has and a stack file can name; each kind is listed once per command."""
+"""The cloud's resources that a stack file can name; each kind is listed once per command."""
 
 from __future__ import annotations
 

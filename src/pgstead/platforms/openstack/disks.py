@@ -82,7 +82,7 @@ class MachineDisks:
         return Disks(system, data)
 
     def require(self) -> Disks:
-        """The same. Raises `PlatformError` while one of them is missing."""
+        """The wanted volumes. Raises `PlatformError` while one of them is missing."""
         found = self.find()
         if found is None:
             raise PlatformError(

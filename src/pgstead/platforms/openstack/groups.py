@@ -128,7 +128,7 @@ def desired(deployment: Deployment, machine: Machine) -> str | None:
 
 
 def observed(deployment: Deployment, machine: Machine, groups: list[tuple[str, ...]]) -> str:
-    """The same as observed; `groups` are the ids of the groups of each of its own ports."""
+    """A digest of what may reach a machine now; `groups` are the group ids of each of its ports."""
     found = own(deployment)
     names = {group.id: group for group in deployment.catalog.security_groups}
     nics = [nic for nic in machine.guest.nics if nic.port is None or nic.port.existing is None]

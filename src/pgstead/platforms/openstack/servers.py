@@ -121,7 +121,7 @@ def require(deployment: Deployment, machine: str) -> Server:
 
 
 def get(deployment: Deployment, server: Server) -> Server | None:
-    """The same server as it is now; None once it is gone."""
+    """Read a server again from the cloud; None once it is gone."""
     from openstack.exceptions import NotFoundException  # noqa: PLC0415 - as the SDK tells it
 
     with explained(f"server {server.name}"):

@@ -131,7 +131,7 @@ def make(
 
 
 def get(deployment: Deployment, volume: Volume) -> Volume | None:
-    """The same volume as it is now; None once it is gone."""
+    """Read a volume again from the cloud; None once it is gone."""
     from openstack.exceptions import NotFoundException  # noqa: PLC0415 - as the SDK tells it
 
     with explained(f"volume {volume.name}"):

@@ -13,7 +13,7 @@ from typing import Literal
 __all__ = ["Kind", "Spelling", "boolean", "integer", "real", "same", "text", "word"]
 
 Kind = Literal["bool", "integer", "real", "enum", "string"]
-"""As `pg_settings.vartype` has it."""
+"""A parameter's type, as in `pg_settings.vartype`."""
 
 Spelling = str | bool | int | float
 """A value as YAML, JSON or the server gives it."""

@@ -1,4 +1,4 @@
-"""What differs between virtual machines (QEMU) and containers (LXC), behind one protocol."""
+"""Drivers for virtual machines (QEMU) and containers (LXC), behind one protocol."""
 
 from __future__ import annotations
 
