@@ -84,7 +84,7 @@ def _patroni(patroni: Patroni) -> Iterator[Finding]:
 
 def _slow(patroni: Patroni) -> Iterator[Finding]:
     if patroni.ttl >= LONG_TTL:
-        why = "if the primary dies, the write outage is about as long; Patroni accepts 20 or more"
+        why = "if the primary dies, writes stop for about as long; Patroni accepts 20 or more"
         yield Finding("patroni.ttl", f"{patroni.ttl:g} s", None, why, PATRONI)
     if patroni.primary_start_timeout >= LONG_START:
         given = f"{patroni.primary_start_timeout:g} s"
@@ -95,7 +95,7 @@ def _slow(patroni: Patroni) -> Iterator[Finding]:
         yield Finding("patroni.primary_start_timeout", given, None, why, PATRONI)
     if not patroni.failsafe_mode:
         why = (
-            "if etcd cannot be reached, the primary steps down, causing a write outage although all"
+            "if etcd cannot be reached, the primary steps down and writes stop, although all"
             " members are healthy"
         )
         yield Finding("patroni.failsafe_mode", "off", None, why, PATRONI)
