@@ -165,7 +165,7 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
 
 
 def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
-    """Whether a major upgrade is at work, and whether its way back is open."""
+    """Whether a major upgrade is running, and whether a rollback is possible."""
     if session.upgrading.exists() and not session.is_idle:
         return (
             "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",

@@ -117,7 +117,7 @@ class HostSettings(Model):
 
 
 class HostsPlatform(Model):
-    """Debian and Ubuntu hosts that exist already, reached by SSH."""
+    """Hosts that exist already, reached by SSH: Debian, or Ubuntu (not tested)."""
 
     kind: Literal["hosts"] = Field("hosts", description="Hosts that exist already.")
     hosts: dict[

@@ -41,7 +41,7 @@ class WayBack:
 
 @dataclass(frozen=True, slots=True)
 class Following:
-    """A way back right now: why it has `ended` for good, or why it is `blocked` for the moment."""
+    """The status of a rollback: why it has `ended` for good, or is `blocked` for the moment."""
 
     way: WayBack
     ended: str = ""
@@ -67,7 +67,7 @@ class Following:
 
 
 def look(platform: Platform, members: Iterable[str]) -> Following | None:
-    """Ask the machines of a cluster; None if none of them knows of a way back."""
+    """Ask the machines of a cluster; None if none of them knows of a possible rollback."""
 
     def ask(machine: str) -> Any:
         with suppress(PgsteadError, ValueError):

@@ -50,7 +50,7 @@ Accept = Callable[[str, Following], bool]
 def back(
     file: Path, *, accept: Accept, say: Callable[[str], None], tell: Tell = nobody
 ) -> Upgraded | None:
-    """Take the way back, or undo an interrupted upgrade; None if declined.
+    """Roll back, or undo an interrupted upgrade; None if declined.
 
     Raises `Refused` before anything stops, and `NotReady` where the new version serves again.
     """
@@ -81,7 +81,7 @@ def back(
 
 
 def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgraded | None:
-    """End the way back, and remove the old version's data; None if declined."""
+    """Give up the rollback, and remove the old version's data; None if declined."""
     with open_session(file, command=UPGRADE) as session:
         session.must_exist()
         session.must_be_finished("upgrade --finish")
@@ -278,7 +278,7 @@ class _Return(Upgrade):
         self._end()
 
     def finishing(self) -> Iterator[Step]:
-        """Steps that remove the way back. The machines' notes go last, for a rerun to find it."""
+        """Steps that remove the fallback. The machines' notes go last, for a rerun to find it."""
 
         def unignore() -> None:
             config = patroni_view.config(self.scope) or {}

@@ -657,7 +657,7 @@ class Upgrade:
     def _forget(self, leader: str, system: str = "", *, following: bool = False) -> None:
         """Keep the settings only, and have that machine lead: it alone has the logical slots.
 
-        With `following`, the old version is to follow, if there is a way back. An earlier run may
+        With `following`, the old version is to follow, if there is a fallback. An earlier run may
         have come further, and started the leader.
         """
         scope, way = self.scope, self.note.way
@@ -684,7 +684,7 @@ class Upgrade:
     def _update(self, machine: str) -> None:
         """Bring the machine's files to the wanted version, and start its services.
 
-        All files are written: after a way back, the state may not know which version they name.
+        All files are written: after a rollback, the state may not know which version they name.
         """
         wanted = self.wanted[machine]
         starting = {
@@ -752,7 +752,7 @@ class Upgrade:
             self._update(follower)
 
     def _following(self) -> Following | None:
-        """The way back, once the old version has caught up, or has had the time to."""
+        """The rollback's status, once the old version has caught up, or has had the time to."""
         return latest(
             lambda: fallback.look(self.session.platform, self.everyone),
             lambda seen: not seen or bool(seen.ended) or (seen.is_open and seen.behind < NEAR),
@@ -857,7 +857,7 @@ def _of_version(machine: Resource) -> dict[str, OnChange]:
 
 
 def ignoring(config: Mapping[str, Any], names: Iterable[str]) -> list[Any]:
-    """Patroni's `ignore_slots`, with these slots of a way back and no others of one."""
+    """Patroni's `ignore_slots`, with these slots of a fallback and no others of one."""
     there = config.get("ignore_slots") or ()
     others = (one for one in there if not str(one.get("name")).startswith(NAME))
     return [*others, *({"name": name} for name in names)]
