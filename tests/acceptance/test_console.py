@@ -141,6 +141,7 @@ def test_nothing_jumps_while_servers_fail_and_change_roles(
         assert len(places) == 1, (each.ask("innerWidth"), places)
 
 
+@pytest.mark.exhaustive
 def test_more_tabs_than_a_browser_has_connections_all_work(
     console: Served, page: Page, browser: Chromium
 ) -> None:
@@ -162,6 +163,7 @@ def test_a_job_that_fails_tells_why(stack: Stack, page: Page) -> None:
     page.shows("h1", "Everything works")
 
 
+@pytest.mark.exhaustive
 def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Page) -> None:
     change = "ALTER SYSTEM SET work_mem = '99MB'"
     stack.run("psql", str(stack.file), "--admin", "--", "-c", change)
@@ -207,6 +209,7 @@ def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
     page.shows("h1", "Everything works")
 
 
+@pytest.mark.exhaustive
 def test_a_stack_that_is_down_and_a_console_that_is_gone(
     stack: Stack, console: Served, browser: Chromium
 ) -> None:

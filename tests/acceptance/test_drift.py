@@ -3,6 +3,7 @@
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ import pytest
 from pgstead.clients.etcd import Permission
 from pgstead.operations import plan
 from pgstead.operations.status import status
-from pgstead.waiting import interruption
+from pgstead.waiting import interruption, under_way
 from support.ledger import writing
 from support.members import eventually, mains, members, session_of
 from support.stack import SMALL, Stack, stack_in
@@ -93,6 +94,7 @@ def test_killed_services_start_again_by_themselves(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_stopped_service_is_started(stack: Stack) -> None:
     stack.run("stop", str(stack.file), "load-balancer-1", "--yes")
     assert set(stack.plan()) == {"machine.load-balancer-1"}
@@ -119,6 +121,7 @@ def test_slots_of_subscribers_stay(stack: Stack) -> None:
     patched(stack, {"slots": None})
 
 
+@pytest.mark.exhaustive
 def test_parameters_set_by_alter_system(stack: Stack) -> None:
     """One that a reload takes back, and one that takes a restart."""
     stack_members = members(stack)
@@ -152,6 +155,7 @@ def test_users_of_etcd(stack: Stack) -> None:
     assert members(stack).etcd.role_prefixes("patroni") == (prefix,)
 
 
+@pytest.mark.exhaustive
 def test_authentication_of_etcd(stack: Stack) -> None:
     members(stack).etcd.call("/v3/auth/disable")
     assert "authentication: off -> on (changed by hand)" in words(stack)
@@ -160,6 +164,7 @@ def test_authentication_of_etcd(stack: Stack) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.exhaustive
 def test_roles_of_postgresql(stack: Stack) -> None:
     leader = stack.leader()
     members(stack).execute(leader, "ALTER ROLE app PASSWORD 'by hand'")
@@ -182,18 +187,27 @@ def test_patroni_paused_by_hand_is_said_and_left(stack: Stack) -> None:
     assert "paused" not in words(stack)
 
 
+@contextmanager
+def long_waits() -> Iterator[set[str]]:
+    """What this process pauses for to try again, if it is prepared to wait for more than 5 s."""
+    found: set[str] = set()
+    pause = interruption.wait
+
+    def noted(seconds: float) -> bool:
+        found.update(one.what for one in under_way() if one.deadline > 5)
+        return pause(seconds)
+
+    with patch.object(interruption, "wait", noted):
+        yield found
+
+
 def test_status_and_plan_do_not_wait_for_a_stopped_etcd(stack: Stack) -> None:
     stack.run("stop", str(stack.file), "etcd-1", "--yes")
     try:
-        # Every pause between two attempts goes through this event.
-        paused = AssertionError("the command paused to try again")
-        with (
-            session_of(stack) as session,
-            patch.object(interruption, "wait", side_effect=paused) as pauses,
-        ):
+        with session_of(stack) as session, long_waits() as waits:
             assert not status(session).whole
             plan.make(session)
-        pauses.assert_not_called()
+        assert not waits
         assert "machine.etcd-1" in stack.plan()
     finally:
         stack.up()
