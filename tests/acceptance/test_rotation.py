@@ -22,9 +22,10 @@ NAMES = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd
 
 DIES_BEFORE_ETCD = """
 import os, signal, sys
+from unittest.mock import patch
 from pgstead.cli import main
-from pgstead.clusters import etcd
-etcd.converge = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+die = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+patch("pgstead.clusters.etcd.users.converge", die).start()
 sys.argv = ["pgstead", *sys.argv[1:]]
 main()
 """
