@@ -99,6 +99,7 @@ def test_any_moment_comes_back_also_one_that_a_restore_had_left(stack: Stack) ->
     assert stack.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_point_comes_back_and_one_that_is_not_there_stops_nothing(stack: Stack) -> None:
     run(stack, "CREATE TABLE pointed (id int)")
     stack.run("restore-point", str(stack.file), "before the release")

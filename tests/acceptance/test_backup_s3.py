@@ -54,6 +54,7 @@ def test_a_bucket_brings_back_a_stack_that_was_lost(own_folder: Path) -> None:
             assert session.execute("SELECT id FROM kept").fetchone() == (42,)
 
 
+@pytest.mark.exhaustive
 def test_a_bucket_gives_back_what_was_deleted_from_etcd(own_folder: Path) -> None:
     keys = {
         "source": "etcd-server",
