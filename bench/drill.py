@@ -31,7 +31,7 @@ LIMITS: Mapping[str, float] = {
     "postgres-killed": 2.5,
     "leader-dead": 5,
     "leader-frozen": 8,
-    "bulk-load": 29,  # a standby may have to start anew: docs/drills.md
+    "bulk-load": 29,  # a standby may have to start again: docs/drills.md
     "bulk-load-frozen": 29,
     "switchover": 2.5,
     "synchronous-standby-dead": 0,

@@ -1,4 +1,4 @@
-"""How long writes stop for a major upgrade and for its way back, while a client writes."""
+"""The write outage of a major upgrade and of its rollback, while a client writes."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ FEATURES = {
     "backups": Feature(
         "backups, restores, and snapshots of etcd",
         "backup|restor(?:e|ing)|pgbackrest|archiv",
-        "test_(?:recovery|timelines|etcd_snapshots|stored_state|lifecycle)$",
+        "test_(?:etcd_snapshots|stored_state|lifecycle)$",
     ),
     "certificates": Feature(
         "certificates, authorities, TLS and passwords",
@@ -78,7 +78,7 @@ FEATURES = {
     "parameters": Feature(
         "PostgreSQL's settings, and how they are checked",
         "parameter|setting",
-        "test_(?:guc_values|change|in_effect|member_does_not_come_back|ordinary_input)$",
+        "test_(?:guc_values|change|member_does_not_come_back|ordinary_input)$",
     ),
     "plans": Feature(
         "plan, up and destroy: drift, interruptions, and what every platform must do",
@@ -92,12 +92,12 @@ FEATURES = {
     "state": Feature(
         "the state: its formats, lock, export and adoption",
         "adopt",
-        "unit/engine_store/|_state|test_reading_back",
+        "unit/engine_store/|_state|test_secret_extraction",
     ),
     "upgrades": Feature(
         "newer packages and major versions",
         "upgrad|major|fallback",
-        "test_(?:versions|etcd_minor|etcd_releases)$",
+        "test_(?:etcd_minor|etcd_releases)$",
     ),
 }
 

@@ -160,7 +160,7 @@ def _etcd_space(name: str, member: EtcdMember, file: object) -> list[str]:
 
 
 def _numbers(platform: Platform, machine: str) -> str:
-    """PostgreSQL's numbers; none from a machine that is away."""
+    """PostgreSQL's metrics; none from an unreachable machine."""
     with suppress(PgsteadError):
         return platform.reach(machine).run(numbers_command(), timeout=SECONDS).stdout
     return ""

@@ -55,7 +55,7 @@ class Phase(IntEnum):
     primary. So Patroni reads the new password first: it keeps its token until the change, and then
     logs in with the new password.
 
-    Servers that are created or restarted come after both, since they log in anew. Removal is last.
+    Servers that are created or restarted come after both, since they log in again. Removal is last.
     """
 
     REPAIR = 0

@@ -36,7 +36,7 @@ SHORTEST_PAUSE = 0.1
 """Seconds without work after each look, however long it took."""
 
 OLDEST = 3600.0
-"""Seconds after which the session is opened anew: certificates may be due for renewal."""
+"""Seconds after which the session is opened again: certificates may be due for renewal."""
 
 LINGER = 3.0
 """Seconds for which looks go on when nobody listens any more: most come back at once."""

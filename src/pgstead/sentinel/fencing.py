@@ -58,7 +58,7 @@ class FencingKeys(Protocol):
 
 @dataclass(slots=True)
 class Fencer:
-    """Carries out steps. One that fails is logged; what comes next is decided anew."""
+    """Carries out steps. One that fails is logged; what comes next is decided again."""
 
     keys: FencingKeys
     platform: PowerControl

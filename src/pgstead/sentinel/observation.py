@@ -25,7 +25,7 @@ class Mode(StrEnum):
 class LeaderKey:
     """The leader's key in etcd: who holds it, the revision that wrote it, and its lease.
 
-    Renewing the lease changes none of them; a Patroni that starts anew writes the key with
+    Renewing the lease changes none of them; a Patroni that starts again writes the key with
     another lease before it leads (patroni.dcs.etcd3, `_update_leader`).
     """
 

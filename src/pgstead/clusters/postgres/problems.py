@@ -24,7 +24,7 @@ from pgstead.membership import OWN_SLOTS
 from pgstead.parallel import together
 
 UNREAD = 1 << 30
-"""Bytes of WAL that may be kept for a subscriber that is away before somebody should know."""
+"""Bytes of WAL that may be kept for an inactive subscriber before a warning."""
 
 
 class Problems(NamedTuple):

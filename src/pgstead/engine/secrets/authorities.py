@@ -75,7 +75,7 @@ class Authorities:
         if kept is None or signer.key or step.action is not trust.RotationAction.TRUST:
             row = _kept_or_issued(kept, request, signer, self._now)
         else:
-            row = kept  # we do not have the old authority's key; the next step signs it anew
+            row = kept  # we do not have the old authority's key; the next step signs it again
         self._rows.keep(name, row)
         if warning := _caution(row["certificate"], request, signer):
             self.warnings[warning] = None

@@ -99,7 +99,7 @@ def import_state(
     force: bool = False,
     keys: KeyPlace | None = None,
 ) -> Imported:
-    """Put an exported state in the place of `state`, all or nothing; then open it anew.
+    """Put an exported state in the place of `state`, all or nothing; then open it again.
 
     The materials are encrypted with the key that belongs to the exported stack, which is
     made if there is none. Raises `StateError` if the file is damaged, of another stack, or
@@ -132,7 +132,7 @@ def read_export(
 
 
 def put_content(state: State, content: Mapping[str, Any], keys: KeyPlace | None = None) -> Imported:
-    """Put such a content in the place of `state`, all or nothing; then open it anew."""
+    """Put such a content in the place of `state`, all or nothing; then open it again."""
     place = keys or key_place(content["stack_id"])
     own = place.find_or_make()
     plain = {name: base64.b64decode(text) for name, text in content["materials"].items()}

@@ -55,7 +55,7 @@ FLUSHED = 200.0
 The script itself gives up before."""
 
 REWINDS, STARTS = 1800.0, 120.0
-"""Seconds for a member to be rewound, and then to start, before it is copied anew."""
+"""Seconds for a member to be rewound, and then to start, before it is copied again."""
 
 FOLLOWS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
@@ -354,7 +354,7 @@ def lead(session: Session, target: Servers, machine: str) -> None:
 
 
 def follow(session: Session, target: Servers, others: list[str]) -> None:
-    """Patroni rewinds them; what hangs on a timeline that was left is copied anew."""
+    """Patroni rewinds them; what hangs on a timeline that was left is copied again."""
     assert target.scope is not None  # noqa: S101 - others are its members
     for machine in others:
         start_servers(session, machine, target.service)
@@ -377,7 +377,7 @@ def follow(session: Session, target: Servers, others: list[str]) -> None:
 
 
 def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]) -> bool:
-    """Whether it does not get to follow the leader, and has to be copied anew.
+    """Whether it does not get to follow the leader, and has to be copied again.
 
     A member that was rewound may wait for one more record than an idle leader writes: `write` does.
     """
@@ -481,7 +481,7 @@ def _set_roles(session: Session, target: Servers) -> None:
 class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
     """Where the data cannot be restored, have all serve again as before, and say why.
 
-    Data that was overwritten can only be restored anew.
+    Data that was overwritten can only be restored again.
     """
 
     def __init__(self, session: Session, target: Servers, planned: Restoring) -> None:

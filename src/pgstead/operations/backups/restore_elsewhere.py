@@ -127,7 +127,7 @@ def bring_back(
     given: bool,
     passphrase_file: Path | None = None,
 ) -> tuple[Restored, ...]:
-    """Make a lost stack anew from its file and the repository of its backups.
+    """Make a lost stack again from its file and the repository of its backups.
 
     `accept` gets the state as it was stored. Where the machines are there already, only their data
     is brought: up to what is `wanted` if that was `given`, else as before. Raises `StateError` if
