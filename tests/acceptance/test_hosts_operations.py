@@ -162,7 +162,7 @@ def states(stack: Stack, machines: list[str]) -> list[Any]:
 
 def switchovers(host: Host) -> int:
     """How often Patroni on that host has handed over its lead, by its own log."""
-    log = host.run("journalctl", "--no-pager", "--output=cat", "--unit=pgstead_*_patroni").stdout
+    log = host.run("journalctl", "--output=cat", "--unit=pgstead_*_patroni.service").stdout
     return log.count("switchover: demoting myself")
 
 
