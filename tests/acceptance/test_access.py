@@ -99,6 +99,7 @@ def test_the_superuser_is_let_in_again(stack: Stack, statement: str, told: str) 
     nothing_left_open(stack)
 
 
+@pytest.mark.exhaustive
 def test_patroni_is_let_in_again_where_nobody_leads(stack: Stack) -> None:
     execute(stack, "ALTER ROLE postgres PASSWORD 'by hand'")
     stack.run("stop", str(stack.file), "--yes")

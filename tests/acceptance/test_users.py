@@ -105,6 +105,7 @@ def test_an_ordinary_user_runs_it_all(own_folder: Path) -> None:
             assert list(short.parent.iterdir()) != []
 
 
+@pytest.mark.exhaustive
 def test_stacks_of_several_users_do_not_meet(own_folder: Path) -> None:
     own_folder.chmod(0o755)
     with ExitStack() as closing:
