@@ -554,7 +554,7 @@ def live_and_die(home: Path) -> None:
     assert case.platform.account.user is None
     finish(case.platform.delete(recorded(resource), data=Data.DELETE))
     case.platform.dispose(data=Data.DELETE)
-    assert list(home.iterdir()) == []
+    assert {one.name for one in home.iterdir()} <= {".cache"}  # the user's, not the stack's
 
 
 def test_an_ordinary_user_needs_no_root(case: LocalCase) -> None:
