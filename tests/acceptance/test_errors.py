@@ -358,10 +358,15 @@ def test_debug_keeps_the_traceback_in_a_file_of_the_users_alone(stack: Stack) ->
 def test_the_doctor_lists_what_lacks_and_ends_with_one(stack: Stack) -> None:
     environment = {"PATH": "/nowhere"}
     lone = Stack(stack.folder, stack.name, environment=environment)
-    found = {one["name"]: one for one in lone.json("doctor", code=1)}
+    found = {
+        one["name"]: one
+        for one in json.loads(
+            lone.run("doctor", "--format", "json", code=1, command=COMMAND).stdout
+        )
+    }
     assert not found["flock"]["ok"]
     assert found["etcd"]["ok"] == Path("/usr/bin/etcd").exists()
-    text = lone.run("doctor", code=1).stdout
+    text = lone.run("doctor", code=1, command=COMMAND).stdout
     assert "flock: apt-get install util-linux" in text
     assert psutil.Process().is_running()
     assert json.dumps(found)
