@@ -96,9 +96,9 @@ class Stack:
         """Run a command to its end; it must end with that code, unless that is None.
 
         It is `program`, started warm (`support.warm`), unless a `command` is given or the stack
-        has a `prefix`.
+        has a `prefix`, or a PATH of its own, which pgstead reads at import.
         """
-        if command is None and not self.prefix:
+        if command is None and not self.prefix and "PATH" not in self.environment:
             environment, seconds = self._environment(), self.deadline
             done = warm.run(
                 program, words, folder=self.folder, environment=environment, seconds=seconds

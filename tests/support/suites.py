@@ -18,8 +18,18 @@ QUICK = "not real or quick"
 LONGEST_FIRST = (
     "openstack",
     "acceptance.test_hosts",
-    "acceptance.test_hosts_operations",
+    "acceptance.test_backup",
+    "acceptance.test_backup_away",
     "acceptance.test_containers",
+    "acceptance.test_hosts_operations",
+    "acceptance.test_major_upgrade",
+    "acceptance.test_hosts_offline",
+    "acceptance.test_crash",
+    "contract.test_platforms",
+    "acceptance.test_sentinel",
+    "acceptance.test_scale",
+    "acceptance.test_restore_elsewhere",
+    "acceptance.test_slow_standby",
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""
 
