@@ -11,7 +11,7 @@ class Feature:
     """Which tests belong to a feature; both are regular expressions.
 
     `files` is searched in a file's path below tests/. `words` must match at the start of a word,
-    in that path or in a test's name.
+    in that path, in a test's name, or in the name of one of its steps.
     """
 
     about: str

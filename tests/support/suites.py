@@ -5,6 +5,7 @@ The Makefile chooses a suite by the markers that pyproject.toml lists.
 
 from __future__ import annotations
 
+import inspect
 import re
 from pathlib import Path
 
@@ -61,13 +62,26 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Mark each test with its features. A file's tests share a worker, and so their fixtures."""
     for item in items:
         file = item.path.relative_to(config.rootpath / "tests").with_suffix("").as_posix()
-        for name in features_of(file, item.name):
+        for name in features_of(file, " ".join((item.name, *_steps(item)))):
             item.add_marker(name)
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(file.replace("/", ".")))
     if config.option.reverse:
         items.reverse()
     items.sort(key=_rank)
+
+
+def _steps(item: pytest.Item) -> list[str]:
+    """The functions of its own file that a test calls: a scenario has the features of its steps."""
+    test = getattr(item, "function", None)
+    if not inspect.isfunction(test):
+        return []
+    used = (test.__globals__.get(name) for name in test.__code__.co_names)
+    return [
+        one.__name__
+        for one in used
+        if inspect.isfunction(one) and one.__module__ == test.__module__
+    ]
 
 
 def _rank(item: pytest.Item) -> int:

@@ -14,7 +14,8 @@ TESTS = """
 import pytest
 
 def test_plain(): assert {plain}
-def test_a_backup(): pass
+def a_backup_is_taken(): pass
+def test_a_scenario(): a_backup_is_taken()
 
 @pytest.mark.real
 def test_a_backup_of_a_server(): assert {real}
