@@ -187,9 +187,12 @@ install_s3() {
         return
     fi
     say "installing SeaweedFS"
-    micromamba create --yes --quiet --prefix "$venv/s3" --override-channels --channel conda-forge \
-        seaweedfs </dev/null >&2 && ln -sf ../s3/bin/weed "$venv/bin/weed" ||
+    if micromamba create --yes --quiet --prefix "$venv/s3" --override-channels --channel conda-forge \
+        seaweedfs </dev/null >&2; then
+        ln -sf ../s3/bin/weed "$venv/bin/weed"
+    else
         say "it could not be installed: the test with an S3 server is skipped"
+    fi
 }
 
 # Prometheus tests the alert rules. Debian's package would start a server, so it is only unpacked.
@@ -198,8 +201,8 @@ install_prometheus() {
     [[ ! -x $venv/bin/promtool ]] && ! has_program promtool || return 0
     command -v apt-get >/dev/null && archive=$(mktemp -d) || return 0
     say "unpacking Prometheus"
-    (cd "$archive" && apt-get -qq download prometheus </dev/null && dpkg -x prometheus_*.deb .) >&2 &&
-        mv "$archive"/usr/bin/{prometheus,promtool} "$venv/bin/" ||
+    (cd "$archive" && apt-get -qq download prometheus </dev/null && dpkg -x prometheus_*.deb . &&
+        mv usr/bin/{prometheus,promtool} "$venv/bin/") >&2 ||
         say "it could not be unpacked: tests of alert rules are skipped"
     rm -rf "$archive"
 }
