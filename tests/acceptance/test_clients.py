@@ -325,7 +325,7 @@ def parameters_roll_through_standbys_first_lowered_ones_leader_first(stack: Stac
 def superusers_password_changes_from_the_one_applied_last(stack: Stack) -> None:
     before = resources.passwords(stack.machines.values())
     wanted = dict(stack.machines)
-    settings = stack.machines["pg-1"].membership.settings  # type: ignore[union-attr]
+    settings = stack.machines["pg-1"].membership.settings
     stack.want(*wanted, settings=settings, superuser="new-secret")
     stack.previous = before
     assert stack.wrong("postgres.lab") == {"password:postgres": digest("super-secret")}
@@ -389,7 +389,7 @@ def growing_and_shrinking_keeps_a_synchronous_standby(stack: Stack) -> None:
     del stack.machines["pg-2"]
     with pytest.raises(Refused, match="no synchronous standby would be left"):
         stack.delete("pg-2")
-    settings = both["pg-1"].membership.settings  # type: ignore[union-attr]
+    settings = both["pg-1"].membership.settings
     stack.machines = {**both, "pg-3": stack.platform.machine("pg-3", settings=settings)}
     stack.create("machine.pg-3")
     assert health(stack.machines.values()).ok

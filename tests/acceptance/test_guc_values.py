@@ -98,7 +98,7 @@ class SingleUser:
             " and name not like 'tcp%'"
         )
         return [
-            Parameter(name, kind, unit or None, float(least or 0), float(most or 0))  # type: ignore[arg-type]
+            Parameter(name, kind, unit or None, float(least or 0), float(most or 0))
             for name, kind, unit, least, most in rows
         ]
 

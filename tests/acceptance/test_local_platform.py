@@ -102,7 +102,7 @@ class LocalCase:
                     mode=0o644,
                 ),
             ),
-            services=(replace(service, **changes),),  # type: ignore[arg-type]
+            services=(replace(service, **changes),),
         )
         member = EtcdMember("none", name, address, TlsClient("", "", ""))
         return Machine(name, name, address, software, member)

@@ -186,7 +186,7 @@ def killed(stack: Stack) -> list[psutil.Process]:
 def test_after_a_reboot_up_brings_all_back_with_its_data(stack: Stack, session: Session) -> None:
     wait(lambda: not killed(stack), deadline=60, what="everything to be gone")
     for machine in session.machines:  # what lies in /run and in /tmp is gone after a boot
-        shutil.rmtree(session.platform.reach(machine.name).place("/run"))  # type: ignore[attr-defined]
+        shutil.rmtree(session.platform.reach(machine.name).place("/run"))
     (stack.root / "supervisor/supervisord.pid").write_text("1")
     assert not stack.status()["whole"]
     stack.up()

@@ -64,7 +64,7 @@ def test_without_tls_or_with_a_wrong_password_nobody_gets_in(
 ) -> None:
     key, _, value = change.partition("=")
     with pytest.raises(psycopg.OperationalError, match=r"no encryption|password authentication"):
-        psycopg.connect(quickstart.dsn("--with-password"), **{key: value})  # type: ignore[arg-type]
+        psycopg.connect(quickstart.dsn("--with-password"), **{key: value})
 
 
 @pytest.mark.parametrize(("machine", "port"), [("etcd-1", 2379), ("postgres-1", 4443)])

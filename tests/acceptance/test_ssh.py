@@ -105,7 +105,7 @@ def start(folder: Path, user: str) -> subprocess.Popen[bytes]:
     words = [str(SSHD), "-D", "-e", "-f", str(folder / "sshd_config")]
     become = {} if os.geteuid() != 0 else {"user": user, "group": user, "extra_groups": []}
     with (folder / "log").open("wb") as log:
-        return subprocess.Popen(words, stdout=log, stderr=log, start_new_session=True, **become)  # type: ignore[call-overload,no-any-return]
+        return subprocess.Popen(words, stdout=log, stderr=log, start_new_session=True, **become)
 
 
 def end(process: subprocess.Popen[bytes]) -> None:
@@ -249,7 +249,7 @@ def test_who_may_not_become_root_is_told_so(server: Server, made: Make) -> None:
 
 def test_a_folder_of_sockets_that_others_may_enter_is_refused(made: Make) -> None:
     reach = made()
-    target: SshTarget = reach.transport.target  # type: ignore[attr-defined]
+    target: SshTarget = reach.transport.target
     open_folder = target.sockets.with_name("open")
     open_folder.mkdir(mode=0o755)
     with pytest.raises(PlatformError, match="others may enter it"):

@@ -86,7 +86,7 @@ class PlatformCase:
                 File("/etc/once", text, on_change=OnChange.CREATE_ONLY),
             ),
             setup=(Command("note", ("/usr/bin/touch", path("/noted")), path("/noted")),),
-            services=(replace(server, **changes),),  # type: ignore[arg-type]
+            services=(replace(server, **changes),),
         )
         member = EtcdMember("none", name, address, TlsClient("", "", ""))
         return Machine(name, name, address, software, member)
@@ -329,7 +329,7 @@ def test_what_was_deleted_is_gone_and_its_data_only_when_told_so(
 ) -> None:
     resource = case.create()
     if case.kind == "local":
-        folder = case.platform.reach("one").place("/var/lib/server")  # type: ignore[attr-defined]
+        folder = case.platform.reach("one").place("/var/lib/server")
         (folder / "row").write_text("precious")
     for _ in range(2):  # the second time there is nothing left to do
         finish(case.platform.delete(recorded(resource), data=data))
@@ -350,8 +350,7 @@ def test_what_cannot_be_seen_is_unknown_and_never_unchanged(case: PlatformCase) 
     with case.blind():
         seen = case.see(resource)
     assert isinstance(seen, Unknown) or any(
-        isinstance(value, Unknown)
-        for value in seen.values.values()  # type: ignore[union-attr]
+        isinstance(value, Unknown) for value in seen.values.values()
     )
 
 

@@ -43,7 +43,7 @@ def cloud_configs(user_data: str) -> list[dict[str, object]]:
     """The parts of a multi-part user data."""
     parts = email.message_from_string(user_data).get_payload()
     assert isinstance(parts, list)
-    texts = [part.get_payload(decode=True) for part in parts]  # type: ignore[union-attr]
+    texts = [part.get_payload(decode=True) for part in parts]
     return [yaml.safe_load(text) for text in texts if isinstance(text, bytes)]
 
 
@@ -70,9 +70,9 @@ class DummyGuest:
     def boot(self, files: Mapping[str, str], folders: Mapping[str, int]) -> None:
         """Do what the first boot's disk says."""
         for part in cloud_configs(files["user-data"]):
-            for one in part.get("write_files", ()):  # type: ignore[attr-defined]
+            for one in part.get("write_files", ()):
                 self.files[one["path"]] = (int(one["permissions"], 8), one["content"])
-            for one in part.get("packages", ()):  # type: ignore[attr-defined]
+            for one in part.get("packages", ()):
                 self._install(*(one if isinstance(one, list) else [one]))
         if SCRIPT in self.files:  # otherwise it holds the access alone, and the rest is pushed
             self._set_up()

@@ -108,7 +108,7 @@ def run_once(points: Path) -> int:
     if child == 0:
         killer = Killer(points)
         apply._step = killer.step
-        major_upgrade.run_steps = fallback.run_steps = killer.upgrading  # type: ignore[attr-defined]
+        major_upgrade.run_steps = fallback.run_steps = killer.upgrading
         for owner, methods in AROUND.items():
             for method in methods:
                 killer.around(owner, method)

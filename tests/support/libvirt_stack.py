@@ -80,7 +80,7 @@ class LibvirtStack:
 
     def resource_of(self, wanted: Machine) -> Resource:
         (resource,) = self.platform().resources_of([wanted], digest)
-        return resource  # type: ignore[no-any-return]
+        return resource
 
     def up(self, wanted: Machine) -> str:
         """What `up` does about one machine; gives what it did."""

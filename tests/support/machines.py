@@ -40,7 +40,7 @@ def machine(name: str = "thing-1", *, address: str = "10.99.0.11", **guest: obje
         address=address,
         software=software(address),
         membership=EtcdMember("things", name, address, TlsClient("ca", "certificate", "key")),
-        guest=replace(GUEST, nics=(_nic(address),), **guest),  # type: ignore[arg-type]
+        guest=replace(GUEST, nics=(_nic(address),), **guest),
         postgresql="15",
     )
 

@@ -27,7 +27,7 @@ def stack(tmp_path: Path) -> Path:
 
 
 def refused(stack: Path, *faults: str, demand: str = "lost == 0") -> None:
-    run(stack, Wanted(faults, 1, (demand,)), accept=lambda *_: False, watching=None)  # type: ignore[arg-type]
+    run(stack, Wanted(faults, 1, (demand,)), accept=lambda *_: False, watching=None)
 
 
 def test_a_production_stack_takes_more_than_yes(stack: Path) -> None:

@@ -78,7 +78,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Server:
 
 
 def client(password: str = "right", **options: object) -> EtcdClient:
-    return EtcdClient([("10.0.0.1", 2379)], TLS, "root", password, **options)  # type: ignore[arg-type]
+    return EtcdClient([("10.0.0.1", 2379)], TLS, "root", password, **options)
 
 
 def test_who_must_log_in_does_so_once(server: Server) -> None:

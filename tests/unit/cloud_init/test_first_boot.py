@@ -30,10 +30,7 @@ def made(**guest: Any) -> FirstBoot:
 def parts(first: FirstBoot) -> dict[str, str]:
     found = message_from_string(first.user_data).get_payload()
     assert isinstance(found, list)
-    return {
-        str(part.get_filename()): part.get_payload(decode=True).decode()  # type: ignore[union-attr]
-        for part in found
-    }
+    return {str(part.get_filename()): part.get_payload(decode=True).decode() for part in found}
 
 
 def files(first: FirstBoot) -> dict[str, Any]:

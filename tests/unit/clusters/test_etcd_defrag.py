@@ -91,7 +91,7 @@ def etcd(monkeypatch: pytest.MonkeyPatch) -> FakeEtcd:
     fake = FakeEtcd()
 
     def client(_cluster: EtcdCluster, _previous: object, *, endpoints: object = ()) -> EtcdClient:
-        return EtcdClient(list(endpoints), TLS)  # type: ignore[call-overload]
+        return EtcdClient(list(endpoints), TLS)
 
     monkeypatch.setattr(defrag, "as_root", client)
     monkeypatch.setattr(defrag, "observe", fake.observe)

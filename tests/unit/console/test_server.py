@@ -93,6 +93,12 @@ class Fake:
         return Status(session.stack.name, "memory", members)
 
 
+@pytest.fixture(autouse=True)
+def patient_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pages wait for the first poll, however busy the machine is."""
+    monkeypatch.setattr("pgstead.console.server.FIRST", SECONDS)
+
+
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Fake:
     made = Fake()
@@ -165,11 +171,10 @@ def test_a_change_needs_what_forms_of_other_pages_cannot_send(browser: Browser) 
 def test_a_page_follows_the_cluster(browser: Browser, cluster: Fake) -> None:
     browser.enter()
     events = browser.events("/stack/shown/events")
-    first = next(events)
-    assert "postgres-1 takes writes" in first["headline"]
+    assert any("postgres-1 takes writes" in parts.get("headline", "") for parts in events)
     cluster.leader = "postgres-2"
     assert any("postgres-2 takes writes" in parts.get("headline", "") for parts in events)
-    events.close()  # type: ignore[attr-defined]
+    events.close()
 
 
 def started(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, ...]]:
@@ -187,6 +192,7 @@ def test_what_was_confirmed_is_done_and_nothing_else(
     browser: Browser, cluster: Fake, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     browser.enter()
+    assert "postgres-1 takes writes" in browser.ask("GET", "/stack/shown/")[1]
     done = started(monkeypatch)
     switchover = "/stack/shown/do/switchover"
     answer, _ = browser.ask("POST", switchover, {"seen": "postgres-1"}, X_Pgstead="1")

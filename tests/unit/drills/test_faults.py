@@ -287,11 +287,11 @@ def test_another_process_brings_back_what_one_that_was_killed_left(
 
     ALL[fault].strike(cluster_of(platform := Breakable(), notes=noting))
     platform.done.clear()
-    words = bring_back(platform, noting)  # type: ignore[arg-type]
+    words = bring_back(platform, noting)
     assert set(platform.done) == wanted
     assert words
     assert not noting.exists()
-    assert bring_back(platform, noting) == ()  # type: ignore[arg-type]
+    assert bring_back(platform, noting) == ()
 
 
 def test_what_fails_to_come_back_stays_noted(platform: Breakable, noting: Path) -> None:
@@ -300,10 +300,10 @@ def test_what_fails_to_come_back_stays_noted(platform: Breakable, noting: Path) 
     with pytest.raises(PlatformError, match="start fails"):
         damage.restore()
     with pytest.raises(PlatformError, match="start fails") as told:
-        bring_back(platform, noting)  # type: ignore[arg-type]
+        bring_back(platform, noting)
     assert str(noting) in (told.value.hint or "")
     platform.failing.clear()
-    assert bring_back(platform, noting) == ("postgres-1 had no power",)  # type: ignore[arg-type]
+    assert bring_back(platform, noting) == ("postgres-1 had no power",)
 
 
 def test_it_is_noted_before_it_is_done(noting: Path) -> None:
@@ -322,7 +322,7 @@ def test_machines_that_leave_are_not_started_for_it(platform: Breakable, noting:
     ALL["all-dead"].strike(cluster_of(platform, notes=noting))
     ALL["leader-frozen"].strike(cluster_of(Breakable(), notes=noting))
     platform.done.clear()
-    assert bring_back(platform, noting, leaving=True) == ("postgres-1 was frozen",)  # type: ignore[arg-type]
+    assert bring_back(platform, noting, leaving=True) == ("postgres-1 was frozen",)
     assert ("start", "etcd-1") not in platform.done
     assert not noting.exists()
 
@@ -336,7 +336,7 @@ def test_one_machine_that_does_not_start_keeps_no_other_from_it() -> None:
 
     platform = Lame()
     with pytest.raises(PlatformError, match="lame"):
-        Start((("etcd-1", "etcd-2"), ("postgres-1",))).undo(platform)  # type: ignore[arg-type]
+        Start((("etcd-1", "etcd-2"), ("postgres-1",))).undo(platform)
     assert {words[1] for words in platform.done} == {"etcd-1", "etcd-2", "postgres-1"}
 
 

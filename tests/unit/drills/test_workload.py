@@ -126,7 +126,7 @@ def test_a_row_whose_answer_never_comes_is_written_down_when_the_drill_ends(serv
             time.sleep(0.001)
         raise CalledOff("the drill is over")
 
-    server.rows = hang  # type: ignore[method-assign]
+    server.rows = hang
     client = Client(Style("it", Work.WRITE), ["one"], numbering())
     client.start()
     assert server.enough.wait(10)

@@ -26,12 +26,12 @@ def recorded(resource: Resource, status: str = "ready", **values: str) -> Record
 def one(
     desired: Resource | None, known: Recorded | None, seen: Observed, **options: object
 ) -> Plan:
-    address = (desired or known).address  # type: ignore[union-attr]
+    address = (desired or known).address
     return make_plan(
         [desired] if desired else [],
         {address: known} if known else {},
         {address: seen},
-        **options,  # type: ignore[arg-type]
+        **options,
     )
 
 

@@ -55,7 +55,7 @@ class Here:
 
 
 def look(here: Here, given: int) -> object:
-    reach: Reach = here  # type: ignore[assignment]
+    reach: Reach = here
     target = Recorded("machine.a", "machine", {})
     return inside.values(reach, target, (), None, {"disk:data": Given("/data", given)})
 

@@ -115,7 +115,7 @@ def test_a_machine_says_what_it_has(tmp_path: Path) -> None:
             "package:dpkg": Attribute("0.1", OnChange.RESTART, "dpkg"),
         },
     )
-    found = inside.values(Here(), wanted, keys, str)  # type: ignore[arg-type]
+    found = inside.values(Here(), wanted, keys, str)
     assert found.keys() == {"package:dpkg", "package:awk", f"setup:{there}"}
     assert found["package:awk"] == "present", "provided by another"
     assert str(found["package:dpkg"]).startswith("1."), "another version is named"
@@ -133,7 +133,7 @@ def test_a_setup_command_runs_as_its_user(open_folder: Path) -> None:
     open_folder.chmod(0o777)
     out = open_folder / "out"
     words = ("sh", "-c", 'echo "$(id -un) $(pwd) $1" > "$0"', str(out), "a b")
-    installation.set_up(Guest(), [Command("say", words, str(out), "nobody")])  # type: ignore[arg-type]
+    installation.set_up(Guest(), [Command("say", words, str(out), "nobody")])
     assert out.read_text() == "nobody / a b\n"
 
 

@@ -32,7 +32,7 @@ class Watched(DummyGuest):
         super().push(file)
 
     def run(self, argv: object, *, timeout: float = 60.0) -> Finished:
-        words = tuple(map(str, argv))  # type: ignore[call-overload]
+        words = tuple(map(str, argv))
         self.came.append(words[3] if words[0] == "sh" else words[0])
         if words == (SCRIPT,) and self.fails:
             return Finished(1, self.fails, "")

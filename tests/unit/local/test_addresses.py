@@ -110,14 +110,14 @@ def test_a_socket_that_is_handed_to_the_servers_next_process_was_not_taken() -> 
 
 def test_a_server_that_ends_while_it_is_looked_for_took_nothing() -> None:
     """As when one of the stack's own is restarted: its port was open, and its process is gone."""
-    with socket.create_server(("127.7.7.9", 5432)) as server:
+    with socket.create_server(("127.7.7.10", 5432)) as server:
 
         def ends() -> frozenset[int]:
             server.close()
             return frozenset()
 
-        assert addresses.occupied({"one": "127.7.7.9"}, frozenset) != {}
-        assert addresses.occupied({"one": "127.7.7.9"}, ends) == {}
+        assert addresses.occupied({"one": "127.7.7.10"}, frozenset) != {}
+        assert addresses.occupied({"one": "127.7.7.10"}, ends) == {}
 
 
 def not_asked() -> frozenset[int]:

@@ -61,7 +61,7 @@ def test_questions_are_asked_again_and_changes_are_not() -> None:
     made: Any = SimpleNamespace(session=SimpleNamespace(session=session))
     cloud = Cloud(Settings(), lambda: made)
     assert cloud.connection is made
-    patience = session.get_adapter("https://cloud").max_retries  # type: ignore[attr-defined]
+    patience = session.get_adapter("https://cloud").max_retries
     assert set(patience.allowed_methods) == {"GET", "HEAD"}
     assert {502, 503, 504} == set(patience.status_forcelist)
     (count,) = session.hooks["response"]

@@ -31,7 +31,7 @@ def open_cloud() -> FakeCloud:
     cloud: Any = FakeCloud()
     cloud.authorize = mock.Mock(return_value="token")
     cloud.close = mock.Mock()
-    return cloud  # type: ignore[no-any-return]
+    return cloud
 
 
 def test_a_cloud_that_has_everything() -> None:
@@ -40,7 +40,7 @@ def test_a_cloud_that_has_everything() -> None:
     assert all(one.ok for one in found.values()), found
     assert found["quota of servers"].found == "unlimited"
     assert {"network inside", "image debian", "flavor small", "compute (nova)"} <= found.keys()
-    assert cloud.close.called  # type: ignore[attr-defined]
+    assert cloud.close.called
 
 
 def test_who_is_not_let_in_is_told_so_and_nothing_else() -> None:

@@ -10,7 +10,6 @@ import pytest
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups, Verified, _wrong
 from pgstead.clusters.backups.timelines import TakenBackup
-from pgstead.operations.backups import take
 from pgstead.spec.backup import Backup
 
 FAILED = """ERROR: [041]: unable to load info file
@@ -42,7 +41,7 @@ def test_a_listing_from_before_a_failover_shows_no_hole(monkeypatch: pytest.Monk
     backups = (replace(taken(2), position=50), replace(taken(1), timeline=2, position=200))
     session: Any = Mock()
     listing = Mock(return_value=new)
-    monkeypatch.setattr(take, "call", listing)
+    monkeypatch.setattr(catalog, "call", listing)
     for noted in (old, new):
         session.platform.reach.return_value.read.return_value = noted
         assert catalog._noted_holes(session, "a", backups) == ()

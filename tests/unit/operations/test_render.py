@@ -228,7 +228,7 @@ def test_stand_ins_are_told_apart_and_given_once() -> None:
     assert (
         stand_ins.told("1192.0.2.2 192.0.2.21 10.192.0.2.2") == "1192.0.2.2 192.0.2.21 10.192.0.2.2"
     )
-    facts = stand_ins.facts(Facts("openstack", port_address=nobody))  # type: ignore[arg-type]
+    facts = stand_ins.facts(Facts("openstack", port_address=nobody))
     assert stand_ins.told(f"{facts.port_address('p1')}.") == "(address of the port p1)."
     with pytest.raises(PlatformError, match="too many machines to render"):
         allocate([f"n{number}" for number in range(762)], {})

@@ -137,7 +137,7 @@ def test_nobody_else_may_read_it_on_the_way(agent: Agent, tmp_path: Path) -> Non
         modes.append(agent.files[words["handle"]].stat().st_mode & 0o777)
         return write(**words)
 
-    agent.guest_file_write = look  # type: ignore[method-assign]
+    agent.guest_file_write = look
     agent_reach("vm1", agent).push(File(str(tmp_path / "a"), "x", mode=0o644, owner=ME))
     assert modes == [0o600]
 

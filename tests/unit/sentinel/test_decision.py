@@ -242,7 +242,7 @@ def test_a_switchover_that_was_asked_for_is_patronis(fault: Fault) -> None:
 
 
 def _with(seen: Seen, **changes: object) -> Seen:
-    return replace(seen, dcs=replace(seen.dcs, **changes)) if seen.dcs else seen  # type: ignore[arg-type]
+    return replace(seen, dcs=replace(seen.dcs, **changes)) if seen.dcs else seen
 
 
 @pytest.mark.parametrize("fault", [dead, frozen])
@@ -359,7 +359,7 @@ def test_a_leader_in_failsafe_mode_is_not_fenced() -> None:
     leader.cut_off = leader.deaf = True
     for server in world.servers.values():
         server.heard = 0  # so that streaming is not what saves it
-    world._stream = lambda: None  # type: ignore[method-assign]
+    world._stream = lambda: None
     assert kinds(acts(world, steps, 8)) == [Note]
     assert next(steps) == KeepWatching(
         "a is silent, but still leads in failsafe mode", closely=True

@@ -51,7 +51,7 @@ clusters = st.fixed_dictionaries(
 )
 
 
-class Candidate(Ha):  # type: ignore[misc]  # Patroni has no types for others
+class Candidate(Ha):  # Patroni has no types for others
     """Patroni's decision on one member, with what it would see."""
 
     def __init__(self, name: str, given: dict[str, Any], cluster: Cluster) -> None:

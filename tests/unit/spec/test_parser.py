@@ -93,7 +93,7 @@ def test_values_are_frozen_and_of_their_type() -> None:
     assert made.auth == SecretStr("word")
     assert made.defaults.radius == 1
     with pytest.raises(ValueError, match="frozen"):
-        made.name = "y"  # type: ignore[misc]
+        made.name = "y"
 
 
 @pytest.mark.parametrize(

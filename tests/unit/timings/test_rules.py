@@ -146,7 +146,7 @@ def test_every_timing_of_a_cluster_is_in_the_table() -> None:
         for name, field in model.model_fields.items():
             kind = field.annotation
             below = isinstance(kind, type) and issubclass(kind, BaseModel)
-            found |= leaves(kind, (*path, name)) if below else {(*path, name)}  # type: ignore[arg-type]
+            found |= leaves(kind, (*path, name)) if below else {(*path, name)}
         return found
 
     assert {one.path for one in TABLE} == leaves(Timings) - {("target",)}

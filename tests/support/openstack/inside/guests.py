@@ -23,7 +23,7 @@ BOOTED = b"pgstead: first boot is done\n"
 """The line for which whoever follows a guest's console waits."""
 
 
-class Guests(fake.FakeDriver):  # type: ignore[misc]
+class Guests(fake.FakeDriver):
     """One host of guests; a host that starts again has those that it had."""
 
     def init_host(self, host: str) -> None:

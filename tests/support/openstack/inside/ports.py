@@ -9,7 +9,7 @@ from neutron_lib.api.definitions import portbindings
 from neutron_lib.plugins.ml2 import api
 
 
-class Anywhere(api.MechanismDriver):  # type: ignore[misc]
+class Anywhere(api.MechanismDriver):
     """A mechanism driver of the ML2 plugin."""
 
     def initialize(self) -> None:

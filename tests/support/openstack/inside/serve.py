@@ -40,21 +40,21 @@ def keystone() -> Application:
     os.environ["OS_KEYSTONE_CONFIG_DIR"] = str(ETC)
     from keystone.wsgi.api import application
 
-    return application  # type: ignore[no-any-return]
+    return application
 
 
 def glance() -> Application:
     os.environ["OS_GLANCE_CONFIG_DIR"] = str(ETC)
     from glance.wsgi.api import application
 
-    return application  # type: ignore[no-any-return]
+    return application
 
 
 def placement() -> Application:
     os.environ["OS_PLACEMENT_CONFIG_DIR"] = str(ETC)
     from placement.wsgi.api import application
 
-    return application  # type: ignore[no-any-return]
+    return application
 
 
 def neutron() -> Application:
@@ -62,19 +62,19 @@ def neutron() -> Application:
     os.environ["OS_NEUTRON_CONFIG_FILES"] = "neutron.conf"
     from neutron.wsgi.api import application
 
-    return application  # type: ignore[no-any-return]
+    return application
 
 
 def nova() -> Application:
     from support.openstack.inside import compute
 
-    return compute.started(ETC)  # type: ignore[no-any-return]
+    return compute.started(ETC)
 
 
 def cinder() -> Application:
     from support.openstack.inside import storage
 
-    return storage.started(ETC)  # type: ignore[no-any-return]
+    return storage.started(ETC)
 
 
 GREEN = {"nova": nova, "cinder": cinder}

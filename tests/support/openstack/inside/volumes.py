@@ -9,7 +9,7 @@ from cinder.volume import driver
 
 
 @interface.volumedriver
-class Nowhere(driver.VolumeDriver):  # type: ignore[misc]
+class Nowhere(driver.VolumeDriver):
     """Every call succeeds at once; what there is to know is in cinder's database."""
 
     VERSION = "1"
