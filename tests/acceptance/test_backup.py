@@ -137,7 +137,7 @@ def test_what_cannot_be_restored_is_told_before_anything_stops(stack: Stack) -> 
         assert "is not a valid time" in restore(stack, "--to", "yesterday", code=2)
         assert "a restore target is required" in restore(stack, code=2)
         asked = stack.run("restore", str(stack.file), "--to", now(), code=2).stderr
-        told = r"backup +\d+-.*timeline +\d.*takes +about \d.*lost +what was written.*Go on\?"
+        told = r"backup +\d+-.*timeline +\d.*takes +about \d.*lost +what was written.*Continue\?"
         assert re.search(told, asked, re.DOTALL)
         assert session.execute("SELECT count(*) FROM here").fetchone() == (0,)
 

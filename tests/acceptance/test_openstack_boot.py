@@ -57,7 +57,7 @@ def root() -> Path:
 
 
 @pytest.fixture(scope="module")
-def daemon(openstack_lab: Lab) -> Iterator[Libvirtd]:
+def daemon(openstack_lab: Lab, root: Path) -> Iterator[Libvirtd]:
     """Whose network the rest of this file is in; the lab, which others use, stays outside."""
     with (
         libvirtd() as made,
