@@ -6,6 +6,7 @@ Importing this package is cheap; each command imports what it needs.
 from __future__ import annotations
 
 import gc
+import io
 import os
 import sys
 
@@ -24,10 +25,17 @@ def main() -> None:
     from pgstead.cli.signals import install  # noqa: PLC0415
 
     install()
+    _escape_unprintable()
     words = _in_front(sys.argv[1:])
     code = guarded(lambda: app_for(words)(args=words, standalone_mode=False))
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
     sys.exit(code)
+
+
+def _escape_unprintable() -> None:
+    """Where output is not UTF-8, escape the characters that it lacks instead of failing."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")
 
 
 def _in_front(words: list[str]) -> list[str]:

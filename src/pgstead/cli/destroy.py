@@ -119,4 +119,6 @@ def _outcome(done: Destroyed) -> Iterator[str]:
     if done.deleted.machines:
         yield f"Deleted the data of {', '.join(done.deleted.machines)}."
     yield from (f"Deleted {words}" for words in _places(done.deleted))
-    yield from (f"Data kept in {place}" for place in done.kept)
+    yield from (f"Data kept in {place}" for place in done.kept if place != done.backups)
+    if done.backups:
+        yield f"Backups kept in {done.backups}; `--delete-backups` deletes them"

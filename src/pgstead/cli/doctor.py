@@ -78,8 +78,9 @@ def _show(findings: Sequence[Finding], console: Console) -> None:
     table = Table(box=None)
     for column in ("", "what", "found", "version", "where"):
         table.add_column(column)
+    good, bad = ("ok", "no") if console.options.ascii_only else ("✓", "✗")
     for one in findings:
-        mark = Text("✓", style="green") if one.ok else Text("✗", style="red")
+        mark = Text(good, style="green") if one.ok else Text(bad, style="red")
         table.add_row(mark, Text(one.name), Text(one.found), one.version, Text(one.path))
     console.print(table)
     lacking = [one for one in findings if not one.ok]

@@ -68,7 +68,14 @@ def drill(
 
     if listing:
         here = [file] if file else stack_files()
-        drill_view.listed(faults(here[0] if len(here) == 1 else None), form)
+        try:
+            found = faults(here[0] if len(here) == 1 else None)
+        except SpecError as error:
+            if file:
+                raise
+            warn([f"listing the faults without {here[0]}: {error.message}"])
+            found = faults()
+        drill_view.listed(found, form)
         return 0
     file = find_file(file)
     _check(fault, every=every, report=report)

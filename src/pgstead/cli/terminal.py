@@ -49,7 +49,8 @@ def say(title: str) -> None:
 
 def print_json(document: Any) -> None:
     """Print one JSON document on standard output."""
-    json.dump(document, sys.stdout, indent=2, ensure_ascii=False, default=str)
+    escaped = sys.stdout.encoding != "utf-8"  # which JSON must be (RFC 8259); ASCII is, too
+    json.dump(document, sys.stdout, indent=2, ensure_ascii=escaped, default=str)
     sys.stdout.write("\n")
 
 

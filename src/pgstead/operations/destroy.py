@@ -66,17 +66,18 @@ def destroy(
             session.local_platform.delete_backups()
         keeps = session.stack.backup is not None and not delete_backups
         kept = _end(session, data, keeps_backups=keeps)
+        backups = _local_backups(session) if keeps else None
         gone = tuple(place for place in doomed.old_data if place not in kept)
-        return Destroyed(removed, kept, replace(doomed, old_data=gone))
+        places = (*kept, backups) if backups else kept
+        return Destroyed(removed, places, replace(doomed, old_data=gone), backups=backups)
 
 
 def _to_delete(session: Session, made: Plan, *, data: bool, backups: bool) -> Deletion:
     """The data and the backups that exist, of those that the user wants deleted."""
-    folder = session.local_platform.backups if backups else None
     return Deletion(
         tuple(sorted(_name(one) for one in made.pending if data and _has_own_data(session, one))),
         session.platform.kept() if data else (),
-        folder if folder and folder.exists() else None,
+        _local_backups(session) if backups else None,
     )
 
 
@@ -168,13 +169,18 @@ def _side_by_side(plan: Plan) -> Plan:
 
 
 def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ...]:
-    """Remove what all machines shared; gives the folders in which data and backups still are."""
+    """Remove what all machines shared; gives the folders in which data still is."""
     kept = session.platform.dispose(data=data)
     if not kept and not keeps_backups:  # whose passphrase is among the materials
         session.state.wipe()
     if session.client_folder.is_dir():
         shutil.rmtree(session.client_folder)
-    if keeps_backups and session.stack.platform.kind == "local":
-        backups = session.local_platform.backups
-        return (*kept, backups) if backups.exists() else kept
     return kept
+
+
+def _local_backups(session: Session) -> Path | None:
+    """The folder of backups that pgstead chose on this computer, if there is one."""
+    if session.stack.platform.kind != "local":
+        return None
+    folder = session.local_platform.backups
+    return folder if folder.exists() else None

@@ -136,12 +136,16 @@ class Deletion:
 
 @dataclass(frozen=True, slots=True)
 class Destroyed:
-    """What a `destroy` removed, the places of data that was kept, and what it deleted."""
+    """What a `destroy` removed, the places of data that was kept, and what it deleted.
+
+    `backups` is the one of the `kept` places that holds backups.
+    """
 
     removed: tuple[str, ...]
     kept: tuple[Path, ...]
     deleted: Deletion = field(default_factory=Deletion)
     accepted: bool = True
+    backups: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,7 +75,10 @@ def test_kept_data_and_backups_are_named(root: Path) -> None:
         destroy("--delete-data", "--delete-backups")
     done = destroy("--delete-data", "--yes")
     assert f"- the data kept in {data}" in done.stderr
-    assert done.stdout == f"Deleted the data kept in {data}\nData kept in {backups}\n"
+    assert done.stdout.splitlines() == [
+        f"Deleted the data kept in {data}",
+        f"Backups kept in {backups}; `--delete-backups` deletes them",
+    ]
     said = json.loads(destroy("--delete-backups", "--yes", "--format", "json").stdout)
     assert said["deleted"] == {"machines": [], "old_data": [], "backups": str(backups)}
     assert (said["removed"], said["kept"], root.exists()) == ([], [], False)

@@ -1,6 +1,9 @@
 """Commands that work with the folder's stack file, and without one: doctor, and the lists."""
 
 import json
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -90,3 +93,26 @@ def test_the_faults_of_a_stack_that_is_not_up_are_listed() -> None:
 @pytest.mark.parametrize("words", [["doctor"], ["drill", "--list"]])
 def test_a_named_file_must_exist(words: list[str]) -> None:
     assert "there is no such file" in str(run(*words, "typo.yaml").exception)
+
+
+def test_faults_are_listed_beside_a_broken_file_unless_it_is_named() -> None:
+    Path("pgstead.yaml").write_text("name: shop\ncluster: {postgres: {membres: 2}}\n")
+    done = run("drill", "--list")
+    assert all(name in done.stdout for name in ALL)
+    assert "membres" in done.stderr
+    assert isinstance(run("drill", "--list", "pgstead.yaml").exception, SpecError)
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
+def test_doctor_prints_in_another_encoding(encoding: str) -> None:
+    Path("магазин.yaml").write_text("name: shop\nplatform: {kind: local}\ncluster: {}\n")
+    done = subprocess.run(
+        [sys.executable, "-m", "pgstead", "doctor"],
+        env={**os.environ, "PYTHONIOENCODING": encoding},
+        capture_output=True,
+        encoding=encoding,
+        check=False,
+    )
+    assert done.stderr == ""
+    assert " ok " in done.stdout
+    assert r"Checked what \u043c\u0430" in done.stdout
