@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -57,8 +58,10 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = QUICK
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m and xdist read the markers
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)  # before -m and xdist read the markers; `tryfirst` is too late
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
     """Mark each test with its features. A file's tests share a worker, and so their fixtures."""
     for item in items:
         file = item.path.relative_to(config.rootpath / "tests").with_suffix("").as_posix()
@@ -66,6 +69,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(name)
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(file.replace("/", ".")))
+    yield
     if config.option.reverse:
         items.reverse()
     items.sort(key=_rank)

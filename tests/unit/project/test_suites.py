@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -68,3 +69,13 @@ def test_nothing_is_repeated_if_a_test_without_servers_failed(
 ) -> None:
     run(pytester, project, "tests", plain=False, real=False).assert_outcomes(passed=1, failed=2)
     assert not (pytester.path / AGAIN).exists()
+
+
+def test_a_files_tests_share_a_worker_and_are_repeated_by_their_names(
+    pytester: pytest.Pytester, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On several workers, each would start the file's cluster again."""
+    monkeypatch.setenv("PYTHONPATH", str(project / "tests"))
+    done = run(pytester, project, "-v", "-n2", "--dist=loadgroup", "tests", real=False)
+    assert len(set(re.findall(r"\[(gw\d)\] .* (?:PASSED|FAILED)", done.stdout.str()))) == 1
+    assert (pytester.path / AGAIN).read_text() == "tests/test_it.py::test_a_backup_of_a_server\n"
