@@ -11,7 +11,7 @@ WORKERS ?= $(shell echo $$(($$(nproc) + 2)))
 ROUNDS ?= 10
 # Each worker would otherwise compile all tests again.
 PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml
-PARALLEL = -n $(WORKERS) --dist loadgroup --no-loadscope-reorder
+PARALLEL = -n $(WORKERS)
 SHELL_FILES := .ci/run $(wildcard scripts/*.sh)
 
 help: ## list these commands

@@ -34,7 +34,7 @@ from support.openstack.services import SERVICES
 from support.openstack.stack import CloudProject, CloudStack, cloud_in, here
 
 pytest.importorskip("openstack")
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.xdist_group("openstack")]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive]
 
 AN_HOUR = timedelta(hours=1)
 """More than the cloud may take for a volume or a server."""

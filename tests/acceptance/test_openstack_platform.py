@@ -26,7 +26,6 @@ from support.openstack.stack import digest as hashed
 pytest.importorskip("openstack")
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("openstack"),
     pytest.mark.timeout(900),  # the cloud may have to be installed first
 ]
 

@@ -22,7 +22,6 @@ from support.stack import Stack, stack_in
 pytest.importorskip("openstack")
 pytestmark = [
     pytest.mark.real,
-    pytest.mark.xdist_group("openstack"),
     pytest.mark.timeout(900),  # the cloud may have to be installed first
 ]
 

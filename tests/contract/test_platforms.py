@@ -134,7 +134,7 @@ def wrong(resource: Resource, seen: Observed) -> set[str]:
 CASES = [
     "memory",
     pytest.param("local", marks=[pytest.mark.real, pytest.mark.quick]),
-    pytest.param("openstack", marks=[pytest.mark.real, pytest.mark.xdist_group("openstack")]),
+    pytest.param("openstack", marks=pytest.mark.real),
     pytest.param("hosts", marks=pytest.mark.real),
 ]
 

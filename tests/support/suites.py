@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from xdist.remote import Producer
+from xdist.scheduler import LoadScopeScheduling
 
 from support.features import FEATURES, features_of
 
@@ -18,22 +19,25 @@ QUICK = "not real or quick"
 """The tests of `make test`, and of a bare `pytest`."""
 
 LONGEST_FIRST = (
+    "acceptance/test_hosts",
+    "acceptance/test_backup",
     "openstack",
-    "acceptance.test_hosts",
-    "acceptance.test_backup",
-    "acceptance.test_backup_away",
-    "acceptance.test_containers",
-    "acceptance.test_hosts_operations",
-    "acceptance.test_major_upgrade",
-    "acceptance.test_hosts_offline",
-    "acceptance.test_crash",
-    "contract.test_platforms",
-    "acceptance.test_sentinel",
-    "acceptance.test_scale",
-    "acceptance.test_restore_elsewhere",
-    "acceptance.test_slow_standby",
+    "acceptance/test_sentinel",
+    "acceptance/test_slow_standby",
+    "acceptance/test_containers",
+    "acceptance/test_backup_away",
+    "acceptance/test_hosts_operations",
+    "acceptance/test_major_upgrade",
+    "acceptance/test_crash",
+    "acceptance/test_hosts_offline",
+    "contract/test_platforms",
+    "acceptance/test_scale",
+    "acceptance/test_restore_elsewhere",
+    "acceptance/test_lifecycle",
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""
+
+_NEEDS_CLOUD = re.compile(r"acceptance/test_openstack_(?!etcd)|contract/.*\[openstack")
 
 AGAIN = Path("build/again.txt")
 """The failed tests that `make again` repeats."""
@@ -58,18 +62,13 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.markexpr = QUICK
 
 
-@pytest.hookimpl(wrapper=True)  # before -m and xdist read the markers; `tryfirst` is too late
-def pytest_collection_modifyitems(
-    config: pytest.Config, items: list[pytest.Item]
-) -> Iterator[None]:
-    """Mark each test with its features. A file's tests share a worker, and so their fixtures."""
+@pytest.hookimpl(tryfirst=True)  # before -m reads the markers
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark each test with its features, and put the longest groups first."""
     for item in items:
         file = item.path.relative_to(config.rootpath / "tests").with_suffix("").as_posix()
         for name in features_of(file, " ".join((item.name, *_steps(item)))):
             item.add_marker(name)
-        if item.get_closest_marker("xdist_group") is None:
-            item.add_marker(pytest.mark.xdist_group(file.replace("/", ".")))
-    yield
     if config.option.reverse:
         items.reverse()
     items.sort(key=_rank)
@@ -89,8 +88,27 @@ def _steps(item: pytest.Item) -> list[str]:
 
 
 def _rank(item: pytest.Item) -> int:
-    group = item.get_closest_marker("xdist_group").args[0]
+    group = group_of(item.nodeid)
     return LONGEST_FIRST.index(group) if group in LONGEST_FIRST else len(LONGEST_FIRST)
+
+
+def group_of(test: str) -> str:
+    """Tests of a group run on one worker and share fixtures: a file's, or all with the cloud."""
+    if _NEEDS_CLOUD.search(test):
+        return "openstack"
+    return test.partition("::")[0].removeprefix("tests/").removesuffix(".py")
+
+
+class _ByGroup(LoadScopeScheduling):
+    """In place of `--dist loadgroup`, which groups nothing with pytest 9.2 and xdist 3.8."""
+
+    def _split_scope(self, nodeid: str) -> str:
+        return group_of(nodeid)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadScopeScheduling:
+    config.option.loadscopereorder = False  # it would put the groups with the most tests first
+    return _ByGroup(config, log)
 
 
 def pytest_terminal_summary(
@@ -102,7 +120,7 @@ def pytest_terminal_summary(
     failed = [one for kind in ("failed", "error") for one in terminalreporter.stats.get(kind, ())]
     if exitstatus != pytest.ExitCode.TESTS_FAILED or not failed:
         return
-    names = {re.sub(r"@[\w.-]+$", "", one.nodeid) for one in failed}  # xdist appends the group
+    names = {one.nodeid for one in failed}
     if len(names) <= MOST_REPEATED and all("real" in one.keywords for one in failed):
         file.parent.mkdir(exist_ok=True)
         file.write_text("".join(f"{name}\n" for name in sorted(names)))

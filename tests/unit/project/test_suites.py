@@ -35,7 +35,7 @@ def test_every_file_belongs_to_a_feature_and_every_feature_has_a_file(files: lis
 
 
 def test_the_groups_that_start_first_exist(files: list[str]) -> None:
-    assert set(LONGEST_FIRST) - {one.replace("/", ".") for one in files} == {"openstack"}
+    assert set(LONGEST_FIRST) - set(files) == {"openstack"}
 
 
 def run(
@@ -76,6 +76,6 @@ def test_a_files_tests_share_a_worker_and_are_repeated_by_their_names(
 ) -> None:
     """On several workers, each would start the file's cluster again."""
     monkeypatch.setenv("PYTHONPATH", str(project / "tests"))
-    done = run(pytester, project, "-v", "-n2", "--dist=loadgroup", "tests", real=False)
+    done = run(pytester, project, "-v", "-n2", "tests", real=False)
     assert len(set(re.findall(r"\[(gw\d)\] .* (?:PASSED|FAILED)", done.stdout.str()))) == 1
     assert (pytester.path / AGAIN).read_text() == "tests/test_it.py::test_a_backup_of_a_server\n"
