@@ -26,6 +26,10 @@ BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
 """Patroni's log line for a failed first start (its ha.py, `cancel_initialization`)."""
 
+FIRST_START_SECONDS = 420.0
+"""For a new cluster. initdb takes two minutes on an emulated processor; a start that has failed
+ends the wait at once (`Attempts`)."""
+
 LOOKS = 2.0
 """Seconds between two looks at the logs: the machines are busy enough."""
 

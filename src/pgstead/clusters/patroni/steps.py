@@ -13,7 +13,7 @@ from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
 from pgstead.clusters.patroni import rolling_restart, settings, slots
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.patroni.bootstrap import Attempts
+from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.pooler.pause import paused
 from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
@@ -64,7 +64,7 @@ def ready(scope: PatroniScope) -> rolling_restart.Next:
 
 def wait_ready(
     scope: PatroniScope,
-    deadline: float = BOOTSTRAP_SECONDS,
+    deadline: float = FIRST_START_SECONDS,
     *,
     attempts: Attempts,
     words: Callable[[], str] = str,

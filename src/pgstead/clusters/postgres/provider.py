@@ -25,7 +25,7 @@ from pgstead.clusters.groups import Groups, PatroniScope, api, those_made
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.patroni.bootstrap import Attempts
+from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.pooler import auth as pooler_auth
 from pgstead.clusters.postgres import content, lost_password, server_log
 from pgstead.clusters.postgres import parameters as in_effect
@@ -528,7 +528,7 @@ def wait_primary(target: Target, attempts: Attempts | None = None) -> str:
 
     return wait(
         led,
-        deadline=SERVER_SECONDS,
+        deadline=SERVER_SECONDS if attempts is None else FIRST_START_SECONDS,
         what=f"the primary of {target.address}",
         interval=(0.15, 0.15),
     )
