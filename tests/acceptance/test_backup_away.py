@@ -278,6 +278,7 @@ def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) ->
     assert done.stderr.startswith(f"nothing is mounted on {own_folder}/disk")
 
 
+@pytest.mark.exhaustive
 def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder: Path) -> None:
     """Their archivers hang while they write, so that nothing is dropped."""
     with (

@@ -48,7 +48,7 @@ def root() -> Path:
     return containers.unpacked()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def daemon(root: Path) -> Iterator[Libvirtd]:
     with (
         libvirtd() as made,
@@ -57,10 +57,10 @@ def daemon(root: Path) -> Iterator[Libvirtd]:
         yield made
 
 
-@pytest.fixture(scope="module")
-def stack(daemon: Libvirtd, root: Path, folder: Path) -> Iterator[Stack]:
+@pytest.fixture
+def stack(daemon: Libvirtd, root: Path, own_folder: Path) -> Iterator[Stack]:
     image = containers.offered(daemon, root)
-    with stack_in(folder, "t-lxc", deadline=900) as made:
+    with stack_in(own_folder, "t-lxc", deadline=900) as made:
         write(made, daemon, image, etcd=1, postgres=2)
         made.up()
         yield made
@@ -122,12 +122,17 @@ def slowly(true: Callable[[], bool], what: str) -> None:
     wait(true, deadline=REJOINED, what=what, interval=(0.5, 2))
 
 
-def test_a_cluster_of_containers_through_changes_and_failovers(
+def test_a_cluster_of_containers_boots_changes_and_is_adopted(
     stack: Stack, daemon: Libvirtd
 ) -> None:
     first_boots_end_well_and_leave_no_secret_behind(stack, daemon)
     parameters_change_by_reload_and_by_restart(stack)
     a_lost_state_is_rebuilt_from_what_the_domains_say(stack)
+
+
+@pytest.mark.exhaustive
+def test_a_cluster_of_containers_grows_and_fails_over(stack: Stack, daemon: Libvirtd) -> None:
+    stack.becomes_whole(REJOINED)
     members_join_etcd_and_patroni(stack)
     certificates_are_renewed_without_a_restart(stack)
     an_etcd_member_is_recreated_around_a_volume_that_the_file_names(stack, daemon)

@@ -216,6 +216,7 @@ class Quiet:
     def round_ended(self, verdict: Verdict) -> None: ...
 
 
+@pytest.mark.exhaustive
 def test_without_synchronous_replication_a_standby_that_lags_costs_rows_and_the_drill_says_so(
     own_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -178,6 +178,7 @@ def test_maintenance_reboots_the_leaders_host_after_a_switchover(lab: Lab, stack
     assert stack.status(code=0)["whole"]
 
 
+@pytest.mark.exhaustive
 def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stack) -> None:
     leader, host = of_leader(lab, stack)
     file, name, before = str(stack.file), host.name, switchovers(host)
@@ -234,6 +235,7 @@ def releases(lab: Lab) -> set[str]:
     }
 
 
+@pytest.mark.exhaustive
 def test_no_package_is_upgraded_while_a_source_does_not_answer(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
     direct = f'Acquire::http::Proxy::{host.address} "DIRECT";\n'
