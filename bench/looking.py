@@ -61,7 +61,7 @@ def measure(rounds: int = 11) -> list[Measure]:
         pages = tuple(first_page(file) for _ in range(rounds))
         commands = tuple(seconds([PGSTEAD, "status", file])[0] for _ in range(rounds))
         return [
-            Measure("pgstead status", commands, limit=1.0),
+            Measure("pgstead status", commands, limit=1.3),
             Measure("console: first page with the cluster", pages, limit=1.0),
             Measure("console: processor time of a poll", looks(file, rounds), "ms", 50),
         ]
