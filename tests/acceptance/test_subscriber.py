@@ -76,11 +76,14 @@ def test_they_go_on_over_a_switchover_and_a_killed_leader(folder: Path) -> None:
                 eventually(arrived, 60)
                 bench = ["pgbench", "-i", "-q", shop.dsn()]
                 subprocess.run(bench, check=True, capture_output=True)
+                shop.becomes_whole(120)  # the former leader restarts as a standby
                 eventually(lambda: servers.one(before, there) == 1, 60)
                 # Only a standby that Patroni has named may take over.
                 eventually(lambda: shop.roles()[before] in ("quorum standby", "sync standby"), 60)
                 kill(shop, standby)
                 eventually(servers.api(before).leads, 120)
+                # Patroni holds the leader lock a moment before PostgreSQL is promoted.
+                eventually(lambda: servers.one(before, "SELECT pg_is_in_recovery()") is False, 60)
                 eventually(lambda: servers.up("primary") == {before}, 60)
                 order()
                 eventually(arrived, 60)
