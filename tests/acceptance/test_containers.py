@@ -112,11 +112,6 @@ def under_a_writer(stack: Stack) -> Iterator[Ledger]:
     assert stack.plan() == {}
 
 
-def wait_for_writes(ledger: Ledger) -> None:
-    seen = len(ledger.acknowledged)
-    wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=180, what="more rows")
-
-
 def slowly(true: Callable[[], bool], what: str) -> None:
     """Wait for a condition that is expensive to check."""
     wait(true, deadline=REJOINED, what=what, interval=(0.5, 2))
@@ -170,7 +165,7 @@ def parameters_change_by_reload_and_by_restart(stack: Stack) -> None:
     with under_a_writer(stack) as ledger:
         edit(stack, change)
         stack.up()
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     for name in ("postgres-1", "postgres-2"):
         assert (found.setting(name, "work_mem"), found.setting(name, "max_connections")) == (
             "5MB",
@@ -288,7 +283,7 @@ def the_leaders_machine_is_cut_off_and_taken_back(stack: Stack, daemon: Libvirtd
     with under_a_writer(stack) as ledger:
         with domain(daemon, leader) as found:
             found.destroy()
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
         assert stack.plan()[f"machine.{leader}"]["action"] == "update"
         stack.up()
     assert stack.leader() != leader
@@ -329,11 +324,11 @@ def a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(
     try:
         slowly(lambda: f"{leader} leads" in happened(stack), "the sentinel")
         with under_a_writer(stack) as ledger:
-            wait_for_writes(ledger)
+            ledger.goes_on(180, rows=10)
             with domain(daemon, leader) as found:
                 found.suspend()
             slowly(lambda: f"{leader} is running again" in happened(stack), "the restart")
-            wait_for_writes(ledger)
+            ledger.goes_on(180, rows=10)
     finally:
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=120)

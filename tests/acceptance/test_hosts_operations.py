@@ -17,7 +17,7 @@ from pgstead.waiting import wait
 from support.hosts.__main__ import provide_command
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Host, Lab
-from support.ledger import Ledger, writing
+from support.ledger import writing
 from support.stack import Stack, stack_in
 
 pytestmark = [
@@ -120,18 +120,13 @@ def of_leader(lab: Lab, stack: Stack) -> tuple[str, Host]:
     return leader, lab.hosts[f"db{leader[-1]}"]
 
 
-def wait_for_writes(ledger: Ledger) -> None:
-    seen = len(ledger.acknowledged)
-    wait(lambda: len(ledger.acknowledged) > seen + 10, deadline=180, what="more rows")
-
-
 def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Events) -> None:
     leader, host = of_leader(lab, stack)
     boot = host.boot_id
     with writing(stack.dsn()) as ledger:
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
         host.run("systemctl", "kill", "--signal=STOP", f"pgstead_{stack.name}_{leader}_patroni")
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     assert f"{leader} lost the leader's key" in sentinel(), "the lease expired instead"
     stack.becomes_whole(300)
     assert stack.leader() != leader
@@ -144,9 +139,9 @@ def test_a_host_that_does_not_answer_is_fenced_by_its_power(
     leader, host = of_leader(lab, stack)
     boot = host.boot_id
     with writing(stack.dsn()) as ledger:
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
         host.unplug()
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     assert stack.leader() != leader
     said = sentinel()
     assert said.index(f"host {host.name} is off") < said.index(f"{leader} lost the leader's key")
@@ -171,7 +166,7 @@ def test_maintenance_reboots_the_leaders_host_after_a_switchover(lab: Lab, stack
     boot, before = host.boot_id, switchovers(host)
     with writing(stack.dsn()) as ledger:
         stack.run("maintenance", str(stack.file), host.name, "--reboot", "--yes")
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     assert host.boot_id != boot
     assert switchovers(host) == before + 1
     assert stack.leader() != leader
@@ -189,7 +184,7 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
         assert switchovers(host) == before + 1
         successor = stack.leader()
         host.power_off()
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
         assert states(stack, mine) == ["in maintenance"] * 3
         assert any(f"host {name} is in maintenance" in one for one in stack.status()["problems"])
         other = next(one for one in lab.hosts if one != name)
@@ -200,7 +195,7 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
         assert "in maintenance" in stack.run("start", file, leader, code=1).stderr
         assert states(stack, mine) == ["in maintenance"] * 3
         stack.run("maintenance", file, name, "--end")
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     assert stack.leader() == successor != leader
     assert stack.status(code=0)["whole"]
 
@@ -220,7 +215,7 @@ def test_writes_go_on_when_the_virtual_ip_moves(lab: Lab, stack: Stack) -> None:
         unit = f"pgstead_{stack.name}_load-balancer-{first[-1]}_haproxy"
         lab.hosts[first].run("systemctl", "stop", unit)
         wait(lambda: holder(lab) not in (None, first), deadline=120, what="the address to move")
-        wait_for_writes(ledger)
+        ledger.goes_on(180, rows=10)
     stack.up()
     assert holder(lab) != first
 

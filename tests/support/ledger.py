@@ -53,9 +53,9 @@ class Ledger:
         """How often writes failed; failures in a row count once."""
         return sum(failed for failed, _ in groupby(bool(each.error) for each in self._attempts))
 
-    def goes_on(self, seconds: float = 120) -> None:
-        """Wait until a row that is sent from now on is acknowledged."""
-        seen = len(self.acknowledged) + 1  # one may be on its way
+    def goes_on(self, seconds: float = 120, *, rows: int = 1) -> None:
+        """Wait until that many rows that are sent from now on are acknowledged."""
+        seen = len(self.acknowledged) + rows  # one more may be on its way
         wait(
             lambda: len(self.acknowledged) > seen,
             deadline=seconds,
