@@ -142,6 +142,7 @@ def test_pg_hba_reaches_patroni_that_it_keeps_out(stack: Stack, line: str) -> No
     nothing_left_open(stack)
 
 
+@pytest.mark.exhaustive
 def test_a_first_start_that_fails_says_why_and_takes_the_corrected_file(own_folder: Path) -> None:
     small = {**CLUSTER, "postgres": {"members": 1}}
     wrong = {"members": 1, "parameters": {"shared_preload_libraries": "nowhere"}}

@@ -92,17 +92,7 @@ def told(stack: Stack, words: str, seconds: float = 120) -> None:
 
 
 @pytest.mark.timeout(1200)
-def test_gaps_in_the_archive_are_reported_and_closed(stack: Stack) -> None:
-    a_gap_is_reported_and_nothing_is_restored_into_it(stack)
-    without_a_repository_writes_go_on(stack, mode=0o000)
-
-
-@pytest.mark.exhaustive
-def test_with_a_read_only_repository_writes_go_on(stack: Stack) -> None:
-    without_a_repository_writes_go_on(stack, mode=0o500)
-
-
-def a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
+def test_a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
     before = now()
     fill(stack, 4)
     wait(lambda: catalog(stack)["waiting"] <= 1, deadline=120, what="the archive", interval=SLOWLY)
@@ -133,7 +123,9 @@ def a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
     stack.run(*words, shown(hole["begin"] - 0.001))
 
 
-def without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("mode", [0o000, 0o500], ids=["closed", "read-only"])
+def test_without_a_repository_writes_go_on(stack: Stack, mode: int) -> None:
     """Every member drops the WAL beyond the limit; an automatic full backup closes the gap."""
     repository = stack.root / "backups"
     folders = [repository, *(one for one in repository.rglob("*") if one.is_dir())]

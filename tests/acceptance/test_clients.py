@@ -159,6 +159,7 @@ def stack() -> Iterator[Stack]:
         lab.close()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.certificates
 @pytest.mark.parameters
 @pytest.mark.timeout(900)

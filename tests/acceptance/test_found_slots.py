@@ -26,6 +26,7 @@ def changes(stack: Stack, slot: str) -> str:
     return str(members(stack).one(stack.leader(), read))
 
 
+@pytest.mark.exhaustive
 def test_they_outlive_every_change_of_the_primary_until_they_are_dropped(own_folder: Path) -> None:
     with stack_in(own_folder, "t-found") as stack:
         file = str(stack.file)

@@ -249,7 +249,13 @@ def leaves_nothing(stack: Stack) -> None:
     stack.becomes_whole()
 
 
-def test_a_fallback_keeps_every_row_or_is_refused(three: Stack) -> None:
+def test_a_fallback_keeps_every_row(three: Stack) -> None:
+    with rolled_back_with_every_row(three):
+        three.run("upgrade", str(three.file), "--back", "--yes")
+
+
+@pytest.mark.exhaustive
+def test_after_a_rollback_no_other_is_made_that_would_lose_something(three: Stack) -> None:
     with rolled_back_with_every_row(three):
         three.run("upgrade", str(three.file), "--back", "--yes")
     write(three, 17, **FALLBACK)

@@ -173,6 +173,7 @@ def enter_as_owner(stack: Stack, guest: Guest) -> None:
     stack.environment["PATH"] = f"{owner}:{os.environ['PATH']}"
 
 
+@pytest.mark.exhaustive
 def test_a_server_is_set_up_by_its_user_data_alone(project: Project, own_folder: Path) -> None:
     with up(project, own_folder, "user_data") as stack:
         assert_serves(stack)

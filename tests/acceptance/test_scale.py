@@ -126,6 +126,7 @@ def alone() -> Iterator[Stack]:
         yield made
 
 
+@pytest.mark.exhaustive
 def test_a_cluster_shrinks_to_one_member_and_loses_its_only_etcd_and_postgresql(
     alone: Stack,
 ) -> None:

@@ -106,6 +106,7 @@ def test_a_leader_that_is_frozen(stack: Stack, session: Session) -> None:
     fenced(stack, session, stack.leader(), "frozen")
 
 
+@pytest.mark.exhaustive
 def test_a_standby_that_lacks_megabytes_nobody_was_told_of_takes_over(
     stack: Stack, session: Session
 ) -> None:
@@ -151,6 +152,7 @@ def last_told(stack: Stack, etcd: EtcdClient) -> int:
     return int(json.loads(status.value)["optime"])
 
 
+@pytest.mark.exhaustive
 def test_of_two_one_acts_and_when_it_hangs_the_other_takes_over(
     stack: Stack, session: Session
 ) -> None:

@@ -16,6 +16,7 @@ exec {} "$@"
 """
 
 
+@pytest.mark.exhaustive
 def test_a_second_up_waits_for_it(folder: Path) -> None:
     folder.chmod(0o755)
     (folder / "programs").mkdir(mode=0o755)

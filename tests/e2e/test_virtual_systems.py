@@ -219,6 +219,7 @@ def test_what_is_changed_in_a_guest_is_seen_and_put_back(up: Lab) -> None:
     assert up.plan() == {}
 
 
+@pytest.mark.exhaustive
 def test_a_disk_grows_and_parameters_change_while_machines_run(up: Lab) -> None:
     up.query(
         "single",
