@@ -295,6 +295,7 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder
                 lambda: all("crashed" in one for one in stack.status()["problems"]),
                 deadline=120,
                 what="the servers to be back",
+                error=lambda: "; ".join(stack.status()["problems"]),
                 interval=SLOWLY,
             )
             with psycopg.connect(stack.dsn()) as session:
