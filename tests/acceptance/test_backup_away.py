@@ -289,7 +289,9 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder
             rows = written_until_it_stops(stack)
             for one in (*servers, *archivers):
                 one.kill()
+            told(stack, "pg_wal is full")
             stack.up()
+            assert standbys(stack.dsn("--admin")) == 1
             wait(
                 # that they crashed is told for some minutes
                 lambda: all("crashed" in one for one in stack.status()["problems"]),

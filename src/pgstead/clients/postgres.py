@@ -399,6 +399,10 @@ class PostgresClient:
             name,
         )
 
+    def switch_wal(self) -> None:
+        """End the current file of WAL, so that it is archived; a standby refuses."""
+        self.rows("select pg_catalog.pg_switch_wal()")
+
     def streaming(self) -> tuple[str, ...]:
         """The application names of the standbys that stream from here."""
         rows = self.rows(

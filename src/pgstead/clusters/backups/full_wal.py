@@ -14,15 +14,20 @@ from pgstead.clusters import condition
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni.rebuild_steps import serves_well
+from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import Step, Steps
-from pgstead.errors import NotReady, PgsteadError
+from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine, path
+from pgstead.membership import PatroniMember
 from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
+from pgstead.waiting import wait
 
 LONGEST = 24 * 3600.0
 """Seconds for all that waits on a server to be archived."""
+
+LEADER_SECONDS = 60.0
 
 PUSH, DROP, KEEP = "push", "drop", "keep"
 """What a server does with WAL that is not archived yet.
@@ -77,10 +82,35 @@ def steps(
         yield Step(_title(machine), partial(make_room, machine))
     for machine in full:
         name = scope.members[machine].name
-        words = partial(condition.last_words, platform, [machine])
         yield Step(f"start PostgreSQL of {name}", partial(patroni_steps.start_failed, scope, name))
+    yield Step("switch to a new file of WAL on the leader", partial(_switch_wal, scope))
+    for machine in full:
+        name = scope.members[machine].name
+        words = partial(condition.last_words, platform, [machine])
         serving = partial(patroni_steps.wait_serving, scope, name, words=words)
         yield Step(f"wait until {name} serves", serving)
+
+
+def _switch_wal(scope: PatroniScope) -> None:
+    """Let a former leader follow at once, and with it the writes that wait for a standby.
+
+    Its WAL ends with half a record at the end of a file, so it asks for the next file, which the
+    new leader has not begun. Without a switch, that lasts until `archive_timeout`.
+    """
+
+    def switched(member: PatroniMember) -> bool:
+        with suppress(ClientError), as_superuser(scope, member) as server:
+            server.switch_wal()
+            return True
+        return False
+
+    with suppress(NotReady):  # the next steps wait longer, and report the server's own words
+        wait(
+            lambda: any(map(switched, scope.members.values())),
+            deadline=LEADER_SECONDS,
+            what="a leader",
+            interval=(0.5, 1.0),
+        )
 
 
 def alone(platform: Platform, machine: str) -> Steps:

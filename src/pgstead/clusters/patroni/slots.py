@@ -206,7 +206,7 @@ def look(scope: PatroniScope, config: Mapping[str, Any] | None = None) -> Found:
     config = config or patroni_view.config(scope) or {}
 
     def ask(member: PatroniMember) -> tuple[bool, Sequence[LogicalSlot]] | None:
-        with suppress(ClientError), _connected(scope, member) as server:
+        with suppress(ClientError), as_superuser(scope, member) as server:
             return server.in_recovery(), of_subscribers(server)
         return None
 
@@ -236,7 +236,7 @@ def _keep(found: Found) -> None:
     if any(slot.failover for slot in found.unkept):
         patch = settings.with_parameters(patch, SYNCING)
     for machine, name in found.stale:
-        with _connected(scope, scope.members[machine]) as server:
+        with as_superuser(scope, scope.members[machine]) as server:
             server.drop_slot(name)
     if patch:
         patch_config(scope, patch)
@@ -316,7 +316,7 @@ def drop(scope: PatroniScope, name: str) -> None:
     def gone() -> bool:
         for member in scope.members.values():
             # A standby's copy of a failover slot cannot be dropped; it follows the primary's.
-            with suppress(ClientError), _connected(scope, member) as server:
+            with suppress(ClientError), as_superuser(scope, member) as server:
                 server.drop_slot(name)
         return not look(scope).has(name)
 
@@ -324,9 +324,10 @@ def drop(scope: PatroniScope, name: str) -> None:
     wait(gone, deadline=COPY_SECONDS, what=what, successes=3, interval=(0.5, 1.0))
 
 
-def _connected(
+def as_superuser(
     scope: PatroniScope, member: PatroniMember
 ) -> AbstractContextManager[PostgresClient]:
+    """A session with a member's PostgreSQL, by the superuser's password or its former one."""
     role = scope.access.superuser
     login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
     return connect_with_any(
