@@ -192,6 +192,7 @@ def test_patronis_own_etcd_has_no_snapshots_and_is_not_restored(stack: Stack) ->
     assert "--recreate etcd." in said
 
 
+@pytest.mark.exhaustive
 def test_killed_in_the_middle_it_is_finished_by_the_next(stack: Stack) -> None:
     run(stack, "CREATE TABLE kept (id int)")
     moment = now()
@@ -277,6 +278,7 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     assert stack.status()["whole"]
 
 
+@pytest.mark.exhaustive
 def test_a_new_member_is_made_from_the_newest_backup(stack: Stack) -> None:
     stack.run("backup", str(stack.file))  # one from before a restore may not lead here
     run(stack, "CREATE TABLE since AS SELECT 7 AS id")

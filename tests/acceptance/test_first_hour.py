@@ -100,6 +100,7 @@ def serve(line: str, folder: Path, path: str) -> None:
     assert process.returncode == 0, errors
 
 
+@pytest.mark.exhaustive
 def test_what_the_demo_prints(folder: Path) -> None:
     home = folder / "my clone"
     for place in ("scripts", "examples"):

@@ -125,6 +125,7 @@ def subscriber(stack: Stack) -> Iterator[Callable[[], set[int]]]:
             process.kill()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("stack", [SLOTS], indirect=True, ids=["with-a-subscriber"])
 def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
     before = sums(stack)

@@ -159,6 +159,7 @@ def test_a_file_system_that_did_not_grow_with_its_volume_is_grown_later(
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_power_is_told_boot_by_boot(cloud: CloudProject) -> None:
     stack, wanted = cloud.stack(), plain(data_disk=None)
     stack.up(wanted)
@@ -258,6 +259,7 @@ def until_it_is_gone(stack: CloudStack) -> None:
         return
 
 
+@pytest.mark.exhaustive
 def test_what_a_plan_asks_does_not_grow_with_the_machines(cloud: CloudProject) -> None:
     stack = cloud.stack()
     machines = [plain(number, data_disk=None) for number in (1, 2, 3)]
@@ -275,6 +277,7 @@ def test_what_a_plan_asks_does_not_grow_with_the_machines(cloud: CloudProject) -
     stack.destroy()
 
 
+@pytest.mark.exhaustive
 def test_an_existing_port_and_groups_are_used_and_stay(cloud: CloudProject) -> None:
     network, stack = cloud.member.network, cloud.stack()
     # an address that neutron picks could be the one of the second machine
@@ -297,6 +300,7 @@ def test_an_existing_port_and_groups_are_used_and_stay(cloud: CloudProject) -> N
     assert cloud.project.left() == {"ports": ["given"], "security groups": ["given"]}
 
 
+@pytest.mark.exhaustive
 def test_on_anothers_network_neutron_chooses_the_address_and_it_stays(cloud: CloudProject) -> None:
     admin = cloud.project.admin.network
     network = admin.create_network(name="provider", is_shared=True)
@@ -347,6 +351,7 @@ def test_what_is_missing_is_told_with_what_there_is(cloud: CloudProject) -> None
         cloud.stack().plan(elsewhere)
 
 
+@pytest.mark.exhaustive
 def test_the_clouds_own_refusals_are_told_in_words(cloud: CloudProject) -> None:
     stack, network = cloud.stack(), cloud.member.network
     with pytest.raises(PlatformError, match="No valid host") as told:

@@ -92,6 +92,7 @@ DEATHS = {
 """Services that die while `up` asks them for something; each at each change: see `_killed`."""
 
 
+@pytest.mark.exhaustive
 def test_services_die_during_an_up_and_a_rerun_ends_it(stack: Stack, project: Project) -> None:
     lab = project.lab
     try:
