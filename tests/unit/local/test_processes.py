@@ -50,7 +50,20 @@ def test_a_process_that_is_not_the_server_yet(
 ) -> None:
     commands = {SUPERVISOR: ["supervisord", "-c"], 20: command}
     monkeypatch.setattr(processes, "_command", commands.__getitem__)
+    monkeypatch.setattr(processes, "find", lambda _: None)
     assert processes.is_becoming(Process(20, SUPERVISOR, 5, name)) is becoming
+
+
+def test_a_copy_that_has_just_begun_the_script_is_no_server_yet(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It was found with its parent's name; its command is empty for a moment."""
+    shown = iter([[], ["/bin/sh", "run"]])
+    monkeypatch.setattr(
+        processes, "_command", lambda pid: ["supervisord"] if pid == SUPERVISOR else next(shown)
+    )
+    monkeypatch.setattr(processes, "find", lambda _: Process(20, SUPERVISOR, 5, "sh"))
+    assert processes.is_becoming(Process(20, SUPERVISOR, 5, "supervisord"))
 
 
 def test_a_process_that_begins_another_program_is_asked_again(

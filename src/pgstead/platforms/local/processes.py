@@ -85,10 +85,16 @@ def is_becoming(process: Process) -> bool:
     """Whether it is a server's process that is not the server yet.
 
     Then it is still the copy of its parent that fork(2) made, or a program that starts the
-    server.
+    server. It may have moved on since it was found, so its name is read again, after its command.
     """
-    command = _command(process.pid)
-    return process.name in BEFORE_THE_SERVER or command == _command(process.parent) != []
+    command = latest(
+        lambda: _command(process.pid),
+        lambda found: bool(found or find(process.pid) is None),
+        deadline=REPLACING_SECONDS,
+        interval=(0.001, 0.02),
+    )
+    now = find(process.pid) or process
+    return now.name in BEFORE_THE_SERVER or command == _command(process.parent) != []
 
 
 def is_frozen(process: Process) -> bool:
