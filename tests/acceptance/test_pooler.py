@@ -103,6 +103,12 @@ def test_who_may_log_in(stack: Stack) -> None:
     assert not enters("postgres", admin), "superusers go past the pooler"
 
 
+def test_a_failed_login_to_the_console_disturbs_nobody(stack: Stack, idle: Clients) -> None:
+    with pytest.raises(psycopg.OperationalError):
+        psycopg.connect(stack.dsn("--pooled"), dbname="pgbouncer", user="nobody", password="wrong")
+    assert [one.execute("select 1").fetchone() for one in idle] == [(1,)] * 10
+
+
 def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     def state() -> str:
         members = {one["machine"]: one for one in stack.status()["members"]}
