@@ -33,8 +33,13 @@ a list. Where no default is shown, the last column says what leaving out the key
 
 **References.** A text may hold `${file:PATH}`, `${env:NAME}`, `${passwords.NAME}` or
 `${modules.NAME.OUTPUT}`. A reference that stands alone keeps its type, and a secret stays secret.
-Where a number, `true` or `false` is expected, a text that is one will do. Relative paths start from
-the stack file's folder.
+Relative paths start from the stack file's folder. Write `$${` for a literal `${`; every other
+text reaches the server as you wrote it.
+
+**Numbers and text.** Where text is expected, `1.10`, `007`, `1e3`, `0x1F`, `no` and `2026-01-01`
+stay as they are written, without quotes too. Only `true`, `false`, `null` and `~` need quotes to be
+text; for a PostgreSQL parameter with a dot in its name, `true` means `on`. Where a number, `true`
+or `false` is expected, a text that is one will do.
 """
 PLACE = Path(__file__).resolve().parent.parent / "docs" / "stack-file.md"
 REQUIRED = "*required*"

@@ -40,6 +40,7 @@ _LOCALE = re.compile(
 )
 _DURATION = re.compile(r"[1-9][0-9]{0,8}(us|ms|s|m|h|d)")
 _NO_TIME = re.compile(r"0+(us|ms|s|m|h|d)?")
+_UNIT = "must have a unit (us, ms, s, m, h or d), e.g. 300ms"
 
 
 class Model(BaseModel):
@@ -48,7 +49,8 @@ class Model(BaseModel):
     Lists become tuples, so that fields are declared as `tuple[X, ...]`, never as `list[X]`. Choices
     are `Literal`, since an enum would accept only its own instances. A field with a
     `default_factory` is a section: written without a body, it has its defaults. The one conversion:
-    a text that is a number or a boolean is accepted as one where text is not allowed.
+    a text that is a number or a boolean is accepted as one where text is not allowed, and a number
+    as text where only text is.
     """
 
     model_config = ConfigDict(
@@ -137,13 +139,6 @@ def _secret(value: Any) -> Any:
     return SecretStr(value) if isinstance(value, str) else value
 
 
-def _version(value: Any) -> Any:
-    if isinstance(value, float):
-        message = 'must be in quotes, e.g. "15.10": without them 15.10 is the number 15.1'
-        raise ValueError(message)  # noqa: TRY004 - pydantic takes ValueError only
-    return str(value) if isinstance(value, int) and not isinstance(value, bool) else value
-
-
 def _version_text(value: str) -> str:
     if not _is_template(value) and not re.fullmatch(r"[0-9]+(\.[0-9]+)*", value):
         raise ValueError("must be a version number, e.g. 15")
@@ -154,6 +149,8 @@ def duration(value: str) -> str:
     """A `Duration` as it is; raises `ValueError` for what is none."""
     if _NO_TIME.fullmatch(value):
         raise ValueError("must be more than 0")
+    if re.fullmatch(r"[0-9.]+", value):
+        raise ValueError(_UNIT)
     if not _is_template(value) and not _DURATION.fullmatch(value):
         raise ValueError("must be a number with a unit (us, ms, s, m, h or d), e.g. 300ms")
     return value
@@ -161,7 +158,7 @@ def duration(value: str) -> str:
 
 def _needs_unit(value: Any) -> Any:
     if isinstance(value, int | float) and not isinstance(value, bool):
-        raise ValueError("must have a unit (us, ms, s, m, h or d), e.g. 300ms")  # noqa: TRY004 - as above
+        raise ValueError(_UNIT)  # noqa: TRY004 - pydantic takes ValueError only
     return value
 
 
@@ -270,11 +267,10 @@ Secret = Annotated[
 
 Version = Annotated[
     str,
-    BeforeValidator(_version),
     AfterValidator(_version_text),
-    WithJsonSchema({"type": ["string", "integer"]}),
+    WithJsonSchema({"type": ["string", "number"]}),
 ]
-"""A version number; `15` without quotes is taken as "15"."""
+"""A version number, e.g. `15` or `15.10`."""
 
 Duration = Annotated[
     str,

@@ -144,7 +144,10 @@ def _merged(found: Iterable[_Problem]) -> Iterator[tuple[TreePath, str]]:
             yield problem.path, problem.words
         elif problem.path not in deeper and problem.path in expected:
             wanted = " or ".join(dict.fromkeys(expected.pop(problem.path)))
-            yield problem.path, f"expected {wanted}{_given(problem.value, hidden=problem.hidden)}"
+            given = _given(problem.value, hidden=problem.hidden)
+            if "text" in wanted and isinstance(problem.value, bool | None):
+                given += "; as text, true, false, null and ~ need quotes"
+            yield problem.path, f"expected {wanted}{given}"
 
 
 def _given(value: Any, *, hidden: bool) -> str:
@@ -172,7 +175,7 @@ def _kind(value: Any) -> str:
     if isinstance(value, bool):
         return "true or false"
     if isinstance(value, int | float):
-        return "a number (write it in quotes for text)"
+        return "a number"
     return "text" if isinstance(value, str) else "a secret"
 
 

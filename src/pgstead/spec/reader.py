@@ -161,7 +161,7 @@ class _Reader:
         if isinstance(event, yaml.SequenceStartEvent):
             return self._sequence(event, path)
         plain = event.style in (None, "") and event.tag is None
-        value = scalars.resolve(event.value) if plain else event.value
+        value = scalars.read(event.value) if plain else event.value
         return _Node(value, _mark(event), 0, 1, plain)
 
     def _alias(self, event: Any, path: TreePath) -> _Node:

@@ -36,6 +36,26 @@ _FLOAT = re.compile(r"[-+]?(0|[1-9][0-9]*)?(\.[0-9]+|\.)?([eE][-+]?[0-9]+)?")
 _NUMERIC_START = frozenset("0123456789+-.")
 
 
+class Numeral(str):
+    """A plain scalar that is a number, but not in the number's own spelling: `1.10`, `1e3`, `0x1F`.
+
+    It is kept as text, since only its field knows which of the two is meant.
+    """
+
+    __slots__ = ()
+
+
+def read(text: str) -> Scalar:
+    """A plain scalar as a value from which `str` gives back the spelling of every number."""
+    value = resolve(text)
+    return Numeral(text) if is_number(value) and str(value) != text else value
+
+
+def is_number(value: object) -> bool:
+    """Whether it is an `int` or a `float`; a boolean is none."""
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
 def resolve(text: str) -> Scalar:
     """The value of a plain scalar."""
     if text in _WORDS:

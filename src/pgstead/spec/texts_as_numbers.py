@@ -2,7 +2,7 @@
 
 Where a number or a boolean is expected, a text that is one is converted. Any other text stays as it
 is, to be refused with its value. So does every text where text is allowed, such as `version: "15"`
-or a password of digits.
+or a password of digits. Where only text is expected, a number is the text that was written.
 """
 
 from __future__ import annotations
@@ -69,12 +69,15 @@ _UNIONS = (Union, UnionType)
 def converted(value: Any, wanted: Expected, outside: Mapping[str, str]) -> Any:
     """The value with numbers and booleans for texts that are such, in a list's items too.
 
+    A number becomes text where no number can stand.
     `outside` is what `${env:...}` and `${file:...}` stand for, by their inner text.
     """
     if isinstance(value, str):
-        if str in wanted.types or value in wanted.values or not (wanted.types or wanted.values):
-            return value
-        return _scalar(_OUTSIDE.sub(lambda found: outside.get(found[1], found[0]), value), wanted)
+        return _of_text(value, wanted, outside)
+    if scalars.is_number(value):
+        single = wanted if wanted.types or wanted.values else wanted.items  # `member_of: 2026`
+        is_text = single is not None and single.types == {str} and value not in single.values
+        return str(value) if is_text else value
     if wanted.items is None:
         return value
     if isinstance(value, dict):
@@ -82,6 +85,14 @@ def converted(value: Any, wanted: Expected, outside: Mapping[str, str]) -> Any:
     if isinstance(value, list | tuple):
         return type(value)(converted(below, wanted.items, outside) for below in value)
     return value
+
+
+def _of_text(text: str, wanted: Expected, outside: Mapping[str, str]) -> Any:
+    if isinstance(text, scalars.Numeral) and wanted.types == {str, int}:
+        return scalars.resolve(text)  # a count, or a text with a unit
+    if str in wanted.types or text in wanted.values or not (wanted.types or wanted.values):
+        return text
+    return _scalar(_OUTSIDE.sub(lambda found: outside.get(found[1], found[0]), text), wanted)
 
 
 def as_fields(value: Any, annotation: Any) -> Any:

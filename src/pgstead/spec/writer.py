@@ -35,6 +35,12 @@ def _text(dumper: Any, value: str) -> Any:
     return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=_style(value))
 
 
+def _numeral(dumper: Any, value: scalars.Numeral) -> Any:
+    """Without quotes, as it was written: whatever YAML 1.1 takes it for needs no tag."""
+    text = str(value)
+    return dumper.represent_scalar(dumper.resolve(yaml.ScalarNode, text, (True, False)), text)
+
+
 def _style(value: str) -> str | None:
     if _BLOCK.fullmatch(value):
         return "|"
@@ -60,6 +66,7 @@ def _is_short(value: Any) -> bool:
 
 
 _Dumper.add_representer(str, _text)
+_Dumper.add_representer(scalars.Numeral, _numeral)
 _Dumper.add_representer(list, _list)
 _Dumper.add_representer(tuple, _list)
 _Dumper.add_representer(dict, _mapping)

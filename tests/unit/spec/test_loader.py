@@ -101,7 +101,7 @@ def test_a_file_for_the_memory_platform() -> None:
         ("name: x\ncluster: {}\nmodules: {}\n", "pgstead.yaml:3: modules: a stack has either"),
         ("cluster: {}\n", "name: this key is required"),
         ("name: Shop\ncluster: {}\n", "name: must be 1 to 40 lower-case letters"),
-        ("name: 12\ncluster: {}\n", "name: expected text, given 12"),
+        ("name: true\ncluster: {}\n", "name: expected text, given true"),
         (f"name: {'x' * 41}\ncluster: {{}}\n", "name: must be 1 to 40"),
         ("name: x\nclutser: {}\n", "pgstead.yaml:2: clutser: unknown key; did you mean cluster?"),
         ("name: x\nproduction: yes\ncluster:\n", 'production: expected true or false, given "'),

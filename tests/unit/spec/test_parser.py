@@ -109,7 +109,7 @@ def test_values_are_frozen_and_of_their_type() -> None:
         ("count:", "1: count: expected a whole number, given nothing"),
         ("active: yes", '1: active: expected true or false, given "yes"'),
         ("active: 1", "1: active: expected true or false, given 1"),
-        ("name: 15", "1: name: expected text, given 15"),
+        ("name: true", "1: name: expected text, given true; as text, true, false, null and ~ need"),
         ("name: [a]", "1: name: expected text, given a list"),
         ("name: {a: 1}", "1: name: expected text, given a mapping"),
         ("mode: qourum", '1: mode: expected on or quorum, given "qourum"'),
@@ -122,7 +122,7 @@ def test_values_are_frozen_and_of_their_type() -> None:
         ("shape: {kind: circle, side: 1, radius: 1}", "1: shape.side: unknown key"),
         ("shape: {kind: square, side: x}", '1: shape.side: expected a whole number, given "x"'),
         ("port: 70000", "1: port: must be at most 65535, given 70000"),
-        ("wait: 3", "1: wait: must have a unit (us, ms, s, m, h or d), e.g. 300ms, given 3"),
+        ("wait: 3", '1: wait: must have a unit (us, ms, s, m, h or d), e.g. 300ms, given "3"'),
         ("wait: 0d", '1: wait: must be more than 0, given "0d"'),
         ("host: a_b", '1: host: must be a DNS name or an IP address, given "a_b"'),
         ("limits: {a: [1, x]}", '1: limits.a[1]: expected a whole number, given "x"'),
@@ -137,7 +137,7 @@ def test_each_problem_is_said_in_one_line(text: str, line: str) -> None:
 
 
 def test_all_problems_are_told_in_the_order_of_the_file() -> None:
-    lines = refusal_of("shape: 3\nname: 1\nitems:\n- name: a\n- name: 2\ncount: 0\n")
+    lines = refusal_of("shape: 3\nname: []\nitems:\n- name: a\n- name: []\ncount: 0\n")
     assert [line.partition(":")[0] for line in lines] == ["1", "2", "5", "6"]
 
 
@@ -148,14 +148,10 @@ def test_a_models_own_rules_point_at_its_fields() -> None:
     ]
 
 
-def test_a_float_for_a_version_is_refused_since_15_10_is_15_1() -> None:
-    assert 'in quotes, e.g. "15.10"' in refusal_of("version: 15.10")[0]
-
-
 @pytest.mark.parametrize(
     "text",
     [
-        "auth: 31337",
+        "auth: [31337]",
         "auth: [hunter2]",
         "auth: {hunter2x: hunter2}",
         "passwort: hunter2",

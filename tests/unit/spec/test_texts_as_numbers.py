@@ -1,4 +1,4 @@
-"""A text that is a number or a boolean stands for one, wherever no text can stand."""
+"""A text stands for a number where no text can stand; where text can, it stays as written."""
 
 from __future__ import annotations
 
@@ -88,3 +88,110 @@ def test_outputs_see_what_the_module_sees() -> None:
     stack = spec.from_tree(tree, folder=Path("/"), environ={})
     made = build(stack, Context(Facts("memory"), FakeMaterials()))
     assert made.outputs["lb"]["read_only_endpoint"].value is None
+
+
+SPELLINGS = [
+    *("1.10", "1.5", "1.", ".5", "15", "+5", "-0", "007", "1e3", "1E+3", "0x1F", "0o17", "1_000"),
+    *("12:30", "no", "on", "2026-01-01", "~x", ".inf", "0.1234567890123456789", "9" * 40),
+]
+IN_A_CLUSTER = """\
+name: x
+passwords:
+  superuser:
+    value: &it TEXT
+cluster:
+  postgres:
+    application:
+      role: *it
+      database: ${env:TEXT}
+    parameters:
+      application_name: TEXT
+      app.release: *it
+      app.outside: ${env:TEXT}
+      app.list:
+        - TEXT
+    roles:
+      reader:
+        password: TEXT
+        member_of: TEXT
+    databases:
+      shop:
+        <<: {owner: *it}
+"""
+IN_A_MODULE = """\
+name: x
+certificate_authorities: {ca: {}}
+modules:
+  one:
+    source: patroni-server
+    name: 1e3
+    ca: ca
+    etcd: {endpoints: ["10.1.0.1:2379"]}
+    patroni: {scope: "s${modules.one.name}"}
+    postgres:
+      superuser_password: TEXT
+      replicator_password: other
+      params:
+        - key: app.release
+          value: TEXT
+"""
+
+
+def member(text: str, **environ: str) -> Any:
+    """The first Patroni member of a stack file, which `pgstead expand` must not change."""
+    stack = spec.loads(text, folder=Path("/"), environ=environ)
+    again = spec.loads(spec.expand(stack), folder=Path("/"), environ=environ)
+    first, second = (
+        build(one, Context(Facts("memory"), FakeMaterials())) for one in (stack, again)
+    )
+    assert first.machines == second.machines
+    return next(one.membership for one in first.machines if hasattr(one.membership, "scope"))
+
+
+@pytest.mark.parametrize("text", SPELLINGS)
+def test_where_text_is_expected_a_number_keeps_its_spelling(text: str) -> None:
+    content = IN_A_CLUSTER.replace(" TEXT", f" {text}")
+    password = spec.loads(content, folder=Path("/"), environ={"TEXT": ""}).passwords["superuser"]
+    assert password.value
+    assert password.value.get_secret_value() == text
+    found = member(content, TEXT=text)
+    parameters = found.settings["postgresql"]["parameters"]
+    assert {parameters[name] for name in ("application_name", "app.release", "app.outside")} == {
+        text
+    }
+    assert parameters["app.list"].strip('"') == text
+    roles = {one.name: one for one in found.access.roles}
+    assert (roles["reader"].password, roles["reader"].member_of) == (text, (text,))
+    assert {one.name: one.owner for one in found.access.databases} == {text: text, "shop": text}
+
+    found = member(IN_A_MODULE.replace("TEXT", text))
+    assert (found.name, found.scope, found.access.superuser.password) == ("1e3", "s1e3", text)
+    assert str(found.settings["postgresql"]["parameters"]["app.release"]) == text
+
+
+def test_versions_need_no_quotes() -> None:
+    found = postgres("version: 15.10, patroni_version: 4.10")
+    assert (found.version, found.patroni_version) == ("15.10", "4.10")
+
+
+@pytest.mark.parametrize(
+    ("name", "written", "sent"),
+    [
+        ("random_page_cost", "1.10", "1.1"),
+        ("random_page_cost", "'1.10'", "1.10"),
+        ("work_mem", "0x1000", "4096"),
+        ("log_file_mode", "0o640", "416"),
+        ("jit", "False", "off"),
+        ("auto_explain.log_analyze", "true", "on"),
+        ("archive_command", "true", "true"),
+    ],
+)
+def test_numbers_and_switches_are_sent_as_running_stacks_have_them(
+    name: str, written: str, sent: str
+) -> None:
+    found = member(f"name: x\ncluster: {{postgres: {{parameters: {{{name}: {written}}}}}}}")
+    assert found.settings["postgresql"]["parameters"][name] == sent
+
+
+def test_where_a_number_is_expected_every_spelling_is_one() -> None:
+    assert postgres("members: 0x3").members == postgres("members: +3").members == 3

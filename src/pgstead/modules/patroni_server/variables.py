@@ -33,7 +33,7 @@ from pgstead.spec.cluster import OWN_ROLES, Upgrade
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PatroniInstall, Watchdog
 from pgstead.spec.parameters.known import refusal
-from pgstead.spec.parameters.lists import as_text
+from pgstead.spec.parameters.lists import as_meant
 from pgstead.timings import settings as plain
 from pgstead.timings.settings import WatchdogMode
 from pgstead.timings.table import meaning, reads
@@ -56,8 +56,7 @@ OLDEST = 4
 
 
 def _one_text(value: object, info: ValidationInfo) -> object:
-    """A list as the text that PostgreSQL reads."""
-    return as_text(info.data.get("key", ""), value) if isinstance(value, tuple) else value
+    return as_meant(info.data.get("key", ""), value)
 
 
 class Parameter(Model):

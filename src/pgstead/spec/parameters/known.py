@@ -22,6 +22,7 @@ __all__ = [
     "Parameter",
     "every_parameter",
     "fixed",
+    "kinds_of",
     "may_need_restart",
     "parameters",
     "refusal",
@@ -200,6 +201,11 @@ def parameters(major: int) -> Mapping[str, Parameter]:
     return MappingProxyType(
         {one.name.lower(): one for one in every_parameter() if one.since <= version <= one.until}
     )
+
+
+def kinds_of(name: str) -> set[Kind]:
+    """The types that a parameter has in the known versions; none for an extension's."""
+    return {one.kind for one in every_parameter() if one.name.lower() == name.lower()}
 
 
 def _parameter(line: str) -> Parameter:

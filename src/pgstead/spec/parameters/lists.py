@@ -11,9 +11,11 @@ from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
+from pgstead.spec import scalars
 from pgstead.spec.models import Problems
+from pgstead.spec.parameters.known import kinds_of
 
-__all__ = ["LISTS", "as_text", "with_texts"]
+__all__ = ["LISTS", "as_meant", "as_text", "with_texts"]
 
 _KEYWORDS = frozenset(
     {
@@ -70,15 +72,29 @@ def _item(text: str, *, quoted: bool) -> str:
     return '"' + text.replace('"', '""') + '"'
 
 
+def as_meant(name: str, value: Any) -> Any:
+    """A parameter's value from a stack file: a text for a list, and where the parameter is a text.
+
+    Nobody knows the type of `extension.name`: a number keeps its spelling there, which is right for
+    every type, and `true` is a switch.
+    """
+    if isinstance(value, list | tuple):
+        return as_text(name, value)
+    if isinstance(value, scalars.Numeral):
+        return scalars.resolve(value) if kinds_of(name) - {"string"} else str(value)
+    if isinstance(value, bool) and kinds_of(name) == {"string"}:
+        return str(value).lower()  # `archive_command: true` names a program
+    return value
+
+
 def with_texts(parameters: Any) -> Any:
-    """Parameters by name with a text for each list. Raises `Problems`."""
+    """Parameters by name each `as_meant`. Raises `Problems`."""
     if not isinstance(parameters, Mapping):
         return parameters
     found, problems = {}, []
     for name, value in parameters.items():
         try:
-            is_list = isinstance(value, list | tuple)
-            found[name] = as_text(str(name), value) if is_list else value
+            found[name] = as_meant(str(name), value)
         except ValueError as error:
             problems.append(((name,), str(error)))
     if problems:
