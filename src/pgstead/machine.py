@@ -5,11 +5,14 @@ other.
 
 Texts (file contents, command arguments, environment values) contain no place on any platform:
 they hold tokens made by `path`, `binary` and `directory_of`, which a platform replaces
-(`replace_tokens`).
+(`replace_tokens`). Only these functions can make a token: it holds a mark that is drawn for each
+process, so that no text of a user or a server is ever taken for one. Therefore a token is never
+stored or digested as it is; `unmarked` gives the form that is the same in every process.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -22,10 +25,12 @@ BOOTSTRAP_ONLY = "# bootstrap only"
 """Ends a line `key: value` that a server reads at its first start alone.
 
 Such lines stand in no digest (`significant`), and a machine that joins an existing
-cluster gets other values for them (`bind`).
+cluster gets other values for them (`bind`). That holds only in a `File` with `bootstrap`: in any
+other, the words may be a user's.
 """
 
-_TOKEN = re.compile(r"@\{(path|bin|dir):([^}]*)\}")
+_MARK = os.urandom(8).hex()
+_TOKEN = re.compile(rf"@\{{{_MARK}:(path|bin|dir):([^}}]*)\}}")
 _BOOTSTRAP_LINE = re.compile(rf"^(?P<key>[\w-]+): .*{re.escape(BOOTSTRAP_ONLY)}$", re.MULTILINE)
 
 
@@ -47,17 +52,21 @@ class OnChange(StrEnum):
 
 def path(place: str) -> str:
     """A token for an absolute path on the machine, e.g. `/etc/etcd/conf.yml`."""
-    return f"@{{path:{place}}}"
+    return _token("path", place)
 
 
 def binary(program: str) -> str:
     """A token for a program: `etcd`, `haproxy`, `patroni`, `postgres`, `initdb`, ..."""
-    return f"@{{bin:{program}}}"
+    return _token("bin", program)
 
 
 def directory_of(software: str) -> str:
     """A token for the folder that holds a software's programs, e.g. `postgresql`."""
-    return f"@{{dir:{software}}}"
+    return _token("dir", software)
+
+
+def _token(kind: str, name: str) -> str:
+    return f"@{{{_MARK}:{kind}:{name}}}"
 
 
 def of_version(text: str, major: str | None) -> str:
@@ -75,6 +84,11 @@ def unit_of(service: str) -> str:
 def replace_tokens(text: str, place: Callable[[str, str], str]) -> str:
     """`text` with each token replaced by `place(kind, name)`; kind is path, bin or dir."""
     return _TOKEN.sub(lambda found: place(found[1], found[2]), text)
+
+
+def unmarked(text: str) -> str:
+    """`text` with each token as plain text, `@{path:/etc/etcd/conf.yml}`: to show or compare it."""
+    return replace_tokens(text, lambda kind, name: f"@{{{kind}:{name}}}")
 
 
 def significant(text: str) -> str:
@@ -104,6 +118,7 @@ class File:
 
     `service` is the one that reads it, to be reloaded or restarted as `on_change` says.
     A secret file's content never leaves the materials but as a keyed digest.
+    `bootstrap` marks a file that has lines which end in `BOOTSTRAP_ONLY`.
     """
 
     path: str
@@ -113,6 +128,11 @@ class File:
     secret: bool = False
     on_change: OnChange = OnChange.RESTART
     service: str | None = None
+    bootstrap: bool = False
+
+    def bound(self, values: Mapping[str, str]) -> str:
+        """Its content with other values for the bootstrap-only lines of the named keys."""
+        return bind(self.content, values) if self.bootstrap else self.content
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ from pgstead.machine import (
     Service,
     Software,
     binary,
+    directory_of,
     path,
 )
 from pgstead.membership import EtcdMember, TlsClient
@@ -606,7 +607,7 @@ enable-grpc-gateway: true
     service = Service(
         "etcd", (binary("etcd"), "--config-file", path("/etc/etcd/conf.yml")), ready=Probe(2379)
     )
-    file = File("/etc/etcd/conf.yml", text, service="etcd")
+    file = File("/etc/etcd/conf.yml", text, service="etcd", bootstrap=True)
     return real("etcd-1", address, file, service, "/var/lib/etcd")
 
 
@@ -635,7 +636,7 @@ postgresql:
   listen: "{address}:5432"
   connect_address: "{address}:5432"
   data_dir: {path("/var/lib/postgresql/data")}
-  bin_dir: "@{{dir:postgresql}}"
+  bin_dir: "{directory_of("postgresql")}"
   pgpass: {path("/var/lib/postgresql/pgpass")}
   pg_hba: [local all all trust, host all all 127.0.0.0/8 trust]
   parameters: {{unix_socket_directories: "{path("/run/postgresql")}", shared_buffers: 16MB}}

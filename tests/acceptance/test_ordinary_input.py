@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,7 +21,11 @@ PARAMETERS = {
     "search_path": ["$user", "Shop", "public"],
     "datestyle": ["ISO", "DMY"],
     "temp_tablespaces": [],
+    "log_line_prefix": "%m [%p] @{path:x} ",
+    "app.note": "@{bin:etcd} {{ 7 * 7 }} # bootstrap only",
+    "app.release": 1.5,
 }
+PASSWORD = "@{path:/etc} @{dir:postgresql} # bootstrap only"
 WORDS = ["Zebra", "apfel", "Ärger", "Ofen", "zoo"]
 
 
@@ -47,7 +52,9 @@ def stack(folder: Path) -> Iterator[Stack]:
         made.write(
             small(application=names, parameters=PARAMETERS),
             platform={"kind": "local", "folder": "data"},
+            passwords={"superuser": {"value": PASSWORD}, "application": {"value": 20260101}},
         )
+        made.file.write_text(made.file.read_text().replace("1.5", "1.10"))
         home = made.folder / "home"
         elsewhere = Stack(home, made.name, environment={"HOME": str(home)})
         elsewhere.run("up", "../stack.yaml", "--yes")
@@ -69,6 +76,15 @@ def test_a_stack_in_another_folder_comes_up_and_is_the_same_from_its_own(
 def test_names_are_any_that_postgresql_takes(connection: psycopg.Connection[Any]) -> None:
     assert one(connection, "SELECT current_user") == ROLE
     assert one(connection, "SELECT current_database()") == DATABASE
+
+
+def test_texts_stay_as_they_were_written(stack: Stack, connection: psycopg.Connection[Any]) -> None:
+    for name in ("log_line_prefix", "app.note"):
+        assert one(connection, "SELECT current_setting(%s)", name) == PARAMETERS[name]
+    assert one(connection, "SHOW app.release") == "1.10"
+    psycopg.connect(stack.dsn(), password="20260101").close()
+    psycopg.connect(stack.dsn("--admin"), password=PASSWORD).close()
+    assert json.dumps(PASSWORD) in next(stack.folder.glob("data/**/patroni.yml")).read_text()
 
 
 def test_lists_are_lists(stack: Stack, connection: psycopg.Connection[Any]) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.machine import Guest, Machine
+from pgstead.machine import Guest, Machine, unmarked
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
@@ -42,7 +42,7 @@ def _rendered(case: Path) -> dict[str, str]:
     }
     texts["outputs.json"] = json.dumps(outputs, indent=1) + "\n"
     texts["warnings.txt"] = "".join(f"{warning}\n" for warning in blueprint.warnings)
-    return texts
+    return {name: unmarked(text) for name, text in texts.items()}
 
 
 def _described(machine: Machine) -> str:

@@ -24,7 +24,7 @@ from psycopg import conninfo
 
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.engine.secrets.materials import StoredMaterials
-from pgstead.machine import Machine, Service, replace_tokens
+from pgstead.machine import Machine, Service, binary, path, replace_tokens
 from pgstead.membership import EtcdMember, LoadBalancer, StandaloneServer
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
@@ -213,7 +213,7 @@ modules:
 
 
 def _checked(laid: Laid) -> str:
-    found = run([*laid.argv(("@{bin:haproxy}", "-c", "-V", "-f")), laid.place(CFG)], check=False)
+    found = run([*laid.argv((binary("haproxy"), "-c", "-V", "-f")), laid.place(CFG)], check=False)
     assert found.code == 0, found.stderr
     return found.stdout + found.stderr
 
@@ -240,7 +240,7 @@ def test_etcd_runs_with_its_file_and_patroni_finds_its_own_valid(ground: Path) -
     with etcd.running():
         _assert_healthy(machines["etcd-1"])
         patroni = Laid(machines["postgres-1"], ground)
-        words = ("@{bin:patroni}", "--validate-config", "@{path:/etc/patroni}")
+        words = (binary("patroni"), "--validate-config", path("/etc/patroni"))
         found = run(patroni.argv(words), check=False)
         assert (found.code, found.stdout + found.stderr) == (0, "")
 

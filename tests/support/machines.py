@@ -76,6 +76,7 @@ def software(address: str) -> Software:
                 f"{configuration}programs: {directory_of('postgresql')}\n",
                 owner="thing",
                 service="thing",
+                bootstrap=True,
             ),
             File(
                 SECRET,

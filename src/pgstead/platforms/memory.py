@@ -12,9 +12,10 @@ from typing import ClassVar
 
 from pgstead.engine.resource import Data, Observed, Present, Recorded, Resource, Step, Steps, Value
 from pgstead.errors import PlatformError
-from pgstead.machine import Machine, OnChange
+from pgstead.machine import Machine, OnChange, unmarked
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
+from pgstead.platforms.cloud_init.places import located
 from pgstead.platforms.faults import Unbreakable
 from pgstead.platforms.software import attributes
 from pgstead.reach.base import Reach
@@ -154,7 +155,7 @@ class MemoryPlatform:
         return Resource(
             f"machine.{machine.name}",
             "machine",
-            attributes(machine, digest),
+            attributes(located(machine, unmarked), digest),
             tuple(f"machine.{name}" for name in machine.after),
             holds_data=any(directory.data for directory in machine.software.directories),
             body=machine,

@@ -22,9 +22,10 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from pgstead.engine.resource import Attribute
+from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.machine import (
     Command,
+    File,
     Machine,
     OnChange,
     Package,
@@ -62,9 +63,19 @@ def plain_digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def content_digest(text: str, secret: Callable[[str], str] | None) -> str:
-    """The value of `file:<path>`; `secret` is the keyed digest, for a secret file."""
-    return (secret or plain_digest)(significant(text))
+def content_digest(text: str, secret: Callable[[str], str] | None, file: File | None = None) -> str:
+    """The value of `file:<path>`; `secret` is the keyed digest, for a secret file.
+
+    `file` is what should be at that path, if that is known.
+    """
+    whole = file is not None and not file.bootstrap
+    return (secret or plain_digest)(text if whole else significant(text))
+
+
+def wanted_files(target: Resource | Recorded) -> dict[str, File]:
+    """The files that a machine should have, by path; none for one that is only recorded."""
+    machine = target.body if isinstance(target, Resource) else None
+    return {one.path: one for one in machine.software.files} if isinstance(machine, Machine) else {}
 
 
 def service_digest(command: Sequence[str], environment: Mapping[str, str]) -> str:
@@ -111,7 +122,7 @@ def _files(
         if file.on_change is OnChange.CREATE_ONLY:
             continue
         label = f"file {file.path}"
-        value = content_digest(file.content, digest if file.secret else None)
+        value = content_digest(file.content, digest if file.secret else None, file)
         yield f"file:{file.path}", Attribute(value, file.on_change, label, hidden=True)
         permissions = octal(mode(file.mode))
         yield f"mode:{file.path}", Attribute(permissions, OnChange.RELOAD, f"mode of {label}")

@@ -1,6 +1,5 @@
 """Disk space, memory and PostgreSQL's last words: what is read, and when it is a problem."""
 
-import re
 import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ import pytest
 from pgstead import redaction
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, LogLine, Memory
+from pgstead.machine import path, replace_tokens
 from pgstead.reach.base import Finished
 from pgstead.run import run
 
@@ -30,7 +30,7 @@ class Here:
     lines: tuple[str, ...] = ()
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
-        words = [re.sub(r"@\{path:(.*)\}", rf"{self.root}\1", word) for word in argv]
+        words = [replace_tokens(word, lambda _, name: f"{self.root}{name}") for word in argv]
         done = run(words, timeout=timeout, check=False)
         return Finished(done.code, done.stdout, done.stderr)
 
@@ -40,7 +40,7 @@ class Here:
 
 
 def read(here: Here) -> Condition:
-    return condition.read(cast("Any", here), "@{path:/data}", ["patroni"])
+    return condition.read(cast("Any", here), path("/data"), ["patroni"])
 
 
 def test_what_is_read_of_a_machine(tmp_path: Path) -> None:

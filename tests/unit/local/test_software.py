@@ -9,7 +9,9 @@ from pgstead.platforms.software import Actions, actions, attributes, plain_diges
 SOFTWARE = Software(
     directories=(Directory("/data", data=True), Directory("/etc/app", mode=0o755)),
     files=(
-        File("/etc/app/conf", "a: 1\nstate: new  # bootstrap only\n", service="app"),
+        File(
+            "/etc/app/conf", "a: 1\nstate: new  # bootstrap only\n", service="app", bootstrap=True
+        ),
         File("/etc/app/key", "secret", secret=True, on_change=OnChange.RELOAD, service="app"),
         File("/etc/app/certificate", "text", on_change=OnChange.RELOAD),
         File("/etc/app/first", "once", on_change=OnChange.CREATE_ONLY),

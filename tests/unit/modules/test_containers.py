@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.machine import File, Machine, OnChange, replace_tokens
+from pgstead.machine import File, Machine, OnChange, binary, path, replace_tokens
 from pgstead.modules.parts.containers import qualified
 
 Tree = dict[str, Any]
@@ -67,7 +67,7 @@ def contained(make: Make, server: Tree) -> Machine:
 
 def test_parameters_are_words_of_the_containers_command(contained: Machine) -> None:
     command = _service(contained, "postgres")
-    assert command[:4] == ("/bin/sh", f"@{{path:{SCRIPTS}/postgres-container}}", "run", "postgres")
+    assert command[:4] == ("/bin/sh", path(f"{SCRIPTS}/postgres-container"), "run", "postgres")
     given = dict(word.split("=", 1) for word in command[4:] if word != "-c")
     assert given["work_mem"] == "4 MB"
     assert given["ssl_min_protocol_version"] == "TLSv1.3"
@@ -96,7 +96,7 @@ def test_the_data_folder_of_a_container_appears_whole(contained: Machine) -> Non
     assert steps["initdb"].argv[-1] == "initialize"
     assert steps["initdb"].creates == "/var/lib/postgresql/data/PG_VERSION"
     script = _file(contained, f"{SCRIPTS}/postgres-container").content
-    assert "mv -T \"$fresh\" '@{path:/var/lib/postgresql/data}'" in script
+    assert f"mv -T \"$fresh\" '{path('/var/lib/postgresql/data')}'" in script
 
 
 def test_a_container_reads_certificates_anew_and_restarts_for_another_image(
@@ -138,7 +138,7 @@ def test_postgresql_may_come_from_a_registry_with_a_password(make: Make, server:
     machine = make(tree, platform="memory")
     script = _file(machine, f"{SCRIPTS}/postgres-container").content
     assert "image=registry.local:5000/postgres:16\n" in script
-    assert "--authfile '@{path:/etc/pgstead-containers/config.json}'" in script
+    assert f"--authfile '{path('/etc/pgstead-containers/config.json')}'" in script
     assert "made-up" not in script
     plain = {**REGISTRY, "url": "http://registry.local:5000"}
     warned = make({**tree, "container_registry": plain}, platform="memory").warnings
@@ -169,7 +169,7 @@ def test_an_image_is_one_word(make: Make, server: Tree) -> None:
 
 def test_haproxy_is_a_package_unless_an_image_is_named(make: Make, balancer: Tree) -> None:
     machine = make(balancer, platform="memory")
-    assert _service(machine, "haproxy")[0] == "@{bin:haproxy}"
+    assert _service(machine, "haproxy")[0] == binary("haproxy")
     assert "haproxy" in {one.name for one in machine.software.packages}
 
 
@@ -178,14 +178,14 @@ def test_haproxy_comes_from_a_registry_with_a_password(make: Make, balancer: Tre
     command = _service(machine, "haproxy")
     assert command[:5] == (
         "/bin/sh",
-        f"@{{path:{SCRIPTS}/haproxy-container}}",
+        path(f"{SCRIPTS}/haproxy-container"),
         "run",
         "haproxy",
         "-W",
     )
     script = _file(machine, f"{SCRIPTS}/haproxy-container").content
     assert "image=registry.local:5000/haproxy:3.0\n" in script
-    assert "--authfile '@{path:/etc/pgstead-containers/config.json}'" in script
+    assert f"--authfile '{path('/etc/pgstead-containers/config.json')}'" in script
     file = _file(machine, "/etc/pgstead-containers/config.json")
     (login,) = json.loads(file.content)["auths"].items()
     assert login[0] == "registry.local:5000"
@@ -216,7 +216,7 @@ def test_haproxy_may_come_from_anywhere_without_a_password(make: Make, balancer:
 def test_docker_reads_the_same_credentials(make: Make, balancer: Tree) -> None:
     tree = {**balancer, "container_registry": REGISTRY, "container_runtime": "docker"}
     script = _file(make(tree, platform="memory"), f"{SCRIPTS}/haproxy-container").content
-    assert "docker --config '@{path:/etc/pgstead-containers}' pull" in script
+    assert f"docker --config '{path('/etc/pgstead-containers')}' pull" in script
 
 
 def test_a_container_is_started_by_root_whose_storage_has_the_image(
@@ -283,12 +283,12 @@ def test_etcd_may_be_pinned_by_its_checksum(make: Make, etcd: Tree) -> None:
     assert command.argv[2:4] == (download["url"], download["sha256"])
     assert command.argv[-2:] == ("etcd", "etcdctl")
     assert command.creates == "/opt/etcd/abababababab/etcd"
-    assert software.services[0].command[0] == f"@{{path:{command.creates}}}"
+    assert software.services[0].command[0] == path(command.creates)
     assert "etcd-server" not in {one.name for one in software.packages}
     image = make(
         {**etcd, "etcd_download": download, "install_dependencies": False}, platform="memory"
     )
-    assert image.software.services[0].command[0] == "@{bin:etcd}"
+    assert image.software.services[0].command[0] == binary("etcd")
 
 
 @pytest.mark.parametrize("change", [{"sha256": "ab"}, {"url": "http://mirror.local/etcd.tar.gz"}])

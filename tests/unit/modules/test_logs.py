@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.machine import File, Machine, OnChange
+from pgstead.machine import File, Machine, OnChange, path, replace_tokens
 from pgstead.modules.logs.fluentbit import plain
 from pgstead.modules.logs.fluentd import quoted
 from support.log_syntax import Malformed, Section, fluentbit, fluentd
@@ -88,7 +88,7 @@ def test_fluentd_forwards_both_logs_by_tls(make: Make, logging_balancer: Tree) -
         "forward",
         "tls",
     )
-    assert match.values["tls_cert_path"] == "@{path:/etc/fluentd/forward-ca.crt}"
+    assert match.values["tls_cert_path"] == path("/etc/fluentd/forward-ca.crt")
     assert match.only("security").values == {
         "self_hostname": "lb-1.local",
         "shared_key": FORWARD["shared_key"],
@@ -194,13 +194,13 @@ def test_fluent_bit_forwards_etcds_logs(make: Make, etcd: Tree) -> None:
     assert (output["Shared_Key"], output["tls"], output["tls.verify"]) == ("made-up", "on", "on")
     assert output["tls.verify_hostname"] == "on"
     assert output["Retain_Metadata_In_Forward_Mode"] == "false"
-    assert output["tls.ca_file"] == f"@{{path:{DEFAULTS}/forward-ca.crt}}"
+    assert output["tls.ca_file"] == path(f"{DEFAULTS}/forward-ca.crt")
     assert _file(machine, f"{DEFAULTS}/forward-ca.crt").content == f"{FORWARD['ca_cert']}\n"
     assert _conf(machine, "service").only("SERVICE").values["HTTP_Server"] == "off"
     main = fluentbit(_file(machine, "/etc/fluent-bit/pgstead.conf").content)
     parts = ("service", "inputs", "output")
     assert list(main.values.values()) == [
-        f"@{{path:{DEFAULTS}/fluent-bit-{part}.conf}}" for part in parts
+        path(f"{DEFAULTS}/fluent-bit-{part}.conf") for part in parts
     ]
 
 
@@ -326,7 +326,7 @@ def test_the_configuration_may_come_from_etcd(new: bool, make: Make, etcd: Tree)
     machine = make(tree, platform="memory")
     main = fluentbit(_file(machine, "/etc/fluent-bit/pgstead.conf").content)
     current = "/etc/fluent-bit-customization/dynamic-config"
-    assert list(main.values.values()) == [f"@{{path:{current}/index.conf}}"]
+    assert list(main.values.values()) == [path(f"{current}/index.conf")]
     assert {f"{DEFAULTS}/fluent-bit-{part}.conf" for part in ("service", "inputs", "output")} < (
         _paths(machine)
     )
@@ -334,7 +334,7 @@ def test_the_configuration_may_come_from_etcd(new: bool, make: Make, etcd: Tree)
     assert settings["etcd"]["prefix"] == "/fluent-bit/etcd-1/"
     assert settings["etcd"]["user"] == "logs:made-up"
     assert settings["etcd"]["endpoints"] == ["10.9.0.1:2379"]
-    trusted = settings["etcd"]["ca"].removeprefix("@{path:").removesuffix("}")
+    trusted = replace_tokens(settings["etcd"]["ca"], lambda _, name: name)
     assert _file(machine, trusted).content == "<authority of etcd>\n"
     (first,) = [one for one in machine.software.setup if one.name == "fluent-bit-configuration"]
     assert (first.argv[-1], first.creates) == ("--defaults", f"{current}/index.conf")
@@ -351,7 +351,7 @@ def test_etcd_may_want_a_client_certificate(make: Make, patroni: Tree) -> None:
     settings = _settings(machine)["etcd"]
     assert "user" not in settings
     place = "/etc/fluent-bit-customization/source/etcd-client.key"
-    assert settings["key"] == f"@{{path:{place}}}"
+    assert settings["key"] == path(place)
     assert (_file(machine, place).secret, _file(machine, place).mode) == (True, 0o600)
 
 
@@ -362,7 +362,7 @@ def test_the_configuration_may_come_from_git(make: Make, patroni: Tree) -> None:
     assert (git["repo"], git["ref"], git["path"]) == (GIT["repo"], "main", "etcd-1")
     assert (git["ssh_user"], git["host_key"]) == ("git", "ssh-ed25519 AAAA")
     source = "/etc/fluent-bit-customization/source"
-    assert git["trusted_keys"] == [f"@{{path:{source}/trusted-1.asc}}"]
+    assert git["trusted_keys"] == [path(f"{source}/trusted-1.asc")]
     assert _file(machine, f"{source}/client-ssh.key").mode == 0o600
     assert _file(machine, f"{source}/client-ssh.key").content == "<private key>\n"
     assert _file(machine, f"{source}/trusted-1.asc").content == "<a key>\n"

@@ -11,7 +11,7 @@ import yaml
 
 from pgstead.certificates import CertificateRequest
 from pgstead.errors import PlatformError, SpecError
-from pgstead.machine import Cloud, Machine, Port
+from pgstead.machine import Cloud, Machine, Port, path
 from pgstead.membership import EtcdMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
@@ -102,15 +102,15 @@ def test_a_release_is_checked_against_its_makers_list(make: Make, member: Tree) 
     url, checksums = command.argv[2:4]
     assert url.endswith("/v3.4.15/etcd-v3.4.15-linux-%ARCHITECTURE%.tar.gz")
     assert checksums.endswith("/v3.4.15/SHA256SUMS")
-    assert machine.software.services[0].command[0] == "@{path:/opt/etcd/v3.4.15/etcd}"
+    assert machine.software.services[0].command[0] == path("/opt/etcd/v3.4.15/etcd")
     other = _guest(make, member, etcd_version="3.4.27")
-    assert other.software.services[0].command[0] == "@{path:/opt/etcd/v3.4.27/etcd}"
+    assert other.software.services[0].command[0] == path("/opt/etcd/v3.4.27/etcd")
 
 
 def test_an_archive_of_ones_own_is_taken_instead(make: Make, member: Tree) -> None:
     download = {"url": "https://mirror.local/etcd.tar.gz", "sha256": "ab" * 32}
     machine = _guest(make, member, etcd_download=download)
-    assert machine.software.services[0].command[0] == "@{path:/opt/etcd/abababababab/etcd}"
+    assert machine.software.services[0].command[0] == path("/opt/etcd/abababababab/etcd")
 
 
 def test_settings_are_the_users_to_say(make: Make, member: Tree) -> None:

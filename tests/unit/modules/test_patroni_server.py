@@ -8,7 +8,14 @@ import pytest
 import yaml
 
 from pgstead.errors import SpecError
-from pgstead.machine import Disk, Machine, OnChange, Package
+from pgstead.machine import (
+    Disk,
+    Machine,
+    OnChange,
+    Package,
+    binary,
+    path,
+)
 from pgstead.membership import Database, PatroniMember
 from pgstead.modules.build import Blueprint
 from pgstead.modules.fake import FakeMaterials
@@ -373,13 +380,13 @@ def test_patroni_comes_from_pypi_from_a_package_or_with_the_image(
     (command,) = [one for one in software.setup if one.name == "patroni"]
     assert command.argv[-1] == "patroni[etcd3,psycopg3]==4.1.5"
     assert command.creates == "/opt/patroni/4.1.5/bin/patroni"
-    assert software.services[0].command[0] == f"@{{path:{command.creates}}}"
+    assert software.services[0].command[0] == path(command.creates)
     package = make({**tree, "patroni_install": "package"}, platform="memory")
-    assert package.software.services[0].command[0] == "@{bin:patroni}"
+    assert package.software.services[0].command[0] == binary("patroni")
     assert Package("patroni", "4.1.5", "patroni") in package.software.packages
     assert any("Debian 12" in warning for warning in package.warnings)
     image = make({**tree, "install_dependencies": False}, platform="memory").software
-    assert image.services[0].command[0] == "@{bin:patroni}"
+    assert image.services[0].command[0] == binary("patroni")
     assert {one.name for one in image.setup} == {"watchdog"}
     with pytest.raises(SpecError, match=r"patroni_version.*4\.0 or newer"):
         make({**patroni, "patroni_version": "3.3.2"})

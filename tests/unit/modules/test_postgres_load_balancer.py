@@ -8,7 +8,7 @@ import pytest
 
 from pgstead.certificates import Authority
 from pgstead.errors import SpecError
-from pgstead.machine import Machine, OnChange, Probe
+from pgstead.machine import Machine, OnChange, Probe, path
 from pgstead.membership import LoadBalancer
 from pgstead.modules.build import Blueprint
 from pgstead.modules.fake import FakeMaterials
@@ -51,8 +51,8 @@ def _member(machine: Machine) -> LoadBalancer:
 
 def test_the_primary_is_asked_for_by_its_present_name(make: Make, balancer: Tree) -> None:
     check = (
-        "check-ssl port 4443 verify required ca-file '@{path:/etc/haproxy/tls/ca.crt}'"
-        " crt '@{path:/etc/haproxy/tls/patroni-client.pem}'"
+        f"check-ssl port 4443 verify required ca-file '{path('/etc/haproxy/tls/ca.crt')}'"
+        f" crt '{path('/etc/haproxy/tls/patroni-client.pem')}'"
     )
     sections = _sections(make({**balancer, "ip": "10.1.0.9"}))
     assert sections["listen primary"] == [

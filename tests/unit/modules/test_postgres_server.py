@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from pgstead.errors import MissingSoftware, SpecError
-from pgstead.machine import Machine, OnChange
+from pgstead.machine import Machine, OnChange, path
 from pgstead.membership import Database, StandaloneServer
 from pgstead.modules.build import Blueprint
 from pgstead.modules.fake import FakeMaterials
@@ -161,7 +161,7 @@ def test_a_data_folder_appears_whole(make: Make, server: Tree) -> None:
     (data,) = [one for one in software.directories if one.data]
     assert {command.creates for command in software.setup} == {f"{data.path}/PG_VERSION"}
     assert [command.name for command in software.setup] == ["clear", "initdb", "finish"]
-    assert software.setup[2].argv[-1] == f"@{{path:{data.path}}}"
+    assert software.setup[2].argv[-1] == path(data.path)
 
 
 def test_only_the_superuser_postgres_is_the_systems_user(make: Make, server: Tree) -> None:

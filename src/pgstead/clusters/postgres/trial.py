@@ -79,7 +79,7 @@ class Complaint:
 def programs(machine: Machine) -> str | None:
     """The folder of PostgreSQL's programs on a machine with real paths; None in a container."""
     for file in machine.software.files:
-        if found := BIN.search(file.content):
+        if file.path.endswith("/patroni.yml") and (found := BIN.search(file.content)):
             return found[1]
     commands = [service.command[0] for service in machine.software.services]
     return next(

@@ -31,7 +31,7 @@ _FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy"}
 """The programs' names in the facts of the local platform."""
 
 _HAPROXY_SOCKET = path("/run/haproxy/admin.sock")
-_VENV = re.compile(r"@\{path:(/opt/patroni/newest)/bin/patroni\}")
+_VENV = "/opt/patroni/newest"
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,8 +181,8 @@ def _look(
 
 def _venv(machine: Machine) -> str | None:
     """The folder of a Python environment whose Patroni may be of any version."""
-    found = (_VENV.fullmatch(one.command[0]) for one in machine.software.services)
-    return next((one[1] for one in found if one), None)
+    programs = (one.command[0] for one in machine.software.services)
+    return _VENV if path(f"{_VENV}/bin/patroni") in programs else None
 
 
 def _from_package(

@@ -132,6 +132,7 @@ def _etcd(variables: EtcdServer, context: Context, address: str, pair: KeyPair) 
                 owner="etcd",
                 on_change=OnChange.RESTART,
                 service="etcd",
+                bootstrap=True,
             ),
             *_certificates(pair),
         ),

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from pgstead.errors import PlatformError
-from pgstead.machine import File, Machine, Nic, bind
+from pgstead.machine import File, Machine, Nic
 from pgstead.platforms.cloud_init.script import (
     NO_AUTOSTART,
     ON_A_GUEST,
@@ -209,7 +209,7 @@ def apt_version(version: str) -> str:
 def _files(machine: Machine, bindings: Mapping[str, str]) -> dict[str, Any]:
     """Written after packages are installed (`defer`); the script sets their owners."""
     files = [
-        _file(one.path, f"{one.mode & 0o7777:04o}", bind(one.content, bindings))
+        _file(one.path, f"{one.mode & 0o7777:04o}", one.bound(bindings))
         for one in machine.software.files
     ]
     return {"write_files": files} if files else {}

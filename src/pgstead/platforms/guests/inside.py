@@ -12,7 +12,7 @@ from typing import Any
 from pgstead import agent
 from pgstead.engine.resource import Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, PlatformError
-from pgstead.machine import Machine
+from pgstead.machine import File
 from pgstead.platforms.cloud_init import unit_name, unit_path
 from pgstead.platforms.software import (
     PRESENT,
@@ -22,6 +22,7 @@ from pgstead.platforms.software import (
     is_version,
     octal,
     plain_digest,
+    wanted_files,
 )
 from pgstead.reach.base import Reach
 
@@ -122,8 +123,8 @@ def seen_values(
     seen: Seen, target: Resource | Recorded, keys: Iterable[str], digest: Any
 ) -> dict[str, Value | Unknown]:
     """The values of those keys in a machine's answer, without those that have none."""
-    secrets = _secrets(target)
-    found = {key: _value(seen, key, secrets, digest, target.values.get(key)) for key in keys}
+    files = wanted_files(target)
+    found = {key: _value(seen, key, files, digest, target.values.get(key)) for key in keys}
     return {key: value for key, value in found.items() if value is not None}
 
 
@@ -137,13 +138,14 @@ def _used(room: tuple[int, int] | None, given: int) -> int | None:
     return min(room) // GIB
 
 
-def _value(seen: Seen, key: str, secrets: set[str], digest: Any, should: Value) -> Value:
+def _value(seen: Seen, key: str, files: Mapping[str, File], digest: Any, should: Value) -> Value:
     kind, _, name = key.partition(":")
     if kind == "package":
         return _package(seen.packages.get(name), should)
     if kind == "file":
-        text = seen.text(name)
-        return None if text is None else content_digest(text, digest if name in secrets else None)
+        text, file = seen.text(name), files.get(name)
+        secret = digest if file and file.secret else None
+        return None if text is None else content_digest(text, secret, file)
     if kind == "service":
         text = seen.text(unit_path(name))
         return None if text is None else plain_digest(text)
@@ -165,10 +167,3 @@ def _package(there: str | None, wanted: Value) -> Value:
     if there is None or wanted == PRESENT:
         return None if there is None else PRESENT
     return wanted if is_version(there, str(wanted)) else there or PRESENT
-
-
-def _secrets(target: Resource | Recorded) -> set[str]:
-    machine = target.body if isinstance(target, Resource) else None
-    if not isinstance(machine, Machine):
-        return set()
-    return {file.path for file in machine.software.files if file.secret}

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from pgstead import agent
 from pgstead.errors import PlatformError
-from pgstead.machine import Command, File, Package, bind
+from pgstead.machine import Command, File, Package
 from pgstead.platforms.cloud_init import NO_CLUSTER, ON_A_GUEST, SetupFiles, after_boot, apt_version
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.base import PushesMany
@@ -64,7 +64,7 @@ def write_and_set_up(
     data_ids: Sequence[str] = (),
     setup: SetupFiles = ON_A_GUEST,
 ) -> None:
-    """Write every file, then run the script of a first boot; `bindings` are as in `bind`."""
+    """Write every file, then run the script of a first boot; `bindings` are for `File.bound`."""
     machine = guest.machine
     files = [
         _first(one, bindings)
@@ -81,7 +81,7 @@ def write_and_set_up(
 
 def _first(file: File, bindings: Mapping[str, str]) -> File:
     """Owned by root at first: the script creates the users, and sets each file's owner."""
-    return replace(file, content=bind(file.content, bindings), owner="root")
+    return replace(file, content=file.bound(bindings), owner="root")
 
 
 def _run_script(guest: RunningMachine, script: str) -> None:

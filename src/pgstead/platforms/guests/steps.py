@@ -7,11 +7,11 @@ from functools import partial
 
 from pgstead.engine.resource import Resource, Step, Steps, Unknown
 from pgstead.errors import NotReady
-from pgstead.machine import Machine, OnChange, significant
+from pgstead.machine import Machine, OnChange
 from pgstead.platforms.guests import inside, installation
 from pgstead.platforms.guests.attributes import is_inside
 from pgstead.platforms.guests.running_machine import RunningMachine
-from pgstead.platforms.software import STOPPED, Actions, actions
+from pgstead.platforms.software import STOPPED, Actions, actions, content_digest
 
 SHUTDOWN_SECONDS = 120.0
 """For a guest to shut down, in addition to the time that its services may need to stop."""
@@ -92,7 +92,7 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
     keys = [key for key in resource.attributes if is_inside(key)]
     seen = inside.values(guest.reach, resource, keys, _no_digest)
     secrets = {
-        f"file:{file.path}": significant(file.content)
+        f"file:{file.path}": content_digest(file.content, _no_digest, file)
         for file in guest.machine.software.files
         if file.secret
     }

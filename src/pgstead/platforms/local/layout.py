@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from pgstead.machine import Command, Directory, File, Machine, OnChange, bind
+from pgstead.machine import Command, Directory, File, Machine, OnChange
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local import processes
 from pgstead.platforms.local.card import Card, card_of, read_card, write_card
@@ -124,7 +124,7 @@ class Layout:
             make_folder(path, local_mode(directory.mode))
 
     def _file(self, file: File, bindings: Mapping[str, str]) -> None:
-        write_file(self.here.of(file.path), bind(file.content, bindings), local_mode(file.mode))
+        write_file(self.here.of(file.path), file.bound(bindings), local_mode(file.mode))
 
     def _scripts(self) -> None:
         for service in self.machine.software.services:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
@@ -26,6 +26,7 @@ from pgstead.platforms.software import (
     UNSUPERVISED,
     content_digest,
     octal,
+    wanted_files,
 )
 
 Values = Mapping[str, Value | Unknown]
@@ -69,16 +70,20 @@ class Observation:
         self, here: MachinePlaces, card: Card, target: Resource | Recorded
     ) -> Iterator[tuple[str, Value | Unknown]]:
         keys = dict.fromkeys([*target.values, *_card_keys(card)])
-        secrets = _secret_files(target) | {path for path, secret in card.files.items() if secret}
+        files = wanted_files(target)
+        secrets = {path for path, file in files.items() if file.secret}
+        secrets |= {path for path, secret in card.files.items() if secret}
         for key in keys:
             kind, _, name = key.partition(":")
-            value = self._value(here, kind, name, secret=name in secrets)
+            if kind == "file":
+                digest = self._digest if name in secrets else None
+                value = _readable(partial(_file, here.of(name), digest, files.get(name)))
+            else:
+                value = self._value(here, kind, name)
             if value is not None:
                 yield key, value
 
-    def _value(self, here: MachinePlaces, kind: str, name: str, *, secret: bool) -> Value | Unknown:
-        if kind == "file":
-            return _readable(lambda: self._file(here.of(name), secret=secret))
+    def _value(self, here: MachinePlaces, kind: str, name: str) -> Value | Unknown:
         if kind == "mode":
             return _mode(here.of(name))
         if kind == "directory":
@@ -87,10 +92,6 @@ class Observation:
             text = read_file(here.script(name))
             return digest_of(text) if text else None
         return self._running(here, name) if kind == "running" else None
-
-    def _file(self, path: Path, *, secret: bool) -> str | None:
-        text = read_file(path)
-        return None if text is None else content_digest(text, self._digest if secret else None)
 
     def _running(self, here: MachinePlaces, service: str) -> str:
         machine = here.folder.name
@@ -121,10 +122,9 @@ def _card_keys(card: Card) -> Iterable[str]:
         yield f"running:{service.name}"
 
 
-def _secret_files(target: Resource | Recorded) -> set[str]:
-    machine = target.body if isinstance(target, Resource) else None
-    files: tuple[File, ...] = machine.software.files if machine else ()
-    return {file.path for file in files if file.secret}
+def _file(path: Path, secret: Callable[[str], str] | None, wanted: File | None) -> str | None:
+    text = read_file(path)
+    return None if text is None else content_digest(text, secret, wanted)
 
 
 def _readable(read: Callable[[], str | None]) -> Value | Unknown:
