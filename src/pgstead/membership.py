@@ -123,6 +123,7 @@ class Role:
     member_of: tuple[str, ...] | None = None
     connection_limit: int | None = None
     drop: bool = False
+    createdb: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

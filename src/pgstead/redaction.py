@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 
+from pgstead.passwords import unambiguous
+
 SHORTEST = 6
 """Shorter secrets would blank out ordinary words; they are refused as passwords anyway."""
 
@@ -14,7 +16,8 @@ _known: list[str] = []
 
 def remember(secrets: Iterable[str]) -> None:
     """Remove these values from every text from now on, in any quoted form too."""
-    new = {form for secret in secrets if len(secret) >= SHORTEST for form in _forms(secret)}
+    spelled = {one for secret in secrets for one in (secret, unambiguous(secret))}
+    new = {form for secret in spelled if len(secret) >= SHORTEST for form in _forms(secret)}
     _known[:] = sorted(new.union(_known), key=len, reverse=True)
 
 

@@ -14,12 +14,18 @@ from support.stack import SMALL, UNCHECKED, Stack, stack_in
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 CLUSTER = {**SMALL, "load_balancer": {"members": 0}}
+PASSWORDS = {
+    "superuser": {"value": "md5" + "0123456789abcdef" * 2},
+    "replication": {"value": " Gru\u0308ße\xa0$$ 'a' \"b\":\\ "},
+    "rewind": {"value": "🐘 2026"},
+}
+"""Each has a form that one of the servers might misread."""
 
 
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-access") as made:
-        made.write(CLUSTER)
+        made.write(CLUSTER, passwords=PASSWORDS)
         made.up()
         yield made
 
@@ -52,7 +58,7 @@ def nothing_left_open(stack: Stack) -> None:
 
 def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     line = "hostssl app app 127.0.0.0/8 scram-sha-256"
-    stack.write({**CLUSTER, "postgres": {"members": 2, "pg_hba": [line]}})
+    stack.write({**CLUSTER, "postgres": {"members": 2, "pg_hba": [line]}}, passwords=PASSWORDS)
     assert {change["effect"] for change in stack.plan().values()} == {"reload"}
     stack.up()
     rules = "SELECT count(*) FROM pg_hba_file_rules WHERE database = '{app}' AND error IS NULL"
@@ -60,7 +66,7 @@ def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     eventually(lambda: found.one("postgres-2", rules) == 1, 60)
     restarted(stack)
     stack.becomes_whole()
-    stack.write(CLUSTER)
+    stack.write(CLUSTER, passwords=PASSWORDS)
     stack.up()
 
 

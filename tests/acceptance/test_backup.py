@@ -16,6 +16,7 @@ import pytest
 
 from pgstead.run import run as run_program
 from support.backups import backed_up
+from support.lived_in import awkward_settings
 from support.members import eventually, members
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in
@@ -251,7 +252,9 @@ def admin(stack: Stack, statement: str) -> None:
 def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     run(stack, "CREATE TABLE counted AS SELECT generate_series(1, 100)")
     before = time.time()
-    (tried,) = stack.json("backup", str(stack.file), "--full", "--verify")
+    uri = stack.dsn("--admin")
+    with awkward_settings(uri, "app"), awkward_settings(uri, "postgres"):
+        (tried,) = stack.json("backup", str(stack.file), "--full", "--verify")
     assert tried["taken"][-1]["kind"] == "full"
     assert tried["taken"][-1]["begin"] > before - 1
     assert tried["verified"]["ok"], tried

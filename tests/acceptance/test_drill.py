@@ -22,6 +22,7 @@ from pgstead.drills.table import TABLE
 from pgstead.drills.verdict import Verdict
 from pgstead.operations import drill as operation
 from pgstead.waiting import wait
+from support.lived_in import awkward_settings
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
@@ -42,7 +43,8 @@ def test_a_drill_measures_failover_and_leaves_the_cluster_healthy(stack: Stack) 
     demands = ["lost == 0", "max(write_outage) <= 300s", "postgres-killed: timeline_changes == 1"]
     words += [word for demand in demands for word in ("--assert", demand)]
     page = str(stack.folder / "drill.html")
-    drilled = stack.json("drill", str(stack.file), "--yes", "--report", page, *words)
+    with awkward_settings(stack.dsn("--admin"), "app"):
+        drilled = stack.json("drill", str(stack.file), "--yes", "--report", page, *words)
     each_fault_is_measured_and_nothing_is_lost(drilled)
     every_client_wrote_before_and_after(drilled)
     the_cluster_is_whole_and_the_table_gone(stack)

@@ -24,6 +24,7 @@ from pgstead.waiting import wait
 from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
+from support.lived_in import awkward_settings
 from support.members import kill, members
 from support.stack import SMALL, Stack, stack_in
 
@@ -251,7 +252,9 @@ def leaves_nothing(stack: Stack) -> None:
 
 
 def test_a_fallback_keeps_every_row(three: Stack) -> None:
-    with rolled_back_with_every_row(three):
+    ask(three, "CREATE DATABASE tuned")
+    ask(three, 'CREATE TABLE "Łódź" (id serial)', "tuned")
+    with awkward_settings(three.dsn("--admin"), "tuned"), rolled_back_with_every_row(three):
         three.run("upgrade", str(three.file), "--back", "--yes")
 
 

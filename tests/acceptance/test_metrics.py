@@ -26,6 +26,7 @@ from pgstead.monitoring.pages import samples
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
+from support.lived_in import awkward_settings
 from support.s3 import free_ports
 from support.stack import SMALL, Stack, stack_in
 
@@ -193,7 +194,8 @@ def a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> None:
 
 
 def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
-    found = list(samples(stack.run("metrics", str(stack.file)).stdout))
+    with awkward_settings(stack.dsn("--admin"), "postgres"):
+        found = list(samples(stack.run("metrics", str(stack.file)).stdout))
     up = {
         (one.labels["job"], one.labels["instance"]): one.value for one in found if one.name == "up"
     }

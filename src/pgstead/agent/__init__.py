@@ -20,6 +20,7 @@ __all__ = ["command", "source"]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)
+_PGOPTIONS = re.compile(r"^from pgstead\.agent\.postgres\.pgoptions import .*\n", re.MULTILINE)
 
 
 def command(name: str, *arguments: str) -> list[str]:
@@ -39,10 +40,11 @@ def source(name: str) -> str:
 
     A shell script comes without its opening comment, which would fill sudo's log and error
     messages. A line `. ./other.sh` is replaced by that script, since the machine does not have it.
+    So is a Python program's import of `postgres/pgoptions.py`.
     """
     text = resources.files(__name__).joinpath(name).read_text(encoding="utf-8")
     if not name.endswith(".sh"):
-        return text
+        return _PGOPTIONS.sub(lambda _: source("postgres/pgoptions.py"), text)
     folder = posixpath.dirname(name)
     return _INCLUDE.sub(
         lambda found: source(posixpath.normpath(f"{folder}/{found[1]}")), _HEADER.sub("", text)

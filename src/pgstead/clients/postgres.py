@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, LiteralString
 from urllib.parse import quote
 
+from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.clients import scram
 from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError, NotReady
@@ -25,6 +26,8 @@ DUPLICATE = ("42710", "42P04")
 STARTING = ("is starting up", "not yet accepting connections", "in recovery mode")
 """What a server says that will accept connections in a moment (libpq gives no SQLSTATE here)."""
 AUTO_CONF = "postgresql.auto.conf"
+INVALID_DATABASE = -2
+"""In pg_database.datconnlimit."""
 
 ITS_OWN_WORDS = ":  "
 """Follows the severity in a server's messages, which may be in any language; libpq's own errors
@@ -84,6 +87,8 @@ class RoleSeen:
 
     `bounds` says in words until when it may log in, and how often at once; empty for any.
     `connection_limit` is that number, or -1, and `member_of` are the roles whose rights it has.
+    `expired` is when its password expired, if it has. `has_database` is whether it has the right to
+    connect to any database, `has_postgres` to the one of that name.
     """
 
     name: str
@@ -94,6 +99,11 @@ class RoleSeen:
     bounds: str = ""
     connection_limit: int = -1
     member_of: tuple[str, ...] = ()
+    createdb: bool = False
+    expired: str = ""
+    md5: bool = False
+    has_database: bool = True
+    has_postgres: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +112,14 @@ class DatabaseSeen:
 
     owner: str
     locale: str
+    allows_connections: bool = True
+    connection_limit: int = -1
+    lets_owner_in: bool = True
+
+    @property
+    def invalid(self) -> bool:
+        """Whether a DROP DATABASE was interrupted; nothing but another one helps then."""
+        return self.connection_limit == INVALID_DATABASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,7 +300,13 @@ class PostgresClient:
             " 'until ' || nullif(rolvaliduntil, 'infinity')::pg_catalog.text,"
             " 'at most ' || nullif(rolconnlimit, -1) || ' at once'), rolconnlimit,"
             " array(select pg_catalog.pg_get_userbyid(roleid)::pg_catalog.text"
-            " from pg_catalog.pg_auth_members where member = pg_authid.oid order by 1)"
+            " from pg_catalog.pg_auth_members where member = pg_authid.oid order by 1),"
+            " rolcreatedb, case when rolvaliduntil < now() then rolvaliduntil::text else '' end,"
+            " coalesce(starts_with(rolpassword, 'md5'), false),"
+            " exists (select from pg_database as one where not datistemplate"
+            " and has_database_privilege(pg_authid.oid, one.oid, 'connect')),"
+            " exists (select from pg_database as one where datname = 'postgres'"
+            " and has_database_privilege(pg_authid.oid, one.oid, 'connect'))"
             " from pg_catalog.pg_authid where rolname !~ '^pg_'"
         )
         return {
@@ -295,8 +319,9 @@ class PostgresClient:
                 bounds,
                 limit,
                 tuple(dict.fromkeys(groups)),  # since PostgreSQL 16, several may have granted one
+                *more,
             )
-            for name, login, superuser, replication, password, bounds, limit, groups in rows
+            for name, login, superuser, replication, password, bounds, limit, groups, *more in rows
         }
 
     def may(self, role: str, database: str, functions: Collection[str]) -> bool:
@@ -313,12 +338,16 @@ class PostgresClient:
         return bool(rows[0][0])
 
     def databases(self) -> dict[str, DatabaseSeen]:
-        """The databases, without templates."""
+        """The databases, without PostgreSQL's own templates."""
         rows = self.rows(
-            "select datname, pg_catalog.pg_get_userbyid(datdba), pg_catalog.to_jsonb(database)"
-            " from pg_catalog.pg_database as database where not datistemplate"
+            "select datname, pg_get_userbyid(datdba), to_jsonb(database), datallowconn,"
+            " datconnlimit, coalesce(has_database_privilege(datdba, oid, 'connect'), true)"
+            " from pg_database as database where datname not in ('template0', 'template1')"
         )
-        return {name: DatabaseSeen(owner, _locale(columns)) for name, owner, columns in rows}
+        return {
+            name: DatabaseSeen(owner, _locale(columns), *more)
+            for name, owner, columns, *more in rows
+        }
 
     def extensions(self) -> dict[str, tuple[str, str]]:
         """The extensions of this database: the version of each, and the newest one there is."""
@@ -416,11 +445,17 @@ class PostgresClient:
         self.rows("set synchronous_commit to local")
 
     def distrust_owner(self) -> None:
-        """Ignore the role and the search path that the database's owner may have set for it.
+        """Nothing to do: every connection ignores what is set for its role and its database."""
 
-        With the owner's search path, a superuser would run the owner's functions (CVE-2018-1058).
-        """
-        self.rows("set role none; set search_path to pg_catalog, pg_temp")
+    @contextmanager
+    def searching(self, search_path: str) -> Iterator[None]:
+        """Have another search path, for statements that name no function and no operator."""
+        self.rows("select pg_catalog.set_config('search_path', %s, false)", search_path)
+        try:
+            yield
+        finally:
+            with suppress(ClientError):  # a broken connection has no settings
+                self.rows("reset search_path")
 
     def unhurried(self) -> None:
         """Let statements take as long as they need from now on."""
@@ -456,6 +491,22 @@ class PostgresClient:
             *(["valid until 'infinity' connection limit -1"] if unbound else []),
         ]
         self._execute("alter role {} " + " ".join(words), name)
+
+    def allow_createdb(self, name: str, *, allowed: bool) -> None:
+        """Set whether a role may create databases."""
+        self._execute("alter role {} createdb" if allowed else "alter role {} nocreatedb", name)
+
+    def end_expiry(self, name: str) -> None:
+        """Have a role's password be valid for ever."""
+        self._execute("alter role {} valid until 'infinity'", name)
+
+    def allow_connections(self, database: str) -> None:
+        """Have a database accept connections."""
+        self._execute("alter database {} allow_connections true", database)
+
+    def end_connection_limit(self, database: str) -> None:
+        """Have a database accept any number of connections."""
+        self._execute("alter database {} connection limit -1", database)
 
     def limit_connections(self, name: str, limit: int) -> None:
         """Set how many connections a role may have at once."""
@@ -679,13 +730,16 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
     import psycopg  # noqa: PLC0415 - heavy: a tenth of a second
 
     said: list[str] = []
+    major = 0
 
     def attempt() -> psycopg.Connection[Any] | None:
+        nonlocal major
         try:
-            return psycopg.connect(
+            connection = psycopg.connect(
                 **verified(login, ca, seconds),
                 application_name="pgstead",
-                options=f"-c statement_timeout={STATEMENT_SECONDS}s",
+                options=pgoptions(major, statement_timeout=f"{STATEMENT_SECONDS}s"),
+                client_encoding=PINNED["client_encoding"],  # PGCLIENTENCODING overrides options
                 autocommit=True,
             )
         except psycopg.OperationalError as error:
@@ -693,6 +747,14 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
                 raise _refusal(login, error) from None
             said[:] = [_first_line(error)]
             return None
+        try:
+            major = connection.info.server_version // 10_000
+            connection.execute(pin_newer(major))
+        except psycopg.Error as error:  # such a timeout was faster: the next options turn it off
+            connection.close()
+            said[:] = [_first_line(error)]
+            return None
+        return connection
 
     try:
         return wait(attempt, deadline=seconds, what=f"{login} to start")

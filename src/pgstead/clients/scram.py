@@ -9,7 +9,7 @@ import hmac
 import re
 from dataclasses import dataclass
 
-from pgstead.errors import ClientError
+from pgstead.passwords import prepared
 
 _VERIFIER = re.compile(
     r"^SCRAM-SHA-256\$(?P<iterations>\d+):(?P<salt>[^$]+)\$(?P<stored>[^:]+):(?P<server>.+)$"
@@ -51,23 +51,14 @@ def parse(text: str) -> Verifier | None:
 
 
 def make(password: str, salt: bytes, iterations: int = 4096) -> Verifier:
-    """A verifier of a password, so that the password itself need not be sent.
-
-    Raises `ClientError` for one that is not ASCII: what a server makes of others depends
-    on how it prepares them.
-    """
-    if not password.isascii():
-        raise ClientError(
-            "a password holds characters that are not ASCII",
-            hint="use letters, digits and punctuation of ASCII",
-        )
+    """A verifier of a password, so that the password itself need not be sent."""
     salted = _salted(password, salt, iterations)
     server = hmac.digest(salted, b"Server Key", "sha256")
     return Verifier(iterations, salt, _stored_key(salted), server)
 
 
 def _salted(password: str, salt: bytes, iterations: int) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", password.encode(), salt, iterations)
+    return hashlib.pbkdf2_hmac("sha256", prepared(password).encode(), salt, iterations)
 
 
 def _stored_key(salted: bytes) -> bytes:

@@ -9,7 +9,11 @@ from dataclasses import dataclass
 from pgstead.drills.wire import Failed, Patience, Rows, connect
 from pgstead.waiting import pause, wait
 
-TABLE = "pgstead_drill"
+SCHEMA = "pgstead_drill"
+"""A database's owner can always create a schema; `public` may be gone, or somebody else's."""
+
+TABLE = f"{SCHEMA}.writes"
+DROP = f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE"
 
 SECONDS = 10.0
 """For a connection, and for an answer."""
@@ -30,8 +34,7 @@ class Table:
 
     def make(self) -> None:
         """Create it, empty, in place of one left by an interrupted drill. Raises `NotReady`."""
-        self._answer(f"DROP TABLE IF EXISTS {TABLE}")
-        self._answer(f"CREATE TABLE {TABLE} (id bigint NOT NULL)")
+        self._answer(f"{DROP}; CREATE SCHEMA {SCHEMA}; CREATE TABLE {TABLE} (id bigint NOT NULL)")
 
     def rows(self) -> list[int]:
         """All ids in it, duplicates included. Raises `NotReady`."""
@@ -40,7 +43,7 @@ class Table:
     def drop(self) -> None:
         """Drop it if the primary answers; otherwise the next drill does."""
         with suppress(Failed):
-            self._ask(f"DROP TABLE IF EXISTS {TABLE}")
+            self._ask(DROP)
 
     def _answer(self, statement: str) -> Rows:
         said: list[str] = []

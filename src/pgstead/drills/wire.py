@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.errors import ClientError
 
 if TYPE_CHECKING:
@@ -85,16 +86,20 @@ class Wire:
 def connect(uri: str, patience: Patience, answers: Patience | None = None) -> Wire:
     """Connect to one host; `answers` is the patience for statements, by default the same.
 
-    Raises `Failed` and `CalledOff`.
+    Its settings are pgstead's own, then the `options` of the URI. Raises `Failed` and `CalledOff`.
     """
-    from psycopg import pq  # noqa: PLC0415 - heavy: a tenth of a second
+    from psycopg import conninfo, pq  # noqa: PLC0415 - heavy: a tenth of a second
 
     limit = _Limit(patience, "a connection")
     with _understood():
-        connection = pq.PGconn.connect_start(uri.encode())
+        options = f"{pgoptions()} {conninfo.conninfo_to_dict(uri).get('options', '')}"
+        pinned = conninfo.make_conninfo(uri, options=options)
+        connection = pq.PGconn.connect_start(pinned.encode())
     try:
         with _understood():
             _establish(connection, limit)
+        if newer := pin_newer(connection.server_version // 10_000):
+            Wire(connection, patience).rows(newer)
     except ClientError:
         connection.finish()
         raise

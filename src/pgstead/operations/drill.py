@@ -7,9 +7,11 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Protocol
+from urllib.parse import quote
 
 from pgstead import spec
 from pgstead.clusters.groups import group
+from pgstead.clusters.patroni.settings import parameters
 from pgstead.connection import Connection, Endpoint, Target
 from pgstead.drills import asserts, rounds
 from pgstead.drills.cluster import DrilledCluster, look, scope_of
@@ -280,8 +282,11 @@ def _endpoints(session: Session) -> Endpoints:
     members = {
         name: Endpoint([(member.address, member.port)]) for name, member in scope.members.items()
     }
+    # What a failover loses depends on it, so the writers commit as the stack file says.
+    commit = parameters(scope.first.settings).get("synchronous_commit")
+    as_stated = f"&options={quote(f'-c synchronous_commit={commit}')}" if commit is not None else ""
     return Endpoints(
-        _named_uris(primary),
+        tuple(uri + as_stated for uri in _named_uris(primary)),
         _named_uris(replica) if replica else (),
         {
             name: replace(primary, endpoint=one).uri(with_password=True) + APPLICATION

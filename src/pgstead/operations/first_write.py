@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.connection import Connection
 from pgstead.engine.apply import Progress
@@ -70,8 +71,10 @@ class FirstWrite:
         import psycopg  # noqa: PLC0415 - nothing else on the way here needs it
 
         try:
-            with psycopg.connect(self._uri, autocommit=True, connect_timeout=3) as connection:
-                connection.execute(WRITE)
+            with psycopg.connect(
+                self._uri, autocommit=True, connect_timeout=3, options=pgoptions()
+            ) as connection:
+                connection.execute(pin_newer(connection.info.server_version // 10_000) + WRITE)
         except psycopg.Error as error:
             self._why = str(error).strip()
             return False

@@ -13,14 +13,14 @@ from typing import Annotated, Any, Self
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from pgstead.membership import OWN_SLOTS
-from pgstead.spec.models import Locale, Model, PostgresName, PostgresNames, Secret
+from pgstead.spec.models import Locale, Model, PostgresName, PostgresNames, RolePassword
 from pgstead.spec.source import TreePath
 
 
 class DeclaredRole(Model):
     """A role of PostgreSQL, which may log in unless told otherwise."""
 
-    password: Secret | None = Field(
+    password: RolePassword | None = Field(
         None, description="Its password. By default pgstead makes one; see `pgstead dsn --role`."
     )
     login: bool = Field(True, description="Whether it may log in. Others are groups of roles.")
@@ -41,6 +41,13 @@ class DeclaredRole(Model):
     drop: bool = Field(
         False,
         description="Whether the role is removed. That is refused while it owns something.",
+    )
+    createdb: bool | None = Field(
+        None,
+        description=(
+            "Whether it may create databases, as the test runners of Django and Rails do."
+            " By default that is left as it is; a new role may not."
+        ),
     )
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterator, Sequence
-from functools import cache
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_args
 
@@ -21,6 +21,7 @@ from pydantic import (
     model_validator,
 )
 
+from pgstead import passwords
 from pgstead.spec.source import TreePath
 from pgstead.spec.texts_as_numbers import Expected, converted, expected
 
@@ -137,6 +138,11 @@ def _is_template(value: Any) -> bool:
 
 def _secret(value: Any) -> Any:
     return SecretStr(value) if isinstance(value, str) else value
+
+
+def _password(check: Callable[[str], None], value: SecretStr) -> SecretStr:
+    check(value.get_secret_value())
+    return value
 
 
 def _version_text(value: str) -> str:
@@ -264,6 +270,15 @@ Secret = Annotated[
     WithJsonSchema({"type": "string", "format": "password", "writeOnly": True}),
 ]
 """Text that is never shown; plain text is accepted as well."""
+
+RolePassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check))]
+"""The password of a role of PostgreSQL."""
+
+OwnPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_own))]
+"""That of a role that the servers themselves log in as."""
+
+PoolerPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_pooler))]
+"""That of the role that a connection pooler logs in as."""
 
 Version = Annotated[
     str,

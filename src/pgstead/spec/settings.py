@@ -12,7 +12,7 @@ from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.libvirt import LibvirtPlatform
-from pgstead.spec.models import Location, Model, Problems, Secret, Text
+from pgstead.spec.models import Location, Model, Problems, RolePassword, Secret, Text
 from pgstead.spec.openstack import OpenStackPlatform
 
 FORMAT = 1
@@ -179,17 +179,16 @@ class CertificateAuthority(Model):
         return self
 
 
-def _one_line(value: SecretStr) -> SecretStr:
-    text = value.get_secret_value()
-    if not text or not text.isprintable():
-        raise ValueError("must be one line of printable characters")
+def _not_empty(value: SecretStr) -> SecretStr:
+    if not value.get_secret_value():
+        raise ValueError("must not be empty")
     return value
 
 
 class Password(Model):
     """A password; pgstead makes one unless it is given."""
 
-    value: Annotated[Secret, AfterValidator(_one_line)] | None = Field(
+    value: Annotated[RolePassword, AfterValidator(_not_empty)] | None = Field(
         None, description="The password; best given as ${file:PATH} or ${env:NAME}."
     )
 

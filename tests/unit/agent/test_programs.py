@@ -72,6 +72,8 @@ BY_HAND: dict[str, dict[str, object]] = {
         "sql": "select 1;",
         "seconds": 30,
         "absent": 5,
+        "pgoptions": "-c role=none",
+        "pinned_since": {14: "idle_session_timeout"},
     },
 }
 """Values for the templates that no stack below renders."""

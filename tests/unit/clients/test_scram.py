@@ -3,10 +3,10 @@ from __future__ import annotations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from psycopg import pq
 
 from pgstead.clients import scram
 from pgstead.clients.postgres import matching
-from pgstead.errors import ClientError
 
 # The example of RFC 7677: password "pencil", 4096 iterations.
 SALT = "W22ZaJ0SNY7soEsUEjb6gQ=="
@@ -27,10 +27,19 @@ def test_what_is_no_verifier(text: str) -> None:
     assert scram.parse(text) is None
 
 
-def test_passwords_that_servers_prepare_are_refused() -> None:
-    with pytest.raises(ClientError, match="not ASCII") as raised:
-        scram.make("pässword", b"salt")
-    assert "ssword" not in raised.value.message.replace("password", "")
+ODD = "aA1 u\u0308ü\xa0\xad\u200b\u2168\u0340\u05d0\u0627\u1100\u1161\U0002f868\t\u2028\ue000🐘"
+"""Characters that SASLprep maps, drops, composes or prohibits, and some of either direction."""
+
+
+@settings(max_examples=150, deadline=None)
+@given(st.text(ODD, min_size=1, max_size=3) | st.text(min_size=1).filter(lambda t: "\0" not in t))
+def test_a_password_is_prepared_as_libpq_does(password: str) -> None:
+    unconnected = pq.PGconn.connect_start(b"no option")
+    made = unconnected.encrypt_password(password.encode(), b"role", b"scram-sha-256")
+    unconnected.finish()
+    verifier = scram.parse(made.decode())
+    assert verifier is not None
+    assert verifier.matches(password)
 
 
 @settings(max_examples=20)

@@ -213,9 +213,11 @@ def hindered(server: Any) -> dict[str, str]:
     return dict(content.hindered(server, ACCESS, lambda _: ("former",)))
 
 
-def test_only_who_the_cluster_lives_by_is_told_to_be_hindered() -> None:
+def test_roles_that_cannot_log_in_are_told() -> None:
     server: Any = Server(postgres="by-hand", rewind="former", app="by-hand")
-    assert hindered(server) == {"postgres": "has a password that pgstead did not give it"}
+    told = "has a password that pgstead did not give it"
+    assert hindered(server) == {"postgres": told, "app": told}
+    assert dict(content.hindered(server, ACCESS, lambda _: ())).keys() == {"postgres", "rewind"}
     del server.there["rewind"]
     assert hindered(server)["rewind"] == "is not there"
 

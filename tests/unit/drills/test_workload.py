@@ -78,7 +78,8 @@ def test_a_persistent_client_keeps_its_connection_and_counts_its_rows(serve: Ser
     assert (server.hosts, server.closed) == (["one"], 1)
     assert [each.row for each in attempts] == list(range(1, len(attempts) + 1))
     assert (
-        server.statements[2] == "INSERT INTO pgstead_drill VALUES (3) RETURNING inet_server_addr()"
+        server.statements[2]
+        == "INSERT INTO pgstead_drill.writes VALUES (3) RETURNING inet_server_addr()"
     )
     assert {each.said for each in attempts} == {"10.0.0.1"}
     assert all(each.sent <= each.ended for each in attempts)

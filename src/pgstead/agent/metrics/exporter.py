@@ -1,6 +1,6 @@
 """PostgreSQL's numbers, and those of its disks and backups, as text for Prometheus.
 
-This file is laid on a machine as it is: it needs Python 3.9 and psql, and nothing else of pgstead.
+On a machine it needs Python 3.9 and psql, and nothing else of pgstead.
 
     exporter.py SETTINGS            print them
     exporter.py SETTINGS --serve    serve them over TLS to clients with a certificate
@@ -27,6 +27,8 @@ from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from pgstead.agent.postgres.pgoptions import pgoptions
 
 SECONDS = 8
 """How long PostgreSQL may take for all numbers, and a client for its request."""
@@ -210,6 +212,9 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
             ") AS found;",
             "\\endif",
         ]
+    major = 0
+    with suppress(OSError, ValueError):
+        major = int(Path(settings["data"], "PG_VERSION").read_text("utf-8"))
     environment = {
         "PATH": "/usr/bin:/bin",
         "LC_ALL": "C.UTF-8",
@@ -219,8 +224,9 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
         "PGDATABASE": "postgres",
         "PGAPPNAME": "pgstead metrics",
         "PGCONNECT_TIMEOUT": "3",
-        "PGCLIENTENCODING": "UTF8",
-        "PGOPTIONS": f"-c statement_timeout={SECONDS // 2}s -c default_transaction_read_only=on",
+        "PGOPTIONS": pgoptions(
+            major, statement_timeout=f"{SECONDS // 2}s", default_transaction_read_only="on"
+        ),
     }
     try:
         done = subprocess.run(

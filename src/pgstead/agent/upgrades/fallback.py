@@ -183,6 +183,9 @@ class WayBack(major.Upgrade):
         if Path(options["passwords"]).exists():  # which stays right when the password changes
             os.environ["PGPASSFILE"] = options["passwords"]
 
+    def _version_at(self, port: str = "") -> int:
+        return major.version_of(self.kept if port == FOLLOWER else self.data)
+
     # -- during the upgrade
 
     def survey(self) -> dict[str, Any]:

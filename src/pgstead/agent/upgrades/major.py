@@ -30,6 +30,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
+
 PAGE = 8192
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
@@ -80,11 +82,6 @@ SELECT coalesce(json_agg(s), '[]') FROM (
 MAKE_SLOT = """
 SELECT pg_create_logical_replication_slot(:'slot_name', :'plugin', false, :'two_phase')
 WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = :'slot_name')"""
-
-# Whatever the owner of a database has set for it must not hold for the superuser's work there.
-SESSION = """SET search_path = pg_catalog, pg_temp; SET statement_timeout = 0;
-SET default_transaction_read_only = off; SET client_encoding = 'UTF8'; SET ROLE NONE;
-"""
 
 EXTENSIONS = """
 SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions
@@ -426,8 +423,8 @@ class Upgrade:
         return {"new": self._has_new()}
 
     def _has_new(self) -> bool:
-        version = self.data / "PG_VERSION"
-        return version.exists() and version.read_text("utf-8").strip() == str(self._major(self.new))
+        version = version_of(self.data)
+        return bool(version) and version == self._major(self.new)
 
     def written(self) -> dict[str, Any]:
         """Whether the new version has taken a transaction, as far as that is known."""
@@ -511,7 +508,13 @@ class Upgrade:
 
     def _ask(self, sql: str, *more: str, database: str = "postgres", port: str = "") -> str:
         options = ("-d", conninfo(dbname=database), "-XAtqw", "-v", "ON_ERROR_STOP=1", *more)
-        return self._run([self.new / "psql", *self._at(port), *options], SESSION + sql).strip()
+        session = pgoptions(self._version_at(port))
+        return self._run([self.new / "psql", *self._at(port), *options], sql, session).strip()
+
+    def _version_at(self, port: str = "") -> int:
+        """A major version that the server on that port has at least."""
+        del port
+        return version_of(self.data)
 
     def _at(self, port: str = "") -> tuple[str, ...]:
         """How programs connect: to the server that serves, or to the one on that port."""
@@ -521,15 +524,18 @@ class Upgrade:
         found = self._ask("SELECT datname FROM pg_database WHERE datallowconn", port=port)
         return found.splitlines()
 
-    def _run(self, words: list[Any], said: str = "") -> str:
-        done = self._started(words, said)
+    def _run(self, words: list[Any], said: str = "", session: str = "") -> str:
+        done = self._started(words, said, session)
         if done.returncode != 0:
             name = Path(words[0]).name
             raise Failed(f"{name}: {_tail_of(done.stderr or done.stdout)}")
         return done.stdout
 
-    def _started(self, words: list[Any], said: str = "") -> subprocess.CompletedProcess[str]:
+    def _started(
+        self, words: list[Any], said: str = "", session: str = ""
+    ) -> subprocess.CompletedProcess[str]:
         """Servers that it starts keep neither our output nor the lock open."""
+        session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED)
         with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
             done = subprocess.run(
                 list(map(str, words)),
@@ -537,6 +543,7 @@ class Upgrade:
                 stdout=output,
                 stderr=errors,
                 cwd=self.work,
+                env={**os.environ, "PGOPTIONS": session},
                 check=False,
             )
             output.seek(0)
@@ -549,6 +556,14 @@ def conninfo(**values: str) -> str:
     """These values as libpq reads them, whatever characters they have."""
     escaped = {key: re.sub(r"['\\]", r"\\\g<0>", value) for key, value in values.items()}
     return " ".join(f"{key}='{value}'" for key, value in escaped.items())
+
+
+def version_of(folder: Path) -> int:
+    """The major version of a data folder; 0 if there is no data."""
+    try:
+        return int((folder / "PG_VERSION").read_text("utf-8"))
+    except (FileNotFoundError, ValueError):
+        return 0
 
 
 def flush(path: Path) -> None:

@@ -70,13 +70,13 @@ def outdated_on(
     """The databases whose collation changed, read over an open connection to the primary."""
     for (name,) in server.rows(_DATABASES) if server.version >= FIRST else ():
         with connected(target, primary, previous, database=name) as database:
-            database.distrust_owner()
             yield Outdated(name, tuple(map(tuple, database.rows(_INDEXES))))
 
 
 def rebuild(target: Target, previous: Previous, database: str, index: tuple[str, str]) -> None:
     """Rebuild one index while it can be used. Raises `ClientError`."""
-    with changing(target, previous, database) as server:
+    # The functions of an index may need the search path; they run as the table's owner.
+    with changing(target, previous, database) as server, server.searching(target.search_path):
         server.unhurried()
         server.reindex(*index)
 

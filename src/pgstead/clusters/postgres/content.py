@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import partial
 
 from pgstead.clients.postgres import Configuration, PostgresClient, RoleSeen, matching
+from pgstead.clusters.postgres import obstacles
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.engine.resource import Attribute, Value
 from pgstead.machine import OnChange
@@ -130,6 +131,9 @@ def _of_role(role: Role, digest: Digest) -> Iterator[tuple[str, Attribute]]:
     if role.connection_limit is not None:
         label = f"connection limit of role {name}"
         yield f"connections:{name}", Attribute(role.connection_limit, OnChange.RELOAD, label)
+    if role.createdb is not None:
+        label = f"right of role {name} to create databases"
+        yield f"createdb:{name}", Attribute(role.createdb, OnChange.RELOAD, label)
 
 
 def _of_database(database: Database) -> Iterator[tuple[str, Attribute]]:
@@ -196,6 +200,8 @@ def seen(
                 yield locale_key(database.name), held.locale
         elif database.drop:
             yield f"database:{database.name}", DROPPED
+    for obstacle in obstacles.repairable(access, roles, databases):
+        yield obstacle.key, obstacle.words
 
 
 def _role_seen(
@@ -214,24 +220,45 @@ def _role_seen(
         yield f"member_of:{role.name}", listed(there.member_of)
     if role.connection_limit is not None:
         yield f"connections:{role.name}", there.connection_limit
+    if role.createdb is not None and not role.drop:
+        yield f"createdb:{role.name}", there.createdb
 
 
 def hindered(
     server: PostgresClient, access: PostgresAccess, earlier: Callable[[str], tuple[str, ...]]
 ) -> Iterator[tuple[str, str]]:
-    """The roles of Patroni, standbys and pgstead that can no longer log in, and why."""
+    """The roles that can no longer log in, and why; not those that no `up` has made yet."""
     roles = server.roles()
+    reasons: dict[str, list[str]] = {}
     for role in access.roles:
-        there = roles.get(role.name)
-        known = {each: each for each in (role.password, *earlier(role.name))}
-        if not (role.managed_by_patroni or role.superuser):
-            continue
-        if there is None:
-            yield role.name, "is not there"
-        elif not matching(there.verifier, known):
-            yield role.name, "has a password that pgstead did not give it"
-        elif (rights := _rights_seen(server, role, there)) != _rights(role):
-            yield role.name, f"has the rights: {rights}; it needs: {_rights(role)}"
+        own = role.managed_by_patroni or role is access.superuser
+        if role.login and not role.drop and (own or any(earlier(role.name))):
+            there = roles.get(role.name)
+            if why := _hindrance(server, role, there, earlier(role.name), own=own):
+                reasons[role.name] = [why]
+    for obstacle in obstacles.repairable(access, roles, server.databases()):
+        reasons.setdefault(obstacle.role, []).append(obstacle.words)
+    for name, words in reasons.items():
+        yield name, ", and ".join(words)
+
+
+def _hindrance(
+    server: PostgresClient,
+    role: Role,
+    there: RoleSeen | None,
+    earlier: Collection[str],
+    *,
+    own: bool,
+) -> str:
+    if there is None:
+        return "is not there"
+    if there.md5:
+        return "has an md5 password, and logins need scram-sha-256"
+    if not matching(there.verifier, {each: each for each in (role.password, *earlier)}):
+        return "has a password that pgstead did not give it"
+    if own and (rights := _rights_seen(server, role, there)) != _rights(role):
+        return f"has the rights: {rights}; it needs: {_rights(role)}"
+    return "" if there.login else "may not log in (NOLOGIN)"
 
 
 def by_hand(seen: Configuration, machine: str) -> Iterator[tuple[str, Value]]:
@@ -305,6 +332,8 @@ def converge(server: PostgresClient, access: PostgresAccess) -> None:
     for role in access.roles:
         if role.drop and role.name in roles:  # its databases have their new owners by now
             server.drop_role(role.name)
+    for obstacle in obstacles.repairable(access, server.roles(), server.databases()):
+        obstacle.remove(server)
 
 
 def _roles(server: PostgresClient, wanted: Sequence[Role], there: Mapping[str, RoleSeen]) -> None:
@@ -366,3 +395,5 @@ def _role(server: PostgresClient, role: Role, there: RoleSeen | None) -> None:
     limit = role.connection_limit
     if limit is not None and limit != (there.connection_limit if there else -1):
         server.limit_connections(role.name, limit)
+    if role.createdb is not None and role.createdb != bool(there and there.createdb):
+        server.allow_createdb(role.name, allowed=role.createdb)

@@ -97,7 +97,12 @@ class ExtensionsProvider(ClusterProvider):
         for slot in _slots(target):
             yield slots.key(slot.name), there.get(slot.name)
         for name, wanted in _wanted(target).items():
-            if name in databases:
+            held = databases.get(name)
+            if held is not None and (held.invalid or not held.allows_connections):
+                # It cannot be asked until it is repaired, which must not wait for this.
+                before = self.recorded.get(_address(target))
+                yield name, before.values.get(name) if before else None
+            elif held is not None:
                 with connected(target, primary, self.previous, database=name) as server:
                     yield name, described(server, wanted)
 
@@ -120,13 +125,12 @@ class ExtensionsProvider(ClusterProvider):
 
     def _slot(self, target: Target, slot: Slot) -> None:
         with changing(target, self.previous, slot.database) as server:
-            server.distrust_owner()
             if not any(one.name == slot.name for one in server.logical_slots()):
                 server.create_slot(slot.name, slot.plugin)
 
     def _in(self, target: Target, database: str, wanted: Collection[str]) -> None:
         with changing(target, self.previous, database) as server:
-            extend(server, wanted)
+            extend(server, wanted, target.search_path)
 
 
 def described(server: PostgresClient, wanted: Iterable[str]) -> str:
@@ -139,11 +143,12 @@ def described(server: PostgresClient, wanted: Iterable[str]) -> str:
     )
 
 
-def extend(server: PostgresClient, wanted: Iterable[str]) -> None:
-    """Create the wanted extensions in the database, and update those that are old."""
+def extend(server: PostgresClient, wanted: Iterable[str], search_path: str = "public") -> None:
+    """Create the wanted extensions in the first schema of the path; update those that are old."""
     there = server.extensions()
     for name in wanted:
         if name not in there:
-            server.create_extension(name)
+            with server.searching(search_path):
+                server.create_extension(name)
         elif there[name][0] != there[name][1]:
             server.update_extension(name)

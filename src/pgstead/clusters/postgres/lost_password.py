@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Mapping
 from functools import partial
 
+from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.clients import scram
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import File, Machine, directory_of, of_version, path
@@ -102,6 +103,8 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
         sql=sql,
         seconds=SECONDS,
         absent=ABSENT,
+        pgoptions=pgoptions(statement_timeout="20s"),
+        pinned_since=PINNED_SINCE,
     )
     script = File(SCRIPT, text, mode=0o600, owner="postgres", secret=True)
     data = next(one.path for one in machine.software.directories if one.data)

@@ -53,6 +53,8 @@ def differences(
         refused = line is not None and line.error is not None and not waits
         why = "PostgreSQL refuses it" if refused else "it waits for a restart" if waits else ""
         has = there.shown if there else "unknown"
+        if there and there.source in OF_SESSIONS:
+            has = (line.value or "") if line and not refused else "unknown"
         yield Difference(name, str(value), has or "empty", why)
 
 
@@ -84,7 +86,7 @@ def _in_effect(name: str, wanted: str, seen: Configuration) -> bool:
     # The server may spell a text differently, and does not know settings of an extension that
     # is not loaded: what counts is that it accepts the line in its file.
     waits = there is not None and there.pending_restart
-    return line is not None and line.error is None and line.value == wanted and not waits
+    return line is not None and not (line.error or waits) and alike(wanted, line.value, there)
 
 
 def alike(one: object, other: object, there: Parameter | None) -> bool:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.patroni import slots
-from pgstead.clusters.postgres import collations, content
+from pgstead.clusters.postgres import collations, content, obstacles
 from pgstead.clusters.postgres.provider import (
     Target,
     connected,
@@ -28,7 +28,7 @@ UNREAD = 1 << 30
 
 
 class Problems(NamedTuple):
-    """`shut_out` says why Patroni, standbys or pgstead cannot log in, by role.
+    """`shut_out` says why roles cannot log in, by role.
 
     They keep the sessions that they have, so nothing else shows it until these end.
     """
@@ -74,6 +74,7 @@ def _of_primary(
     with suppress(ClientError):
         earlier = partial(earlier_passwords, target, previous)
         shut_out.update(content.hindered(server, target.access, earlier))
+        others += obstacles.lasting(target.access, server.roles(), server.databases())
     with suppress(ClientError):
         others += unread(machine, server)
     with suppress(ClientError):

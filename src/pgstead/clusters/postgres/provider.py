@@ -27,7 +27,7 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.pooler import auth as pooler_auth
-from pgstead.clusters.postgres import content, lost_password, server_log
+from pgstead.clusters.postgres import content, lost_password, obstacles, server_log
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
@@ -79,6 +79,11 @@ class Target:
     def service(self) -> str:
         """The service whose log has PostgreSQL's messages."""
         return "patroni" if self.scope else "postgres"
+
+    @property
+    def search_path(self) -> str:
+        """That of a session for whose role and database none is set."""
+        return str(self.parameters.get("search_path", "public"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +213,7 @@ class PostgresProvider(ClusterProvider):
         seen = {machine: looked[machine] for machine in target.servers if machine in there}
         values = found.content | _settings(target, seen, given.result())
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
-        return Present(values, found.notes, labels)
+        return Present(values, found.notes, labels | obstacles.labels(values))
 
     def _locked(self, target: Target, error: Denied) -> Observed:
         """What to report for a server that accepts none of our logins: something to repair."""
@@ -228,7 +233,11 @@ class PostgresProvider(ClusterProvider):
             with self._connect(target, machine) as server:
                 if machine == primary:
                     there = slots.of_subscribers(server)
-                    notes = tuple(slots.notes(there, target.access, server.databases()))
+                    databases = server.databases()
+                    notes = (
+                        *slots.notes(there, target.access, databases),
+                        *obstacles.lasting(target.access, server.roles(), databases),
+                    )
                     held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from math import ceil
 from pathlib import Path
 
+from pgstead.agent.postgres.pgoptions import PINNED_SINCE, UNCONVERTED, pgoptions
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
@@ -262,4 +263,6 @@ def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
         incremental=seconds(settings.incremental),
         verify=seconds(settings.verify) // 60 if settings.verify else 0,
         pause=PAUSE,
+        pgoptions=pgoptions(client_encoding=UNCONVERTED),
+        pinned_since=PINNED_SINCE,
     )

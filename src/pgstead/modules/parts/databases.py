@@ -11,7 +11,7 @@ from pgstead.modules.base import Context
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.databases import DeclaredDatabase, DeclaredRole, DeclaredSlot
 
-__all__ = ["declared_slots", "with_declared"]
+__all__ = ["database_creators", "declared_slots", "with_declared"]
 
 
 def with_declared(
@@ -46,6 +46,11 @@ def declared_slots(slots: Mapping[str, DeclaredSlot]) -> tuple[Slot, ...]:
     return tuple(Slot(name, s.database or "", s.plugin, s.drop) for name, s in slots.items())
 
 
+def database_creators(roles: Mapping[str, DeclaredRole]) -> list[str]:
+    """The roles that log in to create databases."""
+    return [name for name, one in roles.items() if one.createdb and one.login and not one.drop]
+
+
 def _owner(name: str, roles: Mapping[str, Role], before: Database | None) -> str | None:
     if before is not None:
         return before.owner
@@ -71,4 +76,5 @@ def _role(
         member_of=None if role.member_of is None else tuple(sorted(set(role.member_of))),
         connection_limit=role.connection_limit,
         drop=role.drop,
+        createdb=role.createdb,
     )

@@ -28,6 +28,7 @@ def hba_lines(
     balancers: Sequence[str] = (),
     pooled: bool = False,
     logical: bool = False,
+    creators: Sequence[str] = (),
 ) -> list[str]:
     """Lines that allow logins from those networks, with TLS and a password, and no others.
 
@@ -37,6 +38,7 @@ def hba_lines(
     them, so they come first. `members` are the addresses of the cluster's members, which may always
     log in. Clients of `balancers` have their addresses: the rules hold for them, from wherever they
     come. With `logical` slots, standbys also log in to the database postgres, to copy them.
+    Rules also lead `creators` of databases to where test runners connect.
     """
     if networks is None:
         networks = LOOPBACK if facts.shares_kernel else ANYWHERE
@@ -52,7 +54,11 @@ def hba_lines(
     local = f"local all {_word(superuser)} {'peer' if peer else 'scram-sha-256'}"
     if chosen:
         through = LOOPBACK if facts.shares_kernel else [_alone(one) for one in balancers]
-        ruled = [line for rule in rules for line in _ruled(rule, through)]
+        ruled = [
+            line
+            for rule in (*rules, *_for_tests(rules, creators))
+            for line in _ruled(rule, through)
+        ]
         last = [] if own else ["host all all all reject"]
         return [local, *first, *ruled, *own, *last]
     lines = [*first, *([local] if peer else []), "local all all scram-sha-256"]
@@ -62,6 +68,15 @@ def hba_lines(
         ]
     lines += [f"hostssl all all {net} scram-sha-256" for net in networks]
     return [*lines, "host replication all all reject", "host all all all reject"]
+
+
+def _for_tests(rules: Sequence[Rule], creators: Sequence[str]) -> Iterator[Rule]:
+    """Django and Rails connect to postgres, and create test_NAME and NAME_test."""
+    for rule in rules:
+        roles = tuple(role for role in creators if role in rule.roles or not rule.roles)
+        if roles and rule.databases:
+            tests = (test for name in rule.databases for test in (f"test_{name}", f"{name}_test"))
+            yield rule.model_copy(update={"roles": roles, "databases": ("postgres", *tests)})
 
 
 def _ruled(rule: Rule, through: Iterable[str]) -> Iterator[str]:

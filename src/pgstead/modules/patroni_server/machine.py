@@ -36,6 +36,7 @@ from pgstead.modules.metrics import monitoring_software
 from pgstead.modules.outputs import Output, endpoint
 from pgstead.modules.parts.certificates import lifetime_cautions
 from pgstead.modules.parts.common import common_software
+from pgstead.modules.parts.databases import database_creators
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines
@@ -54,6 +55,7 @@ from pgstead.modules.patroni_server.credentials import Credentials, credentials
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
+from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
@@ -341,12 +343,14 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
         balancers=postgres.balancers,
         pooled=postgres.pooler_password is not None,
         logical=is_logical(postgres),
+        creators=database_creators(postgres.roles),
     )
 
 
 def _users(variables: PatroniServer) -> list[tuple[str, str, str]]:
     kinds = {"postgres": "superuser", "replicator": "replication", "rewind": "rewind"}
-    return [(kinds[role.name], role.name, role.password) for role in own_roles(variables.postgres)]
+    roles = own_roles(variables.postgres)
+    return [(kinds[role.name], role.name, unambiguous(role.password)) for role in roles]
 
 
 def _service(variables: PatroniServer, context: Context) -> Service:

@@ -32,6 +32,7 @@ from pgstead.spec.access import AccessRule
 from pgstead.spec.cluster import OWN_ROLES, Upgrade
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
 from pgstead.spec.machines import PatroniInstall, Watchdog
+from pgstead.spec.models import OwnPassword, RolePassword
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.parameters.lists import as_meant
 from pgstead.timings import settings as plain
@@ -76,7 +77,7 @@ class Application(Model):
 
     role: PostgresName = Field(description="Login role of the application.")
     database: PostgresName = Field(description="Database that it owns.")
-    password: Secret = Field(description="Password of the role.")
+    password: RolePassword = Field(description="Password of the role.")
 
 
 class Client(Model):
@@ -130,15 +131,17 @@ class Postgres(Model):
         default=(),
         description="Parameters of the whole cluster, except those that pgstead or Patroni sets.",
     )
-    superuser_password: Secret = Field(description="Password of the superuser postgres.")
-    replicator_password: Secret = Field(description="Password of the replication role replicator.")
-    rewind_password: Secret | None = Field(
+    superuser_password: OwnPassword = Field(description="Password of the superuser postgres.")
+    replicator_password: OwnPassword = Field(
+        description="Password of the replication role replicator."
+    )
+    rewind_password: OwnPassword | None = Field(
         default=None,
         description=(
             "Password of the role rewind, for pg_rewind; without one, the superuser is used."
         ),
     )
-    pooler_password: Secret | None = Field(
+    pooler_password: OwnPassword | None = Field(
         default=None,
         description=(
             "Password of the role pgbouncer, for connection poolers of load balancers; without one,"

@@ -24,6 +24,7 @@ from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.hba import ANYWHERE
 from pgstead.modules.parts.scripts import call, folders, script
+from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.spec.cluster import Pooler
 
@@ -78,7 +79,7 @@ def pooler_software(
         files=pooler.max_clients + SPARE_FILES,
         configuration=path(CONFIGURATION),
     )
-    password = password.replace('"', '""')
+    password = unambiguous(password).replace('"', '""')
     return Software(
         packages=(Package("pgbouncer"),) if install else (),
         users=(User(user),),

@@ -26,6 +26,7 @@ from pgstead.modules.parts.model import (
     problem,
 )
 from pgstead.spec.cluster import Metrics, Pooler
+from pgstead.spec.models import PoolerPassword
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import meaning, reads, seconds
 
@@ -234,7 +235,7 @@ class HAProxy(Model):
 class PoolerWithPassword(Pooler):
     """A connection pooler, PgBouncer, in front of HAProxy."""
 
-    password: Secret = Field(
+    password: PoolerPassword = Field(
         description="Password of its role, postgres.pooler_password of the members."
     )
     certificate_names: Many[Line] = Field(

@@ -38,6 +38,7 @@ from pgstead.modules.parts.locales import Locale
 from pgstead.modules.parts.postgresql import Major, postgresql_packages
 from pgstead.modules.parts.software import combine
 from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.spec.parameters.known import may_need_restart
 
@@ -159,7 +160,7 @@ def _files(
         # Read by initdb alone; later passwords go to the server itself.
         File(
             PASSWORD,
-            f"{password}\n",
+            f"{unambiguous(password)}\n",
             mode=0o600,
             owner="postgres",
             secret=True,
@@ -269,7 +270,7 @@ def _environment(variables: PostgresServer, password: str, locale: Locale) -> Fi
     initdb = " ".join(f"--{name}={value}" for name, value in options.items())
     values = {
         "POSTGRES_USER": variables.postgres_user,
-        "POSTGRES_PASSWORD": password,
+        "POSTGRES_PASSWORD": unambiguous(password),
         "POSTGRES_DB": variables.postgres_database,
         "POSTGRES_INITDB_ARGS": f"{initdb} --data-checksums",
     }

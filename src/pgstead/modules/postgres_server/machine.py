@@ -14,7 +14,7 @@ from pgstead.modules.outputs import Output, OutputValue, Source, endpoint
 from pgstead.modules.parts.certificates import issue, lifetime_cautions, tls_files
 from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.containers import registry_cautions
-from pgstead.modules.parts.databases import declared_slots, with_declared
+from pgstead.modules.parts.databases import database_creators, declared_slots, with_declared
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.hba import hba_lines, lacking_networks
 from pgstead.modules.parts.locales import (
@@ -149,6 +149,7 @@ def _shared_files(
         rules=variables.access,
         balancers=[address] if pooled else [],
         pooled=pooled,
+        creators=database_creators(variables.roles),
     )
     return (
         file(HBA, OnChange.RELOAD, lines=lines),

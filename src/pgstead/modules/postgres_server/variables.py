@@ -28,7 +28,6 @@ from pgstead.modules.parts.model import (
     Network,
     PostgresName,
     Problems,
-    Secret,
     Version,
     problem,
     reveal,
@@ -37,6 +36,7 @@ from pgstead.modules.parts.postgresql import PackageSource
 from pgstead.spec.access import AccessRule
 from pgstead.spec.cluster import Pooler
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
+from pgstead.spec.models import OwnPassword
 from pgstead.spec.parameters.known import refusal
 
 __all__ = ["PostgresServer", "parse_parameters"]
@@ -103,7 +103,7 @@ class PostgresServer(DataMachineVariables):
     postgres_database: PostgresName = Field(
         default="postgres", description="Database that pgstead creates, owned by postgres_user."
     )
-    postgres_password: Secret | None = Field(
+    postgres_password: OwnPassword | None = Field(
         default=None,
         description=(
             "Password of postgres_user; by default pgstead makes one, and offers it"
