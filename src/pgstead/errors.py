@@ -5,6 +5,8 @@ Raise the most specific class; `cli` turns it into user text in one place.
 
 from __future__ import annotations
 
+from typing import Self
+
 
 class PgsteadError(Exception):
     """Base of every error a user may see.
@@ -13,11 +15,23 @@ class PgsteadError(Exception):
     """
 
     exit_code = 1
+    keys: tuple[str, ...] = ()
+    value: str | None = None
 
     def __init__(self, message: str, *, hint: str | None = None) -> None:
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+    def about(self, *keys: str, value: str | None = None) -> Self:
+        """Say what in the stack file is the cause, unless that was said before.
+
+        `keys` are the ends of the paths where it may be, e.g. `platform.user` or `mac`, and `value`
+        is what is written there. `Stack.located` turns that into file, line and key.
+        """
+        if not self.keys and self.value is None:
+            self.keys, self.value = keys, value
+        return self
 
 
 class SpecError(PgsteadError):

@@ -87,7 +87,9 @@ def machine(stack: Stack, about: Watched, location: StackLocation, python: str) 
     assert stack.alerts is not None  # noqa: S101 - the caller looked
     if any(one.name == NAME for one in about.machines):
         words = f"a machine cannot be called {NAME} in a stack with `alerts`"
-        raise SpecError(words, hint="the service that sends alerts has this name")
+        raise SpecError(words, hint="the service that sends alerts has this name").about(
+            "name", value=NAME
+        )
     webhook = stack.alerts.webhook
     content = {
         "location": asdict(location),

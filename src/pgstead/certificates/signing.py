@@ -132,7 +132,7 @@ def _alternative_names(request: CertificateRequest) -> list[x509.GeneralName]:
         raise SpecError(
             f"a name of certificate {request.name!r} is not a DNS name: {error}",
             hint="write international names in their ASCII form (xn--...)",
-        ) from error
+        ).about("names", "certificate_names", "domains") from error
     return [*names, *map(x509.IPAddress, addresses)]
 
 
@@ -223,6 +223,8 @@ def _subject_name(common_name: str | None, organization: str) -> x509.Name:
         raise SpecError(
             f"{common_name!r} of {organization!r} cannot be part of a certificate: {error}",
             hint="a common name and an organization have 64 characters at most",
+        ).about(
+            "organization", "common_name", value=max(organization, common_name or "", key=len)
         ) from error
 
 

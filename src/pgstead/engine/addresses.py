@@ -39,7 +39,7 @@ class Addresses:
             raise SpecError(
                 f"machines {owner!r} and {machine!r} both have the address {address}",
                 hint="change the `ip` of one of them, or remove it to have one chosen",
-            )
+            ).about("ip", value=address)
         return address
 
     def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:

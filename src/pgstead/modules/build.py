@@ -70,6 +70,11 @@ class Blueprint:
 
 def build(stack: Stack, context: Context) -> Blueprint:
     """The machines and outputs of all modules. Raises `SpecError` and `MissingSoftware`."""
+    with stack.located():
+        return _blueprint(stack, context)
+
+
+def _blueprint(stack: Stack, context: Context) -> Blueprint:
     context = replace(context, authorities=_authorities(stack))
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
@@ -191,7 +196,11 @@ def _built(
     def problem(path: TreePath, words: str) -> str:
         return stack.source.line((*module.path, *path), words)
 
-    machine = kind.machine(variables, replace(context, module=module.key, problem=problem))
+    try:
+        machine = kind.machine(variables, replace(context, module=module.key, problem=problem))
+    except SpecError as error:
+        error.about(dotted(module.path))
+        raise
     return Built(module, kind, variables, machine)
 
 
@@ -213,10 +222,9 @@ def _with_etcd(one: Built, members: Mapping[str, tuple[str, str]]) -> Machine:
     clusters = sorted({cluster for cluster, _ in used})
     if len(clusters) > 1:
         raise SpecError(
-            f"modules.{one.module.key}: etcd.endpoints belong to several clusters:"
-            f" {', '.join(clusters)}",
+            f"belong to several clusters: {', '.join(clusters)}",
             hint="Name the members of one cluster.",
-        )
+        ).about(f"modules.{one.module.key}.etcd.endpoints")
     if not clusters:
         return one.machine
     return replace(

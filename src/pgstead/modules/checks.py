@@ -109,6 +109,9 @@ def check_single_bootstrap(built: Sequence[Built]) -> None:
                 f"modules.{other} and modules.{one.module.key} both set up authentication of etcd"
                 f" cluster {membership.cluster!r}",
                 hint="Leave authentication_bootstrap.bootstrap true on one of them.",
+            ).about(
+                f"modules.{one.module.key}.authentication_bootstrap",
+                f"modules.{one.module.key}.bootstrap_authentication",
             )
 
 

@@ -11,14 +11,15 @@ from typing import Any
 from pydantic import SecretStr
 
 from pgstead.certificates import KeyPair
-from pgstead.errors import SpecError
 from pgstead.modules.base import Context
 from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing, issue
 from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.registry import KINDS, Kind
 from pgstead.spec import ModuleSource, Reference, Stack, Tree, UnknownName, interpolate, parse
+from pgstead.spec.interpolation import references
 from pgstead.spec.nearest import suggestion
+from pgstead.spec.source import TreePath
 from pgstead.spec.texts_as_numbers import as_fields
 
 __all__ = ["Resolver"]
@@ -41,6 +42,7 @@ class Resolver:
         self._port_address = context.facts.port_address
         self._values: dict[OutputName, OutputValue] = {}
         self._computing: list[OutputName] = []
+        self._reading: TreePath = ()
 
     def kind(self, module: ModuleSource) -> Kind:
         """The kind of a module. Raises `SpecError` for an unknown one."""
@@ -52,17 +54,17 @@ class Resolver:
 
     def variables(self, module: ModuleSource) -> Tree:
         """A module's variables, every reference in them replaced."""
-        return interpolate(dict(module.variables), self._lookup, self._stack.source, module.path)
+        return self._replaced(dict(module.variables), module.path)
 
     def parsed(self, module: ModuleSource, tree: Tree) -> Issuing:
         """The variables, checked; those of a Terraform module are translated."""
         kind = self.kind(module)
-        return kind.translated(parse(kind.model, tree, self._stack.source, module.path))
+        found = parse(kind.model, tree, self._stack.source, module.path, resolved=True)
+        return kind.translated(found)
 
     def variable(self, module: ModuleSource, name: str) -> Any:
         """One top level variable of a module; None if it is not given."""
-        tree = module.variables.get(name)
-        found = interpolate(tree, self._lookup, self._stack.source, (*module.path, name))
+        found = self._replaced(module.variables.get(name), (*module.path, name))
         field = self.kind(module).model.model_fields.get(name)
         return found if field is None else as_fields(found, field.annotation)
 
@@ -111,6 +113,13 @@ class Resolver:
         context = replace(self._context, module=module.key)
         return issue(context, variables, what, common_name=common_name, client=True)
 
+    def _replaced(self, tree: Tree, path: TreePath) -> Any:
+        before, self._reading = self._reading, path
+        try:
+            return interpolate(tree, self._lookup, self._stack.source, path)
+        finally:
+            self._reading = before
+
     def _lookup(self, reference: Reference) -> Any:
         if reference.kind == "passwords":
             if reference.name not in self._stack.passwords:
@@ -125,7 +134,8 @@ class Resolver:
         if output in self._computing:
             circle = [*self._computing[self._computing.index(output) :], output]
             way = " -> ".join(f"modules.{key}.{name}" for key, name in circle)
-            raise SpecError(
+            raise self._stack.source.error(
+                self._reference(circle[-2][0], output),
                 f"outputs refer to each other in a circle: {way}",
                 hint="Write one of these values into the stack file.",
             )
@@ -134,6 +144,14 @@ class Resolver:
             yield
         finally:
             self._computing.pop()
+
+    def _reference(self, key: str, output: OutputName) -> TreePath:
+        """Where the module that is being read refers to that output."""
+        module, wanted = self._stack.modules[key], Reference("modules", *output)
+        found = references(module.variables, self._stack.source, module.path)
+        places = [path for path, one in found if one == wanted]
+        read = (path for path in places if path[: len(self._reading)] == self._reading)
+        return next(read, module.path)
 
 
 class _Source:

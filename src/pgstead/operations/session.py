@@ -620,7 +620,7 @@ def open_session(
     if name is not None:
         stack = replace(stack, name=name)
     check(stack)
-    with ExitStack() as closing:
+    with stack.located(), ExitStack() as closing:
         url = url_of(stack.state.url, file, stack.name)
         state = open_state(url, stack.name, create=command is not None)
         closing.callback(state.close)

@@ -74,7 +74,9 @@ def _digest(session: Session) -> str:
 def _put(session: Session, machine: str) -> None:
     passphrase = session.materials.password(RECOVERY)
     if len(passphrase) < SHORTEST_PASSPHRASE:
-        raise SpecError(f"passwords.{RECOVERY} is shorter than {SHORTEST_PASSPHRASE} characters")
+        raise SpecError(
+            f"passwords.{RECOVERY} is shorter than {SHORTEST_PASSPHRASE} characters"
+        ).about(f"passwords.{RECOVERY}")
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / STATE
         export_state(session.state, file, passphrase=passphrase)

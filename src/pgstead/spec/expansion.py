@@ -21,12 +21,13 @@ from pgstead.spec.cluster import (
     given_connections,
 )
 from pgstead.spec.hosts import HostsPlatform
+from pgstead.spec.interpolation import strings
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.machines import EtcdMachine, PostgresMachine, Sizes, data_size, os_size
 from pgstead.spec.models import Setting
 from pgstead.spec.openstack import OpenStackPlatform
 from pgstead.spec.settings import CertificateAuthority, Password, Platform, Sentinel
-from pgstead.spec.source import Tree, TreePath
+from pgstead.spec.source import Tree, TreePath, walk
 from pgstead.spec.timings import BalancerTcpTimings, Timings, WatchdogTimings
 
 PASSWORDS = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
@@ -121,6 +122,28 @@ def aliases_of(cluster: Cluster) -> dict[TreePath, TreePath]:
     for name in postgres_names(cluster):
         aliases["modules", name, "postgres", "params"] = ("cluster", "postgres", "parameters")
     return aliases
+
+
+def origins(written: Tree, modules: dict[str, dict[str, Tree]]) -> dict[TreePath, TreePath]:
+    """Where the file has those values of its cluster's modules that only the modules can check.
+
+    These are parameters, and texts with references: they are found again by their text.
+    """
+    own = list(strings(written["cluster"], ("cluster",)))
+    found: dict[TreePath, TreePath] = {}
+    for path, text in strings(modules, ("modules",)):
+        if same := [place for place, one in own if one == text]:
+            found[path] = max(same, key=partial(_likeness, path))
+    for path, one in walk(modules, ("modules",)):
+        if path[2:-1] == ("postgres", "params"):
+            found[path] = ("cluster", "postgres", "parameters", one["key"])
+    return found
+
+
+def _likeness(generated: TreePath, written: TreePath) -> int:
+    """How many keys two paths share; the module `load-balancer-1` counts as `load_balancer`."""
+    part = str(generated[1]).rpartition("-")[0].replace("-", "_")
+    return len({part, *generated} & set(written))
 
 
 def etcd_names(cluster: Cluster) -> list[str]:

@@ -18,7 +18,7 @@ from pydantic import SecretStr
 
 from pgstead.errors import SpecError
 from pgstead.spec.nearest import suggestion
-from pgstead.spec.source import SourceMap, Tree, TreePath
+from pgstead.spec.source import SourceMap, Tree, TreePath, walk
 from pgstead.spec.text_encoding import NotText, decoded
 
 MAX_FILE_BYTES = 1 << 20
@@ -62,15 +62,7 @@ Lookup = Callable[[Reference], Any]
 
 def strings(tree: Tree, path: TreePath = ()) -> Iterator[tuple[TreePath, str]]:
     """Every string below `path` that holds a reference or an escape, in the file's order."""
-    if isinstance(tree, str):
-        if "${" in tree:
-            yield path, tree
-    elif isinstance(tree, Mapping):
-        for key, value in tree.items():
-            yield from strings(value, (*path, key))
-    elif isinstance(tree, list | tuple):
-        for at, value in enumerate(tree):
-            yield from strings(value, (*path, at))
+    return ((at, one) for at, one in walk(tree, path) if isinstance(one, str) and "${" in one)
 
 
 def references(

@@ -17,7 +17,7 @@ _URI = re.compile(r"[a-z][a-z0-9+.-]*://\S*")
 
 
 def _uri(value: str) -> str:
-    if "${" not in value and not _URI.fullmatch(value):
+    if not _URI.fullmatch(value):
         raise ValueError("must be a libvirt URI such as qemu+ssh://root@host/system")
     return value
 

@@ -215,7 +215,7 @@ def _settings(tree: dict[str, Tree], source: SourceMap) -> StackSettings:
     def refused(_: Reference) -> Any:
         raise NotHere
 
-    settings = parse(StackSettings, interpolate(own, refused, source), source)
+    settings = parse(StackSettings, interpolate(own, refused, source), source, resolved=True)
     _check_format({"version": settings.version}, source)
     return settings
 
@@ -270,7 +270,7 @@ def _content(
             monitored=cluster.load_balancer.metrics is not None,
         ),
         expansion.with_authority(authorities, settings.name),
-        replace(source, aliases=expansion.aliases_of(cluster)),
+        replace(source, aliases=expansion.aliases_of(cluster) | expansion.origins(tree, trees)),
     )
 
 

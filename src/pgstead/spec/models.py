@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_args
@@ -131,9 +132,13 @@ class Problems(ValueError):
         self.found = tuple(found)
 
 
+RESOLVED = ContextVar("RESOLVED", default=False)
+"""Whether the references in what is being checked were replaced: a `${` is plain text then."""
+
+
 def _is_template(value: Any) -> bool:
     """Whether a text still waits for `interpolate`; its content is checked after that."""
-    return isinstance(value, str) and "${" in value
+    return isinstance(value, str) and "${" in value and not RESOLVED.get()
 
 
 def _secret(value: Any) -> Any:

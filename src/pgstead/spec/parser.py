@@ -8,17 +8,21 @@ from typing import TypeVar
 from pydantic import BaseModel, ValidationError
 
 from pgstead.errors import SpecError
+from pgstead.spec.models import RESOLVED
 from pgstead.spec.source import SourceMap, Tree, TreePath
 
 M = TypeVar("M", bound=BaseModel)
 
 
-def parse(model: type[M], tree: Tree, source: SourceMap, path: TreePath = ()) -> M:
+def parse(
+    model: type[M], tree: Tree, source: SourceMap, path: TreePath = (), *, resolved: bool = False
+) -> M:
     """The tree at `path` of a stack file as a `model`.
 
     Raises one `SpecError` with all problems, one per line, each beginning with file, line and
-    field. It contains no secret values.
+    field. It contains no secret values. `resolved` says that its references were replaced.
     """
+    before = RESOLVED.set(resolved)
     try:
         context = {"folder": source.folder, "outside": source.outside}
         return model.model_validate(tree, context=context)
@@ -29,6 +33,8 @@ def parse(model: type[M], tree: Tree, source: SourceMap, path: TreePath = ()) ->
         found.sort(key=lambda one: source.mark(one[0]).line)
         lines = [source.line(place, words) for place, words in found]
         raise SpecError("\n".join(dict.fromkeys(lines))) from None
+    finally:
+        RESOLVED.reset(before)
 
 
 T = TypeVar("T")

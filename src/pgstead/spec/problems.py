@@ -139,6 +139,7 @@ def _merged(found: Iterable[_Problem]) -> Iterator[tuple[TreePath, str]]:
         if problem.expected:
             expected.setdefault(problem.path, []).append(problem.expected)
     deeper = {problem.path[:length] for problem in every for length in range(len(problem.path))}
+    deeper |= {problem.path for problem in every if problem.expected is None}  # its type was right
     for problem in every:
         if problem.expected is None:
             yield problem.path, problem.words

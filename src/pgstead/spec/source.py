@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
@@ -87,6 +87,17 @@ class SourceMap:
             if (alias := self.aliases.get(path[:length])) is not None:
                 return alias + path[length:]
         return path
+
+
+def walk(tree: Tree, path: TreePath = ()) -> Iterator[tuple[TreePath, Tree]]:
+    """The tree and everything in it, each with its path, in the file's order."""
+    yield path, tree
+    if isinstance(tree, Mapping):
+        for key, value in tree.items():
+            yield from walk(value, (*path, key))
+    elif isinstance(tree, list | tuple):
+        for at, value in enumerate(tree):
+            yield from walk(value, (*path, at))
 
 
 def dotted(path: TreePath) -> str:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from pgstead.errors import PgsteadError
 from pgstead.spec.alerts import Alerts
 from pgstead.spec.backup import Backup
 from pgstead.spec.cluster import Cluster
@@ -19,7 +22,7 @@ from pgstead.spec.settings import (
     Sentinel,
     State,
 )
-from pgstead.spec.source import SourceMap, Tree, TreePath
+from pgstead.spec.source import SourceMap, Tree, TreePath, walk
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,3 +64,37 @@ class Stack:
     warnings: tuple[str, ...]
     source: SourceMap = field(compare=False, repr=False)
     written: Mapping[str, Tree] = field(compare=False, repr=False)
+
+    @contextmanager
+    def located(self) -> Iterator[None]:
+        """Put file, line and key before each error that says what it is `about`."""
+        try:
+            yield
+        except PgsteadError as error:
+            has_place = error.message.startswith(f"{self.source.name}:")
+            if not has_place and (path := self._place(error.keys, error.value)):
+                error.message = self.source.line(path, error.message)
+                error.args = (error.message,)
+            error.keys, error.value = (), None  # it may pass the session of another stack
+            raise
+
+    def _place(self, keys: tuple[str, ...], value: str | None) -> TreePath:
+        """Where the first of the keys is written with that value; else where the last belongs."""
+        ends = [tuple(key.split(".")) for key in keys]
+        written = [path for path, one in walk(self.written) if value in (None, *self._texts(one))]
+        for end in ends:
+            for path in written:
+                if tuple(key for key in path if isinstance(key, str))[-len(end) :] == end:
+                    return path
+        if not ends:
+            return written[0] if value is not None and written else ()
+        return ends[-1] if ends[-1][0] in Stack.__dataclass_fields__ else ()
+
+    def _texts(self, written: Tree) -> tuple[str, ...]:
+        """What a single value may stand for: itself or what it refers to, and that as a path."""
+        if not isinstance(written, str | int | float):
+            return ()
+        text = str(written)
+        if text.startswith("${"):
+            text = self.source.outside.get(text[2:-1].strip(), text)
+        return text, str(self.source.folder / os.path.expanduser(text))  # noqa: PTH111 - never raises

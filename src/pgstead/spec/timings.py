@@ -85,6 +85,8 @@ class WatchdogTimings(Model):
 def _target(value: str) -> str:
     if value in TARGETS:
         return value
+    if "${" in value:
+        raise ValueError("cannot be a reference, since the other timings are derived from it")
     try:
         return duration(value)
     except ValueError:

@@ -236,7 +236,7 @@ def test_endpoints_belong_to_one_cluster(build_all: Build, etcd: Tree, patroni: 
         cluster__initial_members=members,
     )
     ends = ["10.1.0.1:2379", "10.1.0.2:2379"]
-    with pytest.raises(SpecError, match=r"modules\.p: .*several clusters: other, token"):
+    with pytest.raises(SpecError, match=r"modules\.p\.etcd.*several clusters: other, token"):
         build_all({"e": etcd, "f": other, "p": _also(patroni, etcd__endpoints=ends)})
 
 

@@ -7,10 +7,11 @@ import pytest
 import yaml
 
 from pgstead.errors import SpecError
-from pgstead.machine import Machine, OnChange, bind, significant
+from pgstead.machine import File, Machine, OnChange
 from pgstead.membership import EtcdMember
 from pgstead.modules.build import Blueprint
 from pgstead.modules.fake import FakeMaterials
+from pgstead.platforms.software import attributes
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]
@@ -19,8 +20,12 @@ Build = Callable[..., Blueprint]
 TLS = {"ca_cert": "authority", "server_cert": "certificate", "server_key": "key"}
 
 
+def _file(machine: Machine) -> File:
+    return next(file for file in machine.software.files if file.path.endswith("conf.yml"))
+
+
 def _text(machine: Machine) -> str:
-    return next(file.content for file in machine.software.files if file.path.endswith("conf.yml"))
+    return _file(machine).content
 
 
 def _conf(machine: Machine) -> dict[str, Any]:
@@ -51,16 +56,17 @@ def test_a_shared_machine_lends_no_loopback_address(make: Make, etcd: Tree) -> N
 
 
 def test_what_counts_at_bootstrap_alone_is_no_change(make: Make, etcd: Tree) -> None:
-    first = _text(make(etcd))
+    first = make(etcd)
     members = [*etcd["cluster"]["initial_members"], {"name": "etcd-2", "ip": "10.1.0.2"}]
     cluster = {"is_initializing": False, "initial_token": "token", "initial_members": members}
-    later = _text(make({**etcd, "cluster": cluster}))
-    assert first != later
-    assert significant(first) == significant(later)
+    later = make({**etcd, "cluster": cluster})
+    assert _text(first) != _text(later)
+    key = f"file:{_file(first).path}"
+    assert attributes(first, str)[key] == attributes(later, str)[key]
 
 
 def test_a_joining_member_is_told_other_values(make: Make, etcd: Tree) -> None:
-    text = bind(_text(make(etcd)), {"initial-cluster-state": "existing", "initial-cluster": "a=b"})
+    text = _file(make(etcd)).bound({"initial-cluster-state": "existing", "initial-cluster": "a=b"})
     conf = yaml.safe_load(text)
     assert (conf["initial-cluster-state"], conf["initial-cluster"]) == ("existing", "a=b")
     assert conf["initial-cluster-token"] == "token"

@@ -76,7 +76,7 @@ def parse_url(url: str) -> sa.URL:
     if scheme not in {"postgres", "postgresql", "postgresql+psycopg"}:
         raise StateError(
             f"the state cannot be stored at a URL that starts with {scheme!r}", hint=_HINT
-        )
+        ).about("state.url")
     place, _, query = rest.partition("?")
     login, at, where = place.rpartition("@")
     hosts, slash, database = where.partition("/")
@@ -86,7 +86,9 @@ def parse_url(url: str) -> sa.URL:
         found = sa.make_url(f"postgresql+psycopg://{login}{at}{first}{slash}{database}")
         options = dict(sa.make_url(f"postgresql://?{query.replace('+', '%2B')}").query)
     except (sa.exc.ArgumentError, ValueError):
-        raise StateError("the state's PostgreSQL URL is malformed", hint=_HINT) from None
+        raise StateError("the state's PostgreSQL URL is malformed", hint=_HINT).about(
+            "state.url"
+        ) from None
     if several:  # SQLAlchemy takes them as parameters only
         options["host"] = several
     return found.set(database=unquote(found.database or "") or None, query=options)

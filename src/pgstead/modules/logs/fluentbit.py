@@ -72,6 +72,9 @@ class FluentBit(Model):
             if "${" in text or text != text.strip():
                 words = "must hold no ${, and neither begin nor end with a blank"
                 raise problem(words, "forward", name)
+        for name in type(self).model_fields:
+            if name.endswith("_tag") and "${" in getattr(self, name):
+                raise problem("must hold no ${", name)
         return self
 
     @property

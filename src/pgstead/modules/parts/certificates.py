@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import Literal, cast
 
@@ -98,7 +99,8 @@ def issue(
         early_renewal_hours=variables.early_renewal,
         key=_key_kind(variables.key_length),
     )
-    return context.materials.certificate(request)
+    with _about_authority(context, variables.ca):
+        return context.materials.certificate(request)
 
 
 def operator(context: Context, variables: Issuing) -> TlsClient:
@@ -158,15 +160,27 @@ def _authority(context: Context, ca: str | SigningAuthority | None) -> str:
     if isinstance(ca, SigningAuthority):
         given = Authority(certificate=ca.certificate, key=reveal(ca.key))
         name = f"given-{sha256(ca.certificate.strip().encode()).hexdigest()[:12]}"
-        context.materials.authority(name, given)
+        with _about_authority(context, ca):
+            context.materials.authority(name, given)
         return name
     if ca is None or ca not in context.authorities:
         raise SpecError(
-            f"modules.{context.module}: there is no certificate authority {ca!r}",
+            f"there is no certificate authority {ca!r}",
             hint=f"Declare it: certificate_authorities: {{{ca}: {{}}}}",
-        )
-    context.materials.authority(ca, context.authorities[ca])
+        ).about(f"modules.{context.module}.ca")
+    with _about_authority(context, ca):
+        context.materials.authority(ca, context.authorities[ca])
     return ca
+
+
+@contextmanager
+def _about_authority(context: Context, ca: str | SigningAuthority | None) -> Iterator[None]:
+    try:
+        yield
+    except SpecError as error:
+        named = isinstance(ca, str)
+        error.about(f"certificate_authorities.{ca}" if named else f"modules.{context.module}.ca")
+        raise
 
 
 def _key_kind(length: int | None) -> KeyKind:

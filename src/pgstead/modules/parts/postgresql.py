@@ -99,14 +99,20 @@ def _major(version: str | int) -> str:
     return str(version).partition(".")[0]
 
 
+_VERSION = ("postgres.version", "version")
+"""The variables that name it: of a Patroni member, and of a single server."""
+
+
 def _require(context: Context, wanted: str) -> None:
     versions = context.facts.versions
     there = {_major(versions[name]) for name in versions if name.startswith("postgresql")}
     if there and wanted not in there:
         found = ", ".join(sorted(there, key=int))
         raise MissingSoftware(
-            context.problem((), f"wants PostgreSQL {wanted}, but there is {found}"),
+            f"wants PostgreSQL {wanted}, but there is {found}",
             hint=f"Install the package postgresql-{wanted}, or point `binaries:` to it.",
+        ).about(
+            *(f"modules.{context.module}.{key}" for key in _VERSION), "cluster.postgres.version"
         )
 
 

@@ -268,7 +268,7 @@ def _interface(nic: Nic, unknown: str | None) -> dict[str, Any]:
         raise PlatformError(
             f"the prefix length of the interface with {nic.address} is not known",
             hint="give prefix_length with the interface, or under platform",
-        )
+        ).about("platform.prefix_length")
     return {
         "match": _match(nic),
         "addresses": [f"{nic.address}/{length}"],

@@ -58,7 +58,7 @@ def _read(private_key: Path) -> str:
         raise PlatformError(
             f"the private key {private_key} cannot be read: {error.strerror}",
             hint="see platform.ssh_key",
-        ) from error
+        ).about("platform.ssh_key") from error
 
 
 @dataclass(frozen=True, slots=True)

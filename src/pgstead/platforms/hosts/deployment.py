@@ -51,7 +51,7 @@ class Deployment:
         names = ", ".join(f"{name}: {one.address}" for name, one in self.settings.hosts.items())
         raise PlatformError(
             f"no host of platform.hosts has the address {address}", hint=f"there are {names}"
-        )
+        ).about("ip", value=address)
 
     def places(self, machine: Machine) -> Places:
         """Where the machine's things are on its host."""

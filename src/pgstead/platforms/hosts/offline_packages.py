@@ -121,7 +121,7 @@ class AptOfHost:
                 f"Patroni can be pushed to {ARCHITECTURE} hosts only, and {self.host} is"
                 f" {self.architecture}",
                 hint="use platform.packages: install, or patroni_install: package",
-            )
+            ).about("platform.packages")
         name = hashlib.sha256("\n".join((self.python, *wanted)).encode()).hexdigest()[:16]
         folder = self.cache / "wheels" / name
         if not folder.exists() or time.time() - folder.stat().st_mtime > FRESH_SECONDS:
@@ -177,7 +177,7 @@ def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
         raise MissingSoftware(
             "this computer has no apt-get, which downloads the hosts' packages",
             hint="run pgstead on Debian (or Ubuntu, not tested), or use platform.packages: install",
-        )
+        ).about("platform.packages")
     done = way.run(agent.command("packages/export-apt.sh"), timeout=ASK_SECONDS)
     lines = done.stdout.splitlines()
     if done.code != 0 or len(lines) != 3:  # noqa: PLR2004 - what `_TELL` prints

@@ -41,6 +41,6 @@ def place(
             raise PlatformError(
                 f"there is no host for {machine}: {there} has {mine} already",
                 hint="add a host to platform.hosts, or ask for fewer members",
-            )
+            ).about("platform.hosts")
         found[machine] = free
     return {name: address for name, address in found.items() if name not in taken}

@@ -192,7 +192,7 @@ class HostPower:
             raise PlatformError(
                 f"platform.power.state does not say whether host {host} is on: {_short(said)}",
                 hint="it has to write a line that ends in on or off",
-            )
+            ).about("platform.power.state")
         if is_on:
             self._had_power[host] = time.monotonic()
         return is_on
@@ -222,7 +222,7 @@ class HostPower:
             shown = _short(_without_secrets(said, words))
             raise PlatformError(
                 f"platform.power.{key} failed for host {host} (exit code {done.code}): {shown}"
-            )
+            ).about(f"platform.power.{key}")
         return _without_secrets(said, words)
 
 
@@ -276,7 +276,9 @@ def _short(said: str) -> str:
 
 
 def _late(key: str, host: str, seconds: int) -> PlatformError:
-    return PlatformError(f"platform.power.{key} did not end within {seconds} s for host {host}")
+    return PlatformError(
+        f"platform.power.{key} did not end within {seconds} s for host {host}"
+    ).about(f"platform.power.{key}")
 
 
 def _addresses_of_this() -> frozenset[str]:

@@ -33,7 +33,7 @@ def allocate(
         raise PlatformError(
             f"{len(wanted)} machines need addresses, but only {len(found)} are free",
             hint="make platform.addresses a larger range",
-        )
+        ).about("platform.addresses")
     return found
 
 
@@ -68,14 +68,14 @@ def _of_host(deployment: Deployment, host: Host, used: set[str]) -> Iterator[str
             f"no addresses are known for {what} on {host.name}",
             hint="give platform.addresses a range, e.g. 192.168.1.50-192.168.1.80, and"
             " platform.prefix_length",
-        )
+        ).about("platform.addresses")
     free = list(subnet.free(used))
     if not free:
         raise PlatformError(
             f"the network {name} on {host.name} hands out all of its addresses by DHCP",
             hint="set platform.addresses to a range outside of DHCP's, or make DHCP's smaller:"
             f" `virsh net-edit {name}`",
-        )
+        ).about("platform.addresses")
     return iter(free)
 
 

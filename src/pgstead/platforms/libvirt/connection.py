@@ -120,7 +120,7 @@ class Hosts:
             raise PlatformError(
                 f"the host {name!r} still has machines, but is no longer in the stack file",
                 hint="put it back and remove its machines first, or delete them by hand",
-            )
+            ).about("platform.hosts")
         return self._hosts[name]
 
 

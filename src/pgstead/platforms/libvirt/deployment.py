@@ -78,7 +78,7 @@ class Deployment:
         raise PlatformError(
             f"{host.name} offers no KVM: {missing}",
             hint="set platform.virt_type to qemu: emulation, which is many times slower",
-        )
+        ).about("platform.virt_type")
 
     def cpu(self, virt_type: str) -> str:
         """The CPU that guests see."""
@@ -129,7 +129,7 @@ def _completed(nic: Nic, number: int, subnet: Subnet | None) -> Nic:
             f"the prefix length of the interface with {nic.address} is not known: its network"
             " on the host has no addresses of its own",
             hint="give prefix_length with the interface, or under platform",
-        )
+        ).about("platform.prefix_length")
     if subnet is None:
         return nic
     leads_out = subnet.forwards and number == 0

@@ -62,7 +62,7 @@ def _check_macs(host: Host, domain: Any, macs: set[str]) -> None:
         raise PlatformError(
             f"the MAC address {both[0]} is in use by the domain {domain.name()!r} on {host.name}",
             hint="leave `mac` out and pgstead finds one that is free",
-        )
+        ).about("mac", value=both[0])
 
 
 def addresses(host: Host, own: set[str]) -> dict[str, str]:

@@ -56,7 +56,7 @@ def find(host: Host, given: str) -> Any:
             f"there is no libvirt network {given!r} on {host.name}",
             hint=f"{there_are([each.name() for each in there])}; `platform.networks` has pgstead"
             " make one, macvtap uses an interface of the host",
-        )
+        ).about("network", "network_name", "network_id", value=given)
 
 
 def wire(host: Host, nic: Nic) -> Wire:
@@ -79,7 +79,7 @@ def _check_interface(host: Host, name: str) -> None:
         raise PlatformError(
             f"{host.name} has no interface {name!r}",
             hint=there_are(list(found)),
-        )
+        ).about(value=name)
 
 
 def _devices(host: Host) -> set[str]:
@@ -138,7 +138,7 @@ def make(host: Host, name: str, uuid: str, cidr: str, mode: str) -> None:
                 raise PlatformError(
                     f"the network {name!r} on {host.name} exists and is not this stack's",
                     hint="name it under platform.network to use it, or give yours another name",
-                )
+                ).about(f"platform.networks.{name}")
             if network.UUIDString() == uuid:
                 if not network.isActive():
                     network.create()

@@ -18,7 +18,7 @@ def make(host: Host, name: str, uuid: str, path: str) -> None:
                 raise PlatformError(
                     f"the storage pool {name!r} on {host.name} exists and is not this stack's",
                     hint="name it under platform.pool to use it, or give yours another name",
-                )
+                ).about(f"platform.pools.{name}")
             if each.UUIDString() == uuid:
                 if not each.isActive():
                     each.create()

@@ -128,7 +128,7 @@ class Making:
             raise PlatformError(
                 f"{self.machine.name} has no image to be made from",
                 hint="give platform.image, or volume_id with the module",
-            )
+            ).about("platform.image")
         base = self.deployment.beside(disk.base)
         local = Path(base)
         if self.host.is_local or not local.is_file():

@@ -50,7 +50,7 @@ def pool(host: Host, name: str) -> Any:
             raise PlatformError(
                 f"there is no storage pool {name!r} on {host.name}",
                 hint=f"{there_are(list(found))}; `platform.pools` has pgstead make one",
-            )
+            ).about("pool", "cloud_init_volume_pool", value=name)
         if not found[name].isActive():
             found[name].create()
         return found[name]
@@ -124,7 +124,7 @@ def _elsewhere(host: Host, name: str) -> Volume | None:
         raise PlatformError(
             f"several storage pools on {host.name} have a volume {name!r}",
             hint=f"name one of them: {', '.join(f'{pool_name}/{name}' for pool_name in found)}",
-        )
+        ).about(value=name)
     return find(host, found[0], name) if found else None
 
 
@@ -135,7 +135,7 @@ def _no_volume(host: Host, pool_name: str, given: str) -> PlatformError:
     return PlatformError(
         f"there is no volume {given!r} on {host.name}",
         hint=f"in {where} {there_are([each.name() for each in there.listAllVolumes()])}",
-    )
+    ).about(value=given)
 
 
 def clone(host: Host, pool_name: str, name: str, base: Volume, size: int | None) -> Volume:
@@ -312,7 +312,9 @@ def _digest(file: Path) -> str:
         with file.open("rb") as content:
             return hashlib.file_digest(content, "sha256").hexdigest()[:16]
     except OSError as error:
-        raise PlatformError(f"the image {file} cannot be read: {error.strerror}") from error
+        raise PlatformError(f"the image {file} cannot be read: {error.strerror}").about(
+            "image", value=str(file)
+        ) from error
 
 
 def _is_qcow2(file: Path) -> bool:

@@ -75,7 +75,7 @@ def service_account(wanted: str | None) -> Account:
             raise PlatformError(
                 f"servers cannot run as {wanted!r}: only root may start them as another user",
                 hint=f"leave out platform.user, or run pgstead as root or as {wanted}",
-            )
+            ).about("platform.user")
         return _account(own, switch=False)
     return _account(_lookup(wanted or DEFAULT_USER), switch=True)
 
@@ -97,12 +97,12 @@ def _lookup(name: str) -> pwd.struct_passwd:
         raise PlatformError(
             f"there is no user {name!r} for the servers to run as",
             hint=f"create it (`useradd --system {name}`), or name another in platform.user",
-        ) from None
+        ).about("platform.user") from None
     if entry.pw_uid == 0:
         raise PlatformError(
             "servers cannot run as root: PostgreSQL refuses to",
             hint="name an ordinary user in platform.user",
-        )
+        ).about("platform.user")
     return entry
 
 

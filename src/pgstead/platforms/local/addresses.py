@@ -42,7 +42,7 @@ def allocate(
     raise PlatformError(
         f"there are no {len(wanted)} free addresses in {where}",
         hint="name a larger or another network in platform.network, e.g. 127.77.7.0/24",
-    )
+    ).about("platform.network")
 
 
 def occupied(addresses: Mapping[str, str], own: Callable[[], frozenset[int]]) -> dict[str, str]:
@@ -102,12 +102,14 @@ def _checked(network: str) -> IPv4Network:
     try:
         found = IPv4Network(network)
     except ValueError as error:
-        raise PlatformError(f"platform.network {network!r} is not a network: {error}") from None
+        raise PlatformError(f"platform.network {network!r} is not a network: {error}").about(
+            "platform.network"
+        ) from None
     if not found.subnet_of(LOOPBACK):
         raise PlatformError(
             f"platform.network {network} is not within 127.0.0.0/8",
             hint="machines of the local platform have loopback addresses, e.g. 127.77.7.0/24",
-        )
+        ).about("platform.network")
     return found
 
 

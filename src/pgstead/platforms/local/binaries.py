@@ -248,7 +248,9 @@ def _checked(
     if found is None:
         raise MissingSoftware(f"{name} is not installed", hint=hint)
     if configured and not found.path.is_file():
-        raise MissingSoftware(f"{name}: there is no program {found.path}", hint=hint)
+        raise MissingSoftware(f"{name}: there is no program {found.path}", hint=hint).about(
+            f"platform.binaries.{software.name.lower()}"
+        )
     if not found.version:
         raise MissingSoftware(
             f"{found.path} cannot be run, or does not report its version", hint=hint

@@ -37,7 +37,7 @@ class BootUnit:
             raise PlatformError(
                 "start_at_boot needs systemd, which does not run on this machine",
                 hint="set platform.start_at_boot to false, and run `pgstead start` after a boot",
-            )
+            ).about("platform.start_at_boot")
         if write_file(self.file, self.text(), 0o644):
             self._systemctl("daemon-reload")
         self._systemctl("enable", self.name)

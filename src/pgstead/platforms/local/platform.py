@@ -358,7 +358,7 @@ class LocalPlatform:
                 f"user {self.account.name}, whom the servers run as, may not enter {barrier}, "
                 f"and with it {self.places.root}",
                 hint="name another place in platform.folder, or leave it out",
-            )
+            ).about("platform.folder")
 
     def _own_sockets(self) -> frozenset[int]:
         found = processes.of_stack(self._stack_id, self.places.machines, self.account.uid)

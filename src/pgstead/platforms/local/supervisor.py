@@ -379,7 +379,7 @@ def _value(text: str | Path) -> str:
             f"the supervisor cannot work in {value!r}: the path contains a percent sign,"
             " a semicolon after a space, or a line break",
             hint="name another place in platform.folder",
-        )
+        ).about("platform.folder")
     return value
 
 

@@ -29,7 +29,7 @@ def allocate(
             f"{len(wanted)} machines need addresses, but only {len(found)} of the subnet"
             f" {subnet.name} are free",
             hint="make its allocation pools or platform.addresses larger, or name another subnet",
-        )
+        ).about("platform.addresses")
     return found
 
 
@@ -93,4 +93,4 @@ def check(subnet: Subnet, address: str, machine: str) -> None:
             f" {subnet.name} that its port is made on",
             hint="set its `ip` to an address of that subnet: pgstead chooses addresses in the"
             " platform's own subnet only",
-        )
+        ).about("ip", value=address)

@@ -116,7 +116,7 @@ class Catalog:
             f"the project has {len(inner)} networks that take servers, and the stack file names"
             " none",
             hint=_listed(inner, "name one in platform.network"),
-        )
+        ).about("platform.network")
 
     def subnet(self, network: Network, wanted: str | None) -> Subnet:
         """That subnet of the network; without a name, its only one for IPv4."""
@@ -129,7 +129,7 @@ class Catalog:
             f"the network {network.name} has {len(found)} IPv4 subnets, and the stack file names"
             " none",
             hint=_listed(found, "name one in platform.subnet"),
-        )
+        ).about("platform.subnet")
 
     def port(self, wanted: str) -> FoundPort:
         """An existing port."""
@@ -276,7 +276,7 @@ def _find(found: Iterable[Thing], wanted: str, what: str) -> Thing:
     raise PlatformError(
         f"the {what} {wanted!r} is not unique: the cloud has {len(same)} of that name",
         hint=f"give its id: {', '.join(sorted(one.id for one in same))}",
-    )
+    ).about(*_keys(what), value=wanted)
 
 
 def _missing(known: Iterable[Named], wanted: str, what: str) -> PlatformError:
@@ -288,7 +288,14 @@ def _missing(known: Iterable[Named], wanted: str, what: str) -> PlatformError:
     return PlatformError(
         f"the cloud shows no {what} {wanted!r}",
         hint=near or f"the project sees none; {article} {what} has to be made first",
-    )
+    ).about(*_keys(what), value=wanted)
+
+
+def _keys(what: str) -> tuple[str, ...]:
+    """The keys by which a stack file names such a thing."""
+    key = what.replace(" ", "_")
+    others = {"port": ("network_port", "id"), "key_pair": ("keypair_name",)}.get(key, ())
+    return (key, f"{key}s", f"{key}_id", f"{key}_ids", *others)
 
 
 def _listed(found: Iterable[Named], words: str) -> str:

@@ -96,7 +96,7 @@ class OpenStackPlatform:
             raise PlatformError(
                 f"the port {port!r} has no fixed address",
                 hint="give it one, since machines have static addresses",
-            )
+            ).about("network_port", "id", value=port)
         return found.addresses[0]
 
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:

@@ -107,7 +107,7 @@ def _required(machine: Machine, value: str | None, what: str) -> str:
             f"{machine.name} has no {what}",
             hint=f"name one, by id or name, in platform.{what} or with the module; see"
             f" `openstack {what} list`",
-        )
+        ).about(f"platform.{what}")
     return value
 
 

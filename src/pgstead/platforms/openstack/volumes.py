@@ -70,7 +70,7 @@ def existing(deployment: Deployment, wanted: str) -> Volume:
     if found is None:
         raise PlatformError(
             f"the cloud shows no volume {wanted!r}", hint="see `openstack volume list`"
-        )
+        ).about(value=wanted)
     return _volume(found)
 
 

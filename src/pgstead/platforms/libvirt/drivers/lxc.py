@@ -176,7 +176,7 @@ def unpack_image(host: Host, pool: str, file: Path, suffix: str) -> Volume:
         raise PlatformError(
             f"{file} is not a tar of a root file system, which containers are made from",
             hint="`pgstead image build --rootfs FILE` writes one",
-        )
+        ).about("image", value=str(file))
     made = make_folder(host, pool, volumes.image_name(file, suffix))
     fill(Path(made.path), file)
     return made
