@@ -36,6 +36,11 @@ FEATURES = {
         "library",
         "unit/(?:cli|operations)/|test_(?:errors|first_hour|quickstart|interrupt|lifecycle)$",
     ),
+    "connecting": Feature(
+        "connection strings, real drivers, and clients that are slow or gone",
+        "connecting|drivers?(?![a-z])|dsn|lost_client",
+        "test_connection$",
+    ),
     "console": Feature("the cluster in the browser", "console"),
     "databases": Feature(
         "roles, databases, extensions, locales and who may connect",

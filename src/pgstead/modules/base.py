@@ -122,7 +122,8 @@ class Context:
     new one. `etcd_managed` are the tokens of etcd clusters whose users pgstead sets up, and
     `patroni_members` the addresses of each Patroni cluster's members, by namespace and scope.
     `alerts` is whether somebody is told of problems.
-    `virtual_ips` are the addresses of the load balancers that share each virtual address.
+    `virtual_ips` are the addresses of the load balancers that share each virtual address, and
+    `balancers` is how many load balancers there are.
     """
 
     facts: Facts
@@ -141,3 +142,4 @@ class Context:
     recorded: Callable[[str], str | None] = lambda _address: None
     etcd_version: Callable[[EtcdMember], str | None] = lambda _member: None
     etcd_release: Callable[[EtcdMember], str | None] = lambda _member: None
+    balancers: int = 1

@@ -85,6 +85,7 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
         etcd_managed=_managed(parsed.values()),
         patroni_members=_members(parsed.values(), context),
         virtual_ips=_virtual_ips(parsed.values(), context),
+        balancers=sum(isinstance(one, PostgresLoadBalancer) for one in parsed.values()),
     )
     made = [_built(stack, module, resolver, parsed, context) for module in modules]
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))

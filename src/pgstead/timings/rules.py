@@ -14,6 +14,8 @@ from pgstead.timings.worst_case import marked_down
 
 POOLS = "PgBouncer's server_idle_timeout and HikariCP's idleTimeout are 600 s by default"
 
+TCP = "https://man7.org/linux/man-pages/man7/tcp.7.html"
+
 LEAST_TTL = 20
 LEAST_HEARTBEATS = 5
 LEAST_ROUND_TRIPS = 10
@@ -59,6 +61,7 @@ def findings(settings: Settings) -> Iterator[Finding]:
         yield from _etcd(settings.etcd)
     if settings.balancer is not None:
         yield from _balancer(settings.balancer)
+    yield from _user_timeouts(settings)
     yield from _together(settings)
 
 
@@ -135,10 +138,7 @@ def _etcd(etcd: Etcd) -> Iterator[Finding]:
 
 def _balancer(balancer: Balancer) -> Iterator[Finding]:
     if balancer.idle < LEAST_IDLE:
-        why = (
-            "idle sessions of connection pools, and queries that take longer, are closed; 24h is"
-            " long enough"
-        )
+        why = "idle sessions of connection pools, and queries that take longer, are closed"
         must = f"at least {LEAST_IDLE / 60:g}m"
         yield Finding("balancer.idle", f"{balancer.idle:g}s", must, why, POOLS)
     if not balancer.shutdown_sessions:
@@ -150,6 +150,14 @@ def _balancer(balancer: Balancer) -> Iterator[Finding]:
     if balancer.fall == 1:
         why = "a single failed check, e.g. because of a lost packet, disconnects the primary"
         yield Finding("balancer.fall", "1", None, why, HAPROXY)
+
+
+def _user_timeouts(settings: Settings) -> Iterator[Finding]:
+    why = "a living client that does not read for that long is disconnected, e.g. a slow pg_dump"
+    for key, part in (("server", settings.server), ("balancer", settings.balancer)):
+        if part is not None and part.tcp_user_timeout:
+            given = f"{_milliseconds(part.tcp_user_timeout):g} ms"
+            yield Finding(f"{key}.tcp_user_timeout", given, None, why, TCP)
 
 
 def _together(settings: Settings) -> Iterator[Finding]:

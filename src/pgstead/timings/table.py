@@ -13,7 +13,7 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, Literal
 
-__all__ = ["BY_KEY", "MODULES", "TABLE", "Timing", "meaning", "reads", "seconds"]
+__all__ = ["BY_KEY", "LONGEST_IDLE", "MODULES", "TABLE", "Timing", "meaning", "reads", "seconds"]
 
 PATRONI = "https://patroni.readthedocs.io/en/latest/dynamic_configuration.html"
 WATCHDOG = "https://patroni.readthedocs.io/en/latest/watchdog.html"
@@ -33,6 +33,9 @@ MODULES: Mapping[str, tuple[str, ...]] = MappingProxyType(
     }
 )
 """Where the timings of a part stand among the variables of its module."""
+
+LONGEST_IDLE = "24d"
+"""HAProxy counts milliseconds in 31 bits, and warns at each start if there is no limit."""
 
 _DURATION = re.compile(r"(\d{1,9})(us|ms|s|m|h|d)?")
 _MILLISECONDS = {"us": 0.001, "ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -145,7 +148,15 @@ def _tcp(
             count,
             f"Unanswered keepalive probes until {whom} counts as gone.",
         ),
-        ("user_timeout", "ms", user, f"How long data sent to {whom} may stay unacknowledged."),
+        (
+            "user_timeout",
+            "ms",
+            user,
+            (
+                f"How long data sent to {whom} may stay unacknowledged, or unread: it also ends the"
+                " session of a living peer. 0: the kernel's own limit."
+            ),
+        ),
     )
     limits = {"keepalives_count": (1, 127), "user_timeout": (0, 3_600_000)}
     return tuple(
@@ -156,7 +167,7 @@ def _tcp(
             written=written,
             default=default,
             limits=limits.get(name, (1, 32_767)),
-            meaning=f"{meaning} 0: the kernel's own limit." if name == "user_timeout" else meaning,
+            meaning=meaning,
             source=source,
         )
         for name, written, default, meaning in rows
@@ -368,10 +379,10 @@ TABLE: tuple[Timing, ...] = (
         cluster="idle",
         module="timeouts.idle",
         written="time",
-        default="24h",
+        default=LONGEST_IDLE,
         meaning=(
             "How long a session through the load balancer may be silent before it is closed."
-            " Connection pools keep silent sessions for a long time."
+            " The default is the most that HAProxy takes in whole days."
         ),
         source=HAPROXY,
     ),
@@ -400,7 +411,7 @@ TABLE: tuple[Timing, ...] = (
         "tcp",
         "tcp_{}",
         whom="a client or standby",
-        defaults=(5, 1, 3, 5000),
+        defaults=(5, 1, 3, 0),
         source=POSTGRESQL,
     ),
     Timing(

@@ -72,7 +72,7 @@ def test_the_defaults_are_those_of_old(make: Make, balancer: Tree) -> None:
     machine = make(balancer)
     sections = _sections(machine)
     assert "default-server inter 1s fall 1 rise 1" in sections["defaults"]
-    assert {"timeout connect 15s", "timeout check 15s", "timeout client 60s"} <= set(
+    assert {"timeout connect 15s", "timeout check 15s", "timeout client 24d"} <= set(
         sections["defaults"]
     )
     assert "listen read_only" not in sections
@@ -80,14 +80,15 @@ def test_the_defaults_are_those_of_old(make: Make, balancer: Tree) -> None:
     membership = _member(machine)
     assert (membership.read_only_port, membership.statistics_port) == (None, None)
     assert (membership.port, membership.api_port) == (5432, 4443)
-    assert len(machine.warnings) == 3
+    assert len(machine.warnings) == 2
 
 
 def test_no_option_ends_the_sessions_of_a_reload(make: Make, balancer: Tree) -> None:
     machine = make(balancer)
     (file,) = [one for one in machine.software.files if one.path.endswith(".cfg")]
     assert file.on_change is OnChange.RELOAD
-    assert not any("hard-stop-after" in line for line in _sections(machine)["global"])
+    for option in ("hard-stop-after", "mworker-max-reloads"):
+        assert not any(option in line for line in _sections(machine)["global"])
     (service,) = machine.software.services
     assert service.reload_signal == "USR2"
     assert {"-W", "-db"} <= set(service.command)
@@ -307,6 +308,7 @@ def test_the_kernels_patience_is_set_on_both_sides(make: Make, balancer: Tree) -
 
 
 def test_a_short_idle_timeout_is_warned_about_with_the_rule(make: Make, balancer: Tree) -> None:
-    (warning,) = (w for w in make(balancer).warnings if "timeouts.idle" in w)
+    machine = make(_with(balancer, timeouts={"idle": "60s"}))
+    (warning,) = (w for w in machine.warnings if "timeouts.idle" in w)
     assert "should be at least 10m" in warning
     assert "PgBouncer" in warning

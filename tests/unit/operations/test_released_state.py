@@ -94,12 +94,13 @@ def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
 
 
 @pytest.mark.parametrize("file", [3], indirect=True)
-def test_the_plan_of_a_stack_from_0_2_0_is_empty(file: Path) -> None:
-    """With backups, a pooler, metrics and a fallback: no file on its machines has changed."""
+def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None:
+    """With backups, a pooler, metrics and a fallback. Only the pooler restarts."""
     transfer.moved(file)
     with patch("pgstead.engine.secrets.materials.datetime") as clock:
         clock.now.return_value = datetime(2026, 12, 27, tzinfo=UTC)  # no certificate is due
         with open_session(file) as session:
             assert len(session.state.recorded()) == 7
             changes = planning.make(session).changes
-    assert [change for change in changes if change.action is not Action.NONE] == []
+    assert {change.action for change in changes} == {Action.NONE, Action.UPDATE}
+    assert {change.address for change in changes if change.exclusive} <= {"machine.load-balancer-1"}

@@ -52,7 +52,9 @@ from pgstead.modules.parts.scripts import DONE, call, folders, script, step
 from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
+from pgstead.modules.patroni_server.lost_clients import lost_clients_software
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
+from pgstead.modules.patroni_server.timings import server_timings
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
@@ -120,6 +122,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _orphans(context),
+        lost_clients_software(server_timings(variables.postgres), context.facts, address),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(context, _server(variables), install=variables.install_dependencies),
         monitoring_software(

@@ -98,7 +98,7 @@ def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
         _program(variables, context),
         _haproxy(variables, context, address, certificates),
         _pooler(_with_authority(variables), context, address),
-        virtual_ip_software(variables, context, address),
+        virtual_ip_software(variables, context, address, _steady_port(variables, context)),
         common_software(variables, context, address),
         fluentd_software(
             variables.fluentd,
@@ -192,21 +192,35 @@ def _haproxy(
         ),
         files=(
             configuration,
-            _reload(variables.haproxy),
+            _reload(variables, context),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
         services=(_service(variables, context),),
     )
 
 
-def _reload(haproxy: HAProxy) -> File:
-    """A Lua script for what HAProxy itself does not keep across a reload."""
+def _steady_port(variables: PostgresLoadBalancer, context: Context) -> int:
+    """A port that is open while HAProxy runs.
+
+    One of several load balancers closes the ports that lead to no server, so that clients try the
+    next one. That takes another port by which to see that it runs.
+    """
+    haproxy = variables.haproxy
+    others = [one.port for one in (haproxy.statistics, haproxy.api) if one.enabled]
+    return others[0] if others and context.balancers > 1 else haproxy.port
+
+
+def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
+    """A Lua script for what HAProxy itself does not keep across a reload, and that closes ports."""
+    haproxy = variables.haproxy
     text = render(
         "pgstead.agent",
         "load_balancer/reload.lua.j2",
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
+        closes=_steady_port(variables, context) != haproxy.port,
+        read_only=haproxy.read_only,
     )
     return File(
         RELOAD, text, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
@@ -222,7 +236,7 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     socket = f"{path(MASTER_SOCKET)},mode,600"
     words = ("-W", "-db", "-f", path(CONFIGURATION), "-S", socket)
     contained = _in_container(variables, context)
-    port = variables.haproxy.port
+    port = _steady_port(variables, context)
     return Service(
         name="haproxy",
         command=run_in("haproxy", "haproxy", *words) if contained else (binary("haproxy"), *words),

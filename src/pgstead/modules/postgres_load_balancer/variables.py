@@ -28,7 +28,7 @@ from pgstead.modules.parts.model import (
 from pgstead.spec.cluster import Metrics, Pooler
 from pgstead.spec.models import PoolerPassword
 from pgstead.timings.settings import Balancer
-from pgstead.timings.table import meaning, reads, seconds
+from pgstead.timings.table import LONGEST_IDLE, meaning, reads, seconds
 
 __all__ = [
     "Api",
@@ -77,7 +77,7 @@ class Timeouts(Model):
 
     connect: Duration = Field(default="15s", description=meaning("balancer.connect"))
     check: Duration = Field(default="15s", description=meaning("balancer.check_timeout"))
-    idle: Duration = Field(default="60s", description=meaning("balancer.idle"))
+    idle: Duration = Field(default=LONGEST_IDLE, description=meaning("balancer.idle"))
 
 
 class Checks(Model):

@@ -20,9 +20,9 @@ FIRST, STEP = 200, 20
 
 
 def virtual_ip_software(
-    variables: PostgresLoadBalancer, context: Context, address: str
+    variables: PostgresLoadBalancer, context: Context, address: str, port: int | None = None
 ) -> Software:
-    """Keepalived, if there is a virtual address.
+    """Keepalived, if there is a virtual address; `port` shows it that HAProxy runs.
 
     Raises `SpecError` where no other load balancer could take the address over.
     """
@@ -49,7 +49,7 @@ def virtual_ip_software(
         router=_router(virtual),
         priority=max(FIRST - STEP * sharing.index(address), 1),
         interface=path(f"{RUN}/interface.conf"),
-        serves=" ".join(call(SCRIPT, "serves", address, str(variables.haproxy.port))),
+        serves=" ".join(call(SCRIPT, "serves", address, str(port or variables.haproxy.port))),
     )
     return Software(
         packages=(Package("keepalived"),) if variables.install_dependencies else (),

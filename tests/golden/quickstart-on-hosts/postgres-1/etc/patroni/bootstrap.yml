@@ -23,7 +23,7 @@ bootstrap:
         tcp_keepalives_count: "3"
         tcp_keepalives_idle: "5"
         tcp_keepalives_interval: "1"
-        tcp_user_timeout: "5000"
+        tcp_user_timeout: "0"
         wal_receiver_timeout: "3s"
         wal_retrieve_retry_interval: "1s"
         wal_sender_timeout: "5s"
