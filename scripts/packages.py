@@ -22,6 +22,10 @@ OF_TESTS = {
     "mkfs.xfs": "xfsprogs",
     "pgbouncer": "pgbouncer",
     "shellcheck": "shellcheck",
+    "node": "nodejs",
+    "npm": "npm",
+    "javac": "default-jdk-headless",
+    "/usr/share/java/postgresql.jar": "libpostgresql-jdbc-java",
     "podman": "podman",
     "/usr/lib/podman/netavark": "netavark",  # only recommended by podman
     "crun": "crun",

@@ -207,6 +207,14 @@ install_prometheus() {
     rm -rf "$archive"
 }
 
+# node's driver for PostgreSQL.
+install_node_pg() {
+    [[ ! -d $venv/node/node_modules/pg ]] && has_program npm || return 0
+    say "installing node's pg"
+    npm install --silent --no-save --ignore-scripts --prefix "$venv/node" pg@8.23.1 </dev/null >&2 ||
+        say "it could not be installed: tests with drivers are skipped"
+}
+
 # OpenStack's services have an environment of their own, in the user's cache.
 install_openstack() {
     PYTHONPATH=$root/tests "$venv/bin/python" -m support.openstack install ||
@@ -227,6 +235,7 @@ main() {
     install_bindings
     install_s3
     install_prometheus
+    install_node_pg
     install_newer_postgresql
     install_openstack
 }

@@ -42,18 +42,25 @@ class Connection:
 
     def uri(self, *, with_password: bool = False) -> str:
         """A libpq URI (PostgreSQL manual, 34.1.1.2), without a password unless asked for."""
-        secret = f":{quote(self.password, safe='')}" if with_password else ""
         hosts = ",".join(f"{host}:{port}" for host, port in self.endpoint.hosts)
-        options = {"sslmode": "verify-full", "sslrootcert": str(self.ca)}
-        if not with_password:
-            options["passfile"] = str(self.passfile)
-        if self.endpoint.session:
-            options["target_session_attrs"] = self.endpoint.session
-        options.update(self.endpoint.options)
         # By `quote`: libpq knows percent signs only, and takes a form's `+` as it is.
-        query = urlencode(options, safe="/", quote_via=quote)
-        role, database = quote(self.role, safe=""), quote(self.database, safe="")
-        return f"postgresql://{role}{secret}@{hosts}/{database}?{query}"
+        query = urlencode(self.parameters(with_password=with_password), safe="/", quote_via=quote)
+        user, database = self.user(with_password=with_password), quote(self.database, safe="")
+        return f"postgresql://{user}@{hosts}/{database}?{query}"
+
+    def user(self, *, with_password: bool) -> str:
+        """The part of a URI before its `@`."""
+        secret = f":{quote(self.password, safe='')}" if with_password else ""
+        return f"{quote(self.role, safe='')}{secret}"
+
+    def parameters(self, *, with_password: bool) -> dict[str, str]:
+        """The parameters of libpq that a URI has after its `?`."""
+        found = {"sslmode": "verify-full", "sslrootcert": str(self.ca)}
+        if not with_password:
+            found["passfile"] = str(self.passfile)
+        if self.endpoint.session:
+            found["target_session_attrs"] = self.endpoint.session
+        return found | dict(self.endpoint.options)
 
     def each_host(self) -> tuple[str, ...]:
         """A URI for each host, for clients with timeouts of their own: they try one at a time."""

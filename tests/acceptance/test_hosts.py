@@ -13,6 +13,7 @@ import psycopg
 import pytest
 
 from pgstead.waiting import wait
+from support.applications import DRIVERS, applications
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Lab
 from support.ledger import writing
@@ -176,6 +177,7 @@ def drift_is_repaired(lab: Lab, stack: Stack) -> None:
 def a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db1"]
     with writing(stack.dsn("--with-password")) as ledger:
+        drivers_go_on_without_the_first_host(lab, stack)
         host.power_off()
         seen = len(ledger.acknowledged)
         assert {one["action"] for one in stack.plan().values()} <= {"leave", "unknown"}
@@ -184,6 +186,19 @@ def a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> No
         host.wait_until_up()
         stack.becomes_whole(300)
         assert len(ledger.acknowledged) > seen
+
+
+def drivers_go_on_without_the_first_host(lab: Lab, stack: Stack) -> None:
+    """Each holds a connection through it. node's pg takes one host, and needs a virtual IP."""
+    write = "select pg_logical_emit_message(true, 'test', '') is not null"
+    with applications(stack, drivers=tuple(one for one in DRIVERS if one != "node")) as running:
+        for one in running:
+            assert one.insists("select host(inet_client_addr())") == lab.hosts["db1"].address
+        lab.hosts["db1"].unplug()
+        for one in running:
+            one.insists(write)
+            assert one.insists("select host(inet_client_addr())") != lab.hosts["db1"].address
+    assert stack.run("psql", str(stack.file), "--", "-XAtc", "select 1").stdout == "1\n"
 
 
 def a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stack) -> None:

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 from pgstead.waiting import wait
+from support.applications import applications
 from support.hosts.__main__ import provide_command
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Host, Lab
@@ -218,6 +221,43 @@ def test_writes_go_on_when_the_virtual_ip_moves(lab: Lab, stack: Stack) -> None:
         ledger.goes_on(180, rows=10)
     stack.up()
     assert holder(lab) != first
+
+
+def test_clients_of_an_unplugged_host_go_on_and_their_locks_are_released(
+    lab: Lab, stack: Stack
+) -> None:
+    gone = lab.hosts[wait(lambda: holder(lab), deadline=60, what="one host to have the address")]
+    if of_leader(lab, stack)[1] == gone:
+        stack.run("switchover", str(stack.file), "--yes")
+    leader, host = of_leader(lab, stack)
+    url, rows = stack.dsn(), 400_000
+    with (
+        applications(stack, drivers=("node",)) as (node,),
+        psycopg.connect(url, host=host.address, port=5432, autocommit=True) as observer,
+        psycopg.connect(url, host=host.address, port=5432) as slow,
+        closing(psycopg.connect(url, host=gone.address, autocommit=True)) as lost,
+        slow.cursor().copy(
+            f"COPY (SELECT repeat('x', 99) FROM generate_series(1, {rows})) TO STDOUT"
+        ) as unread,
+    ):
+        assert node.insists("SELECT host(inet_client_addr())") == gone.address
+        observer.execute("SELECT pg_advisory_lock(1), pg_advisory_lock(2)")
+        node.send("SELECT pg_advisory_xact_lock(1)")
+        lost.pgconn.send_query(b"SELECT pg_advisory_lock(2)")
+        waiting = "SELECT FROM pg_locks WHERE NOT granted"
+        wait(lambda: observer.execute(waiting).rowcount == 2, deadline=60, what="both to wait")
+        gone.unplug()
+        try:
+            # Both get an answer that nobody acknowledges, so no keepalives are sent to them.
+            observer.execute("SELECT pg_advisory_unlock_all()")
+            assert node.answer().startswith("error")
+            assert node.insists("SELECT host(inet_client_addr())") != gone.address
+            observer.execute("SET lock_timeout = '2min'; SELECT pg_advisory_lock(2)")
+        finally:
+            gone.plug_in()
+        assert sum(1 for _ in unread) == rows
+    unit = f"--unit=pgstead_{stack.name}_{leader}_lost-clients"
+    assert f": {gone.address}:" in host.run("journalctl", "--output=cat", unit).stdout
 
 
 def releases(lab: Lab) -> set[str]:

@@ -69,6 +69,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
     },
     "Connect": {
         "dsn": connect.dsn,
+        "env": connect.env,
         "psql": connect.psql,
         "access": connect.access,
         "output": output.output,

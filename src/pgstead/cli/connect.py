@@ -1,15 +1,18 @@
-"""Commands for clients: dsn, psql, access."""
+"""Commands for clients: dsn, env, psql, access."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated
 
 import typer
+from rich.text import Text
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, split_file
-from pgstead.cli.terminal import Format, out, print_json
+from pgstead.cli.terminal import Format, err, out, print_json
 from pgstead.connection import Target
+from pgstead.drivers import Driver
 
 ROLE = Annotated[
     str,
@@ -33,6 +36,9 @@ POOLED = Annotated[bool, typer.Option("--pooled", help="Connect through the conn
 
 
 ADMIN = Annotated[bool, typer.Option("--admin", help="Connect as the superuser.")]
+
+
+FOR = "The driver that reads the string; `dump` is for pg_dump, pg_restore and bulk loads."
 
 
 def _chosen(role: str, *, read_only: bool, pooled: bool) -> tuple[Target, str | None]:
@@ -61,14 +67,74 @@ def dsn(
             "--with-password", help="Include the password, for drivers that do not read a passfile."
         ),
     ] = False,
+    driver: Annotated[
+        Driver | None, typer.Option("--for", help=FOR, case_sensitive=False, show_default=False)
+    ] = None,
 ) -> None:
-    """Print a connection URI that is ready to use."""
-    from pgstead.operations.connect import dsn as run  # noqa: PLC0415 - start-up time
+    """Print a connection string that is ready to use."""
+    from pgstead.operations.connect import dsn_with_advice  # noqa: PLC0415 - start-up time
 
     target, name = _chosen(role, read_only=read_only, pooled=pooled)
-    typer.echo(
-        run(file, target, admin=admin, with_password=with_password, role=name, database=database)
+    found = dsn_with_advice(
+        file,
+        target,
+        admin=admin,
+        with_password=with_password,
+        role=name,
+        database=database,
+        driver=driver,
     )
+    typer.echo(found.text)
+    _advise(found.advice)
+
+
+def _advise(sentences: tuple[str, ...]) -> None:
+    for sentence in sentences:
+        err().print(Text(f"note: {sentence}", style="dim"))
+
+
+def env(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    folder: Annotated[
+        Path, typer.Option("--to", metavar="FOLDER", help="The folder to write the files to.")
+    ],
+    at: Annotated[
+        Path | None,
+        typer.Option(
+            "--at", metavar="PATH", help="Where the application finds that folder, if elsewhere."
+        ),
+    ] = None,
+    driver: Annotated[Driver, typer.Option("--for", help=FOR, case_sensitive=False)] = Driver.LIBPQ,
+    role: ROLE = Target.PRIMARY.value,
+    database: DATABASE = None,
+    read_only: REPLICA = False,
+    pooled: POOLED = False,
+    admin: ADMIN = False,
+    form: Output = Format.TEXT,
+) -> None:
+    """Write what an application elsewhere needs: the CA and its environment."""
+    from pgstead.operations.client_files import write_client_files  # noqa: PLC0415 - start-up time
+
+    if at is not None and not at.is_absolute():
+        raise typer.BadParameter(f"must begin with /, given {at}", param_hint="--at")
+    target, name = _chosen(role, read_only=read_only, pooled=pooled)
+    done = write_client_files(
+        file, folder, at=at, target=target, driver=driver, admin=admin, role=name, database=database
+    )
+    if form is Format.JSON:
+        files = [str(one) for one in done.files]
+        print_json({"files": files, "at": str(done.at), "advice": list(done.advice)})
+        return
+    uses = (
+        "the CA's certificate",
+        "for shells, systemd and Compose; holds the password",
+        "for `docker run --env-file`; holds the password",
+    )
+    for one, use in zip(done.files, uses, strict=True):
+        out().print(Text.assemble(f"{one}  ", (use, "dim")))
+    out().print(Text(f"The application must find this folder at {done.at}."))
+    _advise(done.advice)
 
 
 def psql(

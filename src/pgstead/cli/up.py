@@ -81,7 +81,7 @@ def _show_up(done: Up, console: Console) -> None:
     console.print(Text(_headline(done), style="bold green"))
     for place in done.put_aside:
         console.print(Text(f"Old data kept in {place}; delete it when you no longer need it"))
-    for role, uri in done.connections.items():
+    for role, uri in done.connections_with_timeouts.items():
         console.print(Text.assemble((f"  {role:<8}", "dim"), uri))
     for sentence in done.left_to_do:
         console.print(Text(sentence, style="yellow"))
@@ -113,6 +113,7 @@ def _up_as_json(done: Up) -> dict[str, Any]:
         "first_write_seconds": done.first_write_seconds,
         "ready_seconds": done.ready_seconds,
         "connections": done.connections,
+        "connections_with_timeouts": done.connections_with_timeouts,
         "put_aside": [str(place) for place in done.put_aside],
         "left_out": done.left_out,
         "left_to_do": list(done.left_to_do),

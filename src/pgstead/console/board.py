@@ -17,10 +17,12 @@ from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job, Jobs
 from pgstead.console.probe import Probe
 from pgstead.console.record import Record, leader
+from pgstead.drivers import Driver, connection_string
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
 from pgstead.operations import drill_reports, plan, sentinel_events
+from pgstead.operations.connect import reachable
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.poller import Look, Slowly, Watcher
 from pgstead.operations.session import Session, open_session
@@ -58,6 +60,7 @@ class Board:
         self._plan = Slowly(self._make_plan, PLANS)
         self._archive = Slowly(self._look_at_backups, BACKUPS)
         self._events = Slowly(self._look_back, EVENTS)
+        self._connections = Slowly(self._connection_strings, PLANS)
         self._guard = threading.Lock()
         self._facts: tuple[float, Facts] | None = None
         self._before: object = None
@@ -96,7 +99,7 @@ class Board:
             self._job = job
             self._look_again()
         if look and (look.complete or look.error):  # not before: it would delay the first page
-            for one in (self._plan, self._archive, self._events):
+            for one in (self._plan, self._archive, self._events, self._connections):
                 one.latest()
         return Facts(
             name=self.name,
@@ -115,6 +118,7 @@ class Board:
             drills=drill_reports.kept(self._folder) if self._folder else (),
             job=job,
             log=(jobs.log(job.name) or "") if jobs and job else "",
+            connections=self._connections.known or (),
         )
 
     @property
@@ -133,7 +137,7 @@ class Board:
             self._look_again()
 
     def _look_again(self) -> None:
-        for one in (self._plan, self._archive, self._events):
+        for one in (self._plan, self._archive, self._events, self._connections):
             one.soon()
 
     # -- what takes longer to find out
@@ -174,6 +178,20 @@ class Board:
             return Archive(error=error)
         except Exception as error:  # noqa: BLE001 - as above
             return Archive(error=PgsteadError(f"internal error: {type(error).__name__}: {error}"))
+
+    def _connection_strings(self) -> tuple[tuple[str, str], ...] | None:
+        try:
+            with self._session() as session:
+                session.must_exist()
+                found = reachable(session) if session.is_idle else None
+        except Exception:  # noqa: BLE001 - as above
+            return ()
+        if found is None:  # a command may be changing the passwords in the passfiles
+            return self._connections.known
+        return tuple(
+            (target.value, connection_string(one, Driver.LIBPQ, with_password=False))
+            for target, one in found.items()
+        )
 
     def _look_back(self) -> tuple[Event, ...] | None:
         try:

@@ -59,7 +59,7 @@ class Facts:
 
     `opened` is when the console was started, and `succeeded` when another leader took over last, as
     far as the console saw it. `measures` tells that it writes to know how long that takes, and
-    `not_measured` why it cannot.
+    `not_measured` why it cannot. `connections` are the endpoints, and their strings for libpq.
     """
 
     name: str
@@ -78,3 +78,4 @@ class Facts:
     drills: Sequence[Kept] = ()
     job: Job | None = None
     log: str = ""
+    connections: Sequence[tuple[str, str]] = ()

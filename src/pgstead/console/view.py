@@ -35,7 +35,7 @@ DOWN = "the stack is stopped"
 SHORT = 40
 """Characters of a problem that still is a title."""
 
-PARTS = ("headline", "picture", "aside", "lag", "writes", "plan", "backups", "job")
+PARTS = ("headline", "picture", "aside", "lag", "writes", "plan", "backups", "connect", "job")
 """The parts of a stack's page that change by themselves: a template each."""
 
 STANDBYS = {

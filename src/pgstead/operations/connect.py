@@ -5,18 +5,23 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+import tempfile
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pgstead.clusters.postgres.content import HOME, password_key
 from pgstead.clusters.postgres.provider import KIND as POSTGRES
-from pgstead.connection import Connection, Endpoint, Target
+from pgstead.connection import Connection, Endpoint, Target, passfile_line
+from pgstead.drivers import Driver, advice, connection_string
 from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.operations.session import Session, open_session
 from pgstead.spec.nearest import suggestion
+
+AUTHORITY = "ca.crt"
 
 
 def connections(
@@ -30,31 +35,36 @@ def connections(
     Writes the CA certificate and the passfile (0600) to the stack's folder next to the state.
     Raises `SpecError` if the stack has no PostgreSQL, or more than one, or no such role.
     """
-    address, access, ca, endpoints = _postgres(session.machines)
+    address, access, _, endpoints = _postgres(session.machines)
     who, held = _administrator(access, database) if admin else _identity(access, role, database)
     password = _applied(session, address, who)
-    folder = session.client_folder
-    passfile = folder / f"{_file_name(who.name)}.pgpass"
-    made = {
-        target: Connection(
-            endpoint,
-            who.name,
-            held,
-            folder / "ca.crt",
-            passfile,
-            password,
-        )
+    authority, passfile = session.client_folder / AUTHORITY, _passfile(session, who)
+    write_private(passfile, passfile_line(who.name, password))
+    refresh_files(session)
+    return {
+        target: Connection(endpoint, who.name, held, authority, passfile, password)
         for target, endpoint in endpoints.items()
     }
-    write_private(folder / "ca.crt", ca)
-    lines = "".join(connection.passfile_lines() for connection in made.values())
-    write_private(passfile, lines)
-    return made
 
 
-def _file_name(role: str) -> str:
-    """A role's name as part of a file name, which cannot contain a slash."""
-    return role.replace("%", "%25").replace("/", "%2F")
+def refresh_files(session: Session) -> None:
+    """Bring up to date the files that printed strings name: the CA's, and each role's passfile.
+
+    A passfile holds for any host and port, so that it also fits strings of earlier endpoints.
+    """
+    with suppress(SpecError):  # not exactly one PostgreSQL: no string was printed
+        address, access, ca, _ = _postgres(session.machines)
+        files = {_passfile(session, one): one for one in (access.superuser, *access.roles)}
+        known = {file: one for file, one in files.items() if not one.drop and file.exists()}
+        for file, role in known.items():
+            write_private(file, passfile_line(role.name, _applied(session, address, role)))
+        if known:
+            write_private(session.client_folder / AUTHORITY, ca)
+
+
+def _passfile(session: Session, role: Role) -> Path:
+    """A file's name cannot contain a slash."""
+    return session.client_folder / f"{role.name.replace('%', '%25').replace('/', '%2F')}.pgpass"
 
 
 def reachable(session: Session) -> dict[Target, Connection]:
@@ -78,10 +88,7 @@ def for_first_write(session: Session) -> Connection | None:
     servers = (m for m in session.machines if not isinstance(m.membership, LoadBalancer))
     *_, direct = _postgres(servers)
     admin = connections(session, admin=True)[Target.PRIMARY]
-    passfile = admin.passfile.with_suffix(".direct")
-    found = replace(admin, endpoint=direct[Target.PRIMARY], passfile=passfile)
-    write_private(passfile, found.passfile_lines())
-    return found
+    return replace(admin, endpoint=direct[Target.PRIMARY])
 
 
 def _restricts(variables: Mapping[str, object]) -> bool:
@@ -183,14 +190,25 @@ def _applied(session: Session, address: str, role: Role) -> str:
 
 def write_private(file: Path, text: str) -> None:
     """Write the file completely or not at all, and only readable by its owner, as libpq demands."""
-    if file.exists() and file.read_text(encoding="utf-8") == text:
+    content = text.encode()
+    if file.exists() and file.read_bytes() == content and not file.stat().st_mode & 0o077:
         return
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    draft = file.with_name(f".{file.name}.{os.getpid()}")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "w", encoding="utf-8") as out:
-        out.write(text)
-    draft.replace(file)
+    descriptor, draft = tempfile.mkstemp(prefix=f".{file.name}.", dir=file.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as out:
+            out.write(content)
+        Path(draft).replace(file)
+    finally:
+        Path(draft).unlink(missing_ok=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Printed:
+    """A connection string, and what its user should know, in whole sentences."""
+
+    text: str
+    advice: tuple[str, ...]
 
 
 def dsn(
@@ -201,16 +219,58 @@ def dsn(
     with_password: bool,
     role: str | None = None,
     database: str | None = None,
+    driver: Driver | None = None,
 ) -> str:
-    """A libpq URI. Raises `SpecError` if the stack has no such endpoint or never came up."""
+    """The string for that driver; without one, a libpq URI without timeouts.
+
+    Raises `SpecError` if the stack has no such endpoint or never came up.
+    """
+    return dsn_with_advice(
+        file,
+        target,
+        admin=admin,
+        with_password=with_password,
+        role=role,
+        database=database,
+        driver=driver,
+    ).text
+
+
+def dsn_with_advice(
+    file: Path,
+    target: Target,
+    *,
+    admin: bool,
+    with_password: bool,
+    role: str | None = None,
+    database: str | None = None,
+    driver: Driver | None = None,
+) -> Printed:
+    """As `dsn`, with what the string cannot carry."""
     with open_session(file) as session:
-        found = _chosen(session, target, admin=admin, role=role, database=database)
-        return found.uri(with_password=with_password)
+        found = chosen(session, target, admin=admin, role=role, database=database)
+        hosts = {one.address for one in session.machines}
+        several = len(found.endpoint.hosts) > 1 or (
+            session.platform.kind != "local" and len(hosts) > 1
+        )
+    if driver is None:
+        return Printed(found.uri(with_password=with_password), (_USE_FOR,) if several else ())
+    return Printed(
+        connection_string(found, driver, with_password=with_password),
+        tuple(advice(found, driver, with_password=with_password)),
+    )
 
 
-def _chosen(
+_USE_FOR = (
+    f"For an application, add --for {'|'.join(Driver)}: the string then fits the driver, and has"
+    " the timeouts by which it leaves a dead host."
+)
+
+
+def chosen(
     session: Session, target: Target, *, admin: bool, role: str | None, database: str | None
 ) -> Connection:
+    """The connection to one endpoint. Raises `SpecError` if the stack has none such."""
     session.must_be_at_home()
     session.use_running()
     found = connections(session, admin=admin, role=role, database=database)
@@ -240,7 +300,8 @@ def psql(
 ) -> None:
     """Replace this process by psql, connected. Raises `MissingSoftware` without psql."""
     with open_session(file) as session:
-        uri = _chosen(session, target, admin=admin, role=role, database=database).uri()
+        found = chosen(session, target, admin=admin, role=role, database=database)
+    uri = connection_string(found, Driver.DUMP, with_password=False)
     program = shutil.which("psql") or _packaged()
     sys.stdout.flush()
     os.execv(program, ["psql", uri, *arguments])  # noqa: S606 - an argument list, no shell

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
@@ -86,11 +86,13 @@ class FirstWrite:
 class Witness:
     """Passes on an apply's progress, and starts trying to write once there are roles and databases.
 
-    Earlier attempts would only slow down the apply.
+    Earlier attempts would only slow down the apply. `roles_changed` is called as soon as roles may
+    have other passwords.
     """
 
     progress: Progress
-    first: FirstWrite
+    first: FirstWrite | None
+    roles_changed: Callable[[], None] = lambda: None
 
     def change_started(self, change: Change) -> None:
         """Implements `Progress`."""
@@ -102,7 +104,9 @@ class Witness:
 
     def change_ended(self, change: Change, error: PgsteadError | None) -> None:
         """Implements `Progress`."""
-        if error is None and is_awaited(change):
+        if change.kind == POSTGRES:
+            self.roles_changed()
+        if self.first and error is None and is_awaited(change):
             self.first.begin()
         self.progress.change_ended(change, error)
 

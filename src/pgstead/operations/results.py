@@ -100,7 +100,8 @@ class Up:
 
     `put_aside` are folders with the old data of removed members. `left_out` are postponed changes,
     by address, and why. `left_to_do` are sentences: what the user has to do next. `uses` is
-    None unless this was the stack's first `up`.
+    None unless this was the stack's first `up`. `connections` are plain URIs by endpoint, and
+    `connections_with_timeouts` those for libpq.
     """
 
     name: str
@@ -115,6 +116,7 @@ class Up:
     left_out: dict[str, str] = field(default_factory=dict)
     left_to_do: tuple[str, ...] = ()
     uses: Footprint | None = None
+    connections_with_timeouts: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

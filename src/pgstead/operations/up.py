@@ -13,12 +13,13 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni.rebuild import BY_NAME
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
+from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.operations import plan as planning
 from pgstead.operations.callbacks import Asking
-from pgstead.operations.connect import for_first_write, reachable
+from pgstead.operations.connect import for_first_write, reachable, refresh_files
 from pgstead.operations.doctor import require
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
@@ -181,7 +182,7 @@ def _rounds(
 ) -> tuple[str, ...]:
     changed: list[str] = []
     with asking.watching() as shown:
-        progress = Witness(shown, first) if first else shown
+        progress = Witness(shown, first, lambda: refresh_files(session))
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
             apply(made, run)
@@ -252,6 +253,7 @@ def _result(
     ready: float | None = None,
     put_aside: tuple[Path, ...] = (),
 ) -> Up:
+    found = {target.value: each for target, each in reachable(session).items()}
     return Up(
         session.stack.name,
         session.file,
@@ -259,7 +261,11 @@ def _result(
         made.summary,
         first_write_seconds=first_write,
         ready_seconds=ready,
-        connections={target.value: each.uri() for target, each in reachable(session).items()},
+        connections={name: each.uri() for name, each in found.items()},
+        connections_with_timeouts={
+            name: connection_string(each, Driver.LIBPQ, with_password=False)
+            for name, each in found.items()
+        },
         put_aside=put_aside,
         left_out={change.address: "; ".join(change.reasons) for change in made.left_out},
         left_to_do=session.materials.left_to_do(),

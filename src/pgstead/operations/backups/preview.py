@@ -72,7 +72,7 @@ def preview(
             role.name,
             "postgres",
             session.client_folder / "ca.crt",
-            session.client_folder / "preview.pgpass",
+            session.client_folder / "preview.passfile",
             role.password,
         )
         write_file(connection.passfile, connection.passfile_lines())

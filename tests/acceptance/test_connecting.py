@@ -1,0 +1,204 @@
+"""Applications with real drivers connect by what pgstead prints, and stay connected."""
+
+from __future__ import annotations
+
+import copy
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict
+
+from pgstead.waiting import wait
+from support.applications import DRIVERS, application, applications
+from support.members import eventually
+from support.stack import Stack, stack_in
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+
+ROLE, DATABASE, PASSWORD = "shop-web", "shop data", "a b+c&d:e@f/g'h\"$i\\j%41#?"
+
+CLUSTER: dict[str, Any] = {
+    "postgres": {
+        "members": 2,
+        "roles": {ROLE: {"password": PASSWORD}},
+        "databases": {DATABASE: {"owner": ROLE}},
+    },
+    "etcd": {"members": 1},
+    "load_balancer": {"members": 2, "pooler": {}},
+}
+
+WHO = (
+    "select concat_ws('|', current_user, current_database(), pg_is_in_recovery(), ssl)"
+    " from pg_stat_ssl where pid = pg_backend_pid()"
+)
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-connecting") as made:
+        made.write(CLUSTER, sentinel={"enabled": False})
+        made.up()
+        made.becomes_whole(120)
+        yield made
+
+
+@pytest.mark.parametrize(
+    ("words", "standby"),
+    [
+        ((), "f"),
+        (("--pooled",), "f"),
+        pytest.param(("--read-only",), "t", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str) -> None:
+    with applications(stack, "--role", ROLE, *words) as running:
+        for one in running:
+            assert one.insists(WHO) == f"{ROLE}|{DATABASE}|{standby}|t", one.driver
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_a_driver_takes_the_passfile_and_refuses_another_authority(
+    stack: Stack, driver: str, tmp_path: Path
+) -> None:
+    role = "app" if driver == "asyncpg" else ROLE  # it cannot read a colon
+    done = stack.run("dsn", str(stack.file), "--for", driver, "--role", role)
+    url, plain = done.stdout.strip(), conninfo_to_dict(stack.dsn("--role", role))
+    assert "%2541" not in url  # a part of the password
+    told = {"PGPASSFILE": str(plain["passfile"])} if "PGPASSFILE=" in done.stderr else {}
+    with application(driver, {"DATABASE_URL": url, **told}, tmp_path) as one:
+        assert one.ask("select current_user") == f"ok {role}"
+    other = url.replace(str(plain["sslrootcert"]), "/etc/ssl/certs/ca-certificates.crt")
+    with application(driver, {"DATABASE_URL": other, **told}, tmp_path) as one:
+        assert "cert" in one.ask("select 1")
+
+
+def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack) -> None:
+    done = stack.run("dsn", str(stack.file))
+    assert "timeout" not in done.stdout
+    assert "--for libpq|jdbc" in done.stderr
+    told = stack.up()
+    assert told["connections"]["primary"] == done.stdout.strip()
+    assert told["connections_with_timeouts"]["primary"] == stack.dsn("--for", "libpq")
+
+
+def test_a_folder_holds_all_that_an_application_needs(stack: Stack, tmp_path: Path) -> None:
+    there = tmp_path / "an other place"
+    stack.run("env", str(stack.file), "--role", ROLE, "--to", "new/one", "--at", str(there))
+    (stack.folder / "new/one").rename(there)
+    modes = {one.name: one.stat().st_mode & 0o777 for one in there.iterdir()}
+    assert modes == {"ca.crt": 0o644, "database.env": 0o600, "docker.env": 0o600}
+    ask = "-XAtwc 'select current_user'"
+    script = f'set -ae; . ./database.env; psql {ask}; PGPASSWORD=no psql "$DATABASE_URL" {ask}'
+    said = subprocess.run(["sh", "-c", script], cwd=there, capture_output=True, check=False)
+    assert said.stdout.decode().split() == [ROLE, ROLE], said.stderr
+    plain = dict(line.split("=", 1) for line in (there / "docker.env").read_text().splitlines())
+    assert plain["PGPASSWORD"] == PASSWORD
+    assert str(stack.folder) not in str(plain)
+    said = stack.run("env", str(stack.file), "--to", str(stack.file), code=1)
+    assert "name another folder with --to" in said.stderr
+
+
+def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
+    changed = copy.deepcopy(CLUSTER)
+    changed["postgres"]["roles"]["reader"] = {"password": "the first one"}
+    stack.write(changed, sentinel={"enabled": False})
+    stack.up()
+    printed = stack.dsn("--role", "reader")
+    changed["postgres"]["roles"]["reader"] = {"password": "the second one"}
+    stack.write(changed, sentinel={"enabled": False})
+    stack.up()
+    psycopg.connect(printed).close()
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        psycopg.connect(printed, password="the first one")
+
+
+def direct(stack: Stack) -> str:
+    """A string that leads to the leader itself."""
+    address = next(m["address"] for m in stack.status()["members"] if m["role"] == "leader")
+    host, port = address.split(":")
+    return psycopg.conninfo.make_conninfo(stack.dsn("--for", "libpq"), host=host, port=port)
+
+
+def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
+    """The servers' windows stay full for longer than any of their timeouts for a dead peer."""
+    ways = [stack.dsn("--for", "libpq"), stack.dsn("--for", "libpq", "--pooled"), direct(stack)]
+    rows = 400_000
+    query = f"COPY (SELECT repeat('x', 99) FROM generate_series(1, {rows})) TO STDOUT"
+    blocked = (
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'ClientWrite'"
+        " AND query_start < now() - interval '12 s'"
+    )
+    with ExitStack() as opened, psycopg.connect(stack.dsn(), autocommit=True) as observer:
+        cursors = [opened.enter_context(psycopg.connect(one)).cursor() for one in ways]
+        copies = [opened.enter_context(one.copy(query)) for one in cursors]
+        eventually(lambda: observer.execute(blocked).fetchone() == (len(ways),), 60)
+        assert [sum(1 for _ in one) for one in copies] == [rows] * len(ways)
+
+
+def test_a_load_that_waits_for_a_lock_is_cut_only_with_the_fast_timeouts(
+    stack: Stack, tmp_path: Path
+) -> None:
+    data = tmp_path / "rows"
+    data.write_text("".join(f"{number}\t{'x' * 999}\n" for number in range(40_000)))
+    load = ("-Xc", f"\\copy loaded from '{data}'")
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'transactionid'"
+    with (
+        psycopg.connect(stack.dsn(), autocommit=True) as observer,
+        psycopg.connect(stack.dsn()) as holder,
+    ):
+        observer.execute("CREATE TABLE loaded (id int PRIMARY KEY, filler text)")
+        holder.execute("INSERT INTO loaded VALUES (0)")
+        with stack.start("psql", str(stack.file), "--", *load) as patient:
+            eventually(lambda: observer.execute(waiting).fetchone() == (1,), 60)
+            words = ["psql", stack.dsn("--for", "libpq"), *load]
+            fast = subprocess.run(words, capture_output=True, timeout=60, check=False)
+            assert fast.returncode != 0
+            holder.rollback()
+            assert patient.communicate(timeout=120)[0].strip() == "COPY 40000"
+
+
+def is_refused(host: str, port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex((host, port)) != 0
+
+
+def test_libpq_moves_on_from_a_load_balancer_without_a_primary(stack: Stack) -> None:
+    plain = stack.dsn()
+    told = conninfo_to_dict(plain)
+    first, second = str(told["host"]).split(",")
+    port = int(str(told["port"]).partition(",")[0])
+
+    configuration = (stack.machine("load-balancer-1") / "etc/haproxy/haproxy.cfg").read_text()
+    place = configuration.partition("stats socket ")[2].split()[0].strip("'\"")
+
+    def tell_first(state: str) -> None:
+        for member in ("postgres-1", "postgres-2"):
+            with socket.socket(socket.AF_UNIX) as admin:
+                admin.connect(place)
+                admin.sendall(f"set server primary_checks/{member} state {state}\n".encode())
+                admin.recv(1000)
+
+    def reached() -> str:
+        client = pq.PGconn.connect(plain.encode())  # psycopg itself tries one host after another
+        host, error = client.host.decode(), client.error_message.decode()
+        found = host if client.status == pq.ConnStatus.OK else error
+        client.finish()
+        return found
+
+    tell_first("maint")
+    try:
+        wait(lambda: is_refused(first, port), deadline=60, what="the port to close")
+        assert reached() == second
+        stack.run("stop", str(stack.file), "load-balancer-1")
+        stack.run("start", str(stack.file), "load-balancer-1")  # it is ready all the same
+    finally:
+        tell_first("ready")
+    eventually(lambda: reached() == first, 60)
