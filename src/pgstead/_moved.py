@@ -170,7 +170,7 @@ NAMES = {
         "clusters.patroni.config": "KIND RESTARTS DAMAGED FULL UNKEPT NONE POSTMASTER UNFINISHED"
         " PAUSED resource_of PatroniProvider"
     },
-    "clusters.pooler": {"clusters.pooler.auth": "TEMPLATE is_ready make_ready databases"},
+    "clusters.pooler": {"clusters.pooler.auth": "is_ready make_ready databases"},
     "clusters.postgres": {
         "clusters.postgres.provider": "KIND SERVER_SECONDS RELOAD_SECONDS SETTINGS_SECONDS"
         " LOGIN_FILES CHANGE_SECONDS Target Looked targets of_scope of_machine resource_of"

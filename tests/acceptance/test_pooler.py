@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -96,17 +98,42 @@ def test_who_may_log_in(stack: Stack) -> None:
             return True
         return False
 
-    assert enters("by_hand", "right")
+    eventually(lambda: enters("by_hand", "right"), 30)
     assert not enters("by_hand", "wrong")
     assert not enters("ended", "right")
     admin = stack.dsn("--admin", "--with-password").partition("postgres:")[2].partition("@")[0]
     assert not enters("postgres", admin), "superusers go past the pooler"
 
 
-def test_a_failed_login_to_the_console_disturbs_nobody(stack: Stack, idle: Clients) -> None:
-    with pytest.raises(psycopg.OperationalError):
-        psycopg.connect(stack.dsn("--pooled"), dbname="pgbouncer", user="nobody", password="wrong")
-    assert [one.execute("select 1").fetchone() for one in idle] == [(1,)] * 10
+def test_a_client_leaves_a_pooler_that_has_no_primary(stack: Stack) -> None:
+    """Its next host is this same load balancer's port for the standbys."""
+    balancer, leader = members(stack).balancer, stack.leader()
+    if "PgBouncer 1.18" not in subprocess.check_output(["/usr/sbin/pgbouncer", "-V"], text=True):
+        pytest.skip("newer versions answer with an error instead")
+    configuration = (stack.machine(balancer.name) / "etc/haproxy/haproxy.cfg").read_text()
+    place = shlex.split(configuration.partition("stats socket")[2].partition("\n")[0])[0]
+
+    def tell(command: str) -> None:
+        with socket.socket(socket.AF_UNIX) as haproxy:
+            haproxy.connect(place)
+            haproxy.sendall(f"{command}\n".encode())
+            haproxy.recv(1000)
+
+    uri = stack.dsn("--pooled")
+    hosts = f"{balancer.address},{balancer.address}"
+    ports = f"{balancer.pooler_port},{balancer.read_only_port}"
+
+    def served_by() -> int:
+        with psycopg.connect(uri, host=hosts, port=ports, connect_timeout=2) as client:
+            return client.info.port
+
+    eventually(lambda: served_by() == balancer.pooler_port, 30)
+    tell(f"disable server primary/{leader}; shutdown sessions server primary/{leader}")
+    try:
+        eventually(lambda: served_by() == balancer.read_only_port, 30)
+    finally:
+        tell(f"enable server primary/{leader}")
+    eventually(lambda: served_by() == balancer.pooler_port, 30)
 
 
 def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
@@ -164,10 +191,12 @@ def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) ->
 
 
 def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) -> None:
-    with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as server:
+    with psycopg.connect(stack.dsn("--admin", "--database", "postgres"), autocommit=True) as server:
+        server.execute("grant create, connect on database postgres to app")
         for statement in (
             "alter function pgbouncer.secret_of owner to app",
             "alter schema pgbouncer owner to app",
+            "revoke connect on database postgres from public, pgbouncer",
             "grant execute on function pgbouncer.secret_of to app",
             (
                 "drop schema pgbouncer cascade; set role app; create schema pgbouncer;"
@@ -176,7 +205,7 @@ def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) ->
             ),
         ):
             server.execute(statement.encode())
-            assert "missing or changed in app" in str(stack.plan())
+            assert "missing or changed" in str(stack.plan())
             stack.up()
             found = server.execute(
                 "select proowner::regrole::text, has_function_privilege('app', oid, 'execute'),"

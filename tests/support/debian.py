@@ -39,6 +39,26 @@ def programs(suite: str, packages: Mapping[str, str], folder: Path) -> dict[str,
     return {name: str(target / name) for name in packages.values()}
 
 
+def pgbouncer(suite: str, folder: Path) -> Path:
+    """That suite's PgBouncer with its security updates, laid out as by `pgstead doctor --fix`.
+
+    It brings its own C library. The test is skipped, with the reason, where it cannot be had.
+    """
+    needed = ("libc6", "libssl3t64", "libcares2", "libevent-2.1-7t64", "libzstd1")
+    root, wrapper = folder / "root", folder / "bin/pgbouncer"
+    with _or_skipped(suite):
+        for packages in (_unpacked(suite, needed), _unpacked(f"{suite}-security", ("pgbouncer",))):
+            shutil.copytree(packages, root, symlinks=True, dirs_exist_ok=True)
+        (libraries,) = root.glob("usr/lib/*-linux-gnu")
+        (loader,) = libraries.glob("ld-linux*")
+        wrapper.parent.mkdir(mode=0o755)
+        words = f"{loader} --library-path {libraries} {root}/usr/sbin/pgbouncer"
+        wrapper.write_text(f'#!/bin/sh\nexec {words} "$@"\n')
+        wrapper.chmod(0o755)
+        _run([str(wrapper), "--version"], folder)
+    return wrapper
+
+
 def program(name: str, package: str) -> list[str]:
     """The words that run a server's program: the installed one, or one of this system's release.
 
@@ -87,7 +107,7 @@ def _download(suite: str, packages: Sequence[str], base: Path, *, lacking: bool)
         each.mkdir(parents=True, exist_ok=True)
     source = base / "sources.list"
     signed = f"[signed-by={KEYS}] " if KEYS.exists() else ""
-    source.write_text(f"deb {signed}{_archive()} {suite} main\n")
+    source.write_text(f"deb {signed}{_archive(suite)} {suite} main\n")
     options = {
         "Dir::Etc::SourceList": source,
         "Dir::Etc::SourceParts": "/dev/null",
@@ -111,12 +131,13 @@ def _download(suite: str, packages: Sequence[str], base: Path, *, lacking: bool)
     shutil.rmtree(lists)
 
 
-def _archive() -> str:
-    """The address of the archive that this system's own packages come from."""
+def _archive(suite: str) -> str:
+    """The address of this system's own archive that has such a suite."""
     asked = ["apt-get", "indextargets", "--format", "$(ORIGIN) $(COMPONENT) $(REPO_URI)"]
     for line in _run([*asked, "Created-By: Packages"], Path("/")).splitlines():
         origin, component, address = line.split(" ", 2)
-        if (origin, component) == ("Debian", "main") and "security" not in address:
+        alike = ("security" in address) == suite.endswith("-security")
+        if (origin, component) == ("Debian", "main") and alike:
             return address
     raise FileNotFoundError("this system has no packages of Debian's")
 

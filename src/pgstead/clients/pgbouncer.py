@@ -46,8 +46,11 @@ class Console:
         Raises `ClientError` if they take longer than `seconds`; the pooler is paused all the same.
         Clients in session mode keep their server until they leave, so they are not waited for.
         """
-        settings = {row["key"]: row["value"] for row in self.ask("SHOW CONFIG")}
-        self.ask("PAUSE", 0.1 if settings["pool_mode"] == "session" else seconds)
+        self.ask("PAUSE", 0.1 if self.settings()["pool_mode"] == "session" else seconds)
+
+    def settings(self) -> dict[str, str]:
+        """The settings that it runs with."""
+        return {row["key"]: row["value"] for row in self.ask("SHOW CONFIG")}
 
     def resume(self) -> None:
         """Let clients go on. Raises `ClientError` if it was not paused."""

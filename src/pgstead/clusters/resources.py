@@ -10,6 +10,7 @@ from pgstead.clusters import recorded_members
 from pgstead.clusters.etcd import users as etcd_users
 from pgstead.clusters.groups import Groups, group
 from pgstead.clusters.patroni import config as patroni_config
+from pgstead.clusters.pooler import provider as pooler
 from pgstead.clusters.postgres import content, extensions
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.resource import Recorded, Resource
@@ -24,7 +25,7 @@ def resources_of(machines: Iterable[Machine], digest: Digest) -> tuple[Resource,
 
     Each comes after its members' machines. The last two do not wait for each other: roles are
     created as soon as there is a primary, while standbys still copy. `extensions.<scope or server>`
-    waits for both, where databases should have some.
+    waits for both, where databases should have some, and so does `pooler.<scope or server>`.
     """
     groups = group(machines)
     found = [etcd_users.resource_of(cluster, digest) for cluster in groups.etcd.values()]
@@ -32,6 +33,7 @@ def resources_of(machines: Iterable[Machine], digest: Digest) -> tuple[Resource,
     servers = postgres.targets(groups).values()
     found += [postgres.resource_of(target, digest) for target in servers]
     found += [extensions.resource_of(target) for target in servers]
+    found += [pooler.resource_of(target, groups) for target in servers]
     return tuple(resource for resource in found if resource is not None)
 
 

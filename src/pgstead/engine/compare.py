@@ -11,6 +11,7 @@ from pgstead.engine.plan import (
     ETCD,
     EXTENSIONS,
     MACHINE,
+    POOLING,
     RUNNING,
     Action,
     Change,
@@ -173,7 +174,7 @@ def _half_made(resource: Resource, recorded: Recorded | None, *, settled: bool) 
     if recorded and recorded.status == "replacing":
         reasons: tuple[str, ...] = ("was interrupted while replacing it: will continue",)
         return Change(address, Action.REPLACE, reasons, (), resource, recorded, exclusive=True)
-    if recorded is None and resource.kind == EXTENSIONS:  # the first ones of a running server
+    if recorded is None and resource.kind in (EXTENSIONS, POOLING):  # new on a running server
         reasons = tuple(f"{one.label}: {one.value}" for one in resource.attributes.values())
         return Change(address, Action.CREATE, reasons, (), resource, exclusive=settled)
     was = f"was interrupted while {recorded.status} it" if recorded else "was never completed"

@@ -17,6 +17,7 @@ from pgstead.machine import OnChange
 
 MACHINE = "machine"
 EXTENSIONS = "extensions"
+POOLING = "pooler"
 ETCD = "etcd"
 PACKAGE = "package:"
 """Prefix of attributes that say which version of a package is wanted."""
@@ -138,7 +139,7 @@ class Change:
         """When it takes place."""
         if self.action in (Action.DELETE, Action.FORGET):
             return Phase.DELETE
-        if self.kind == EXTENSIONS:  # once their packages are installed and servers are restarted
+        if self.kind in (EXTENSIONS, POOLING):  # after packages and restarts
             return Phase.MACHINES
         if self.action is not Action.UPDATE:
             return Phase.CREATE if self.action is Action.CREATE else Phase.MACHINES

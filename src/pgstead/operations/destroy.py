@@ -134,7 +134,7 @@ def _providers(session: Session) -> Mapping[str, Provider]:
         return fake
     machines = MachineProvider(platform, (), session.materials.digest, recorded={})
     inside = _Inside()
-    kinds = ("etcd", "patroni", "postgres", "extensions")
+    kinds = ("etcd", "patroni", "postgres", "extensions", "pooler")
     return {"machine": machines, **dict.fromkeys(kinds, inside)}
 
 

@@ -18,6 +18,7 @@ from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.operations import preflight
+from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session
@@ -57,6 +58,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     if made.pending and not made.refused and _has_servers(session):
         preflight.check_roles(session, made)
         preflight.check_extensions(session, made)
+        check_poolers(session, made)
     check_by_trial(session, made)
     if made.renewed:
         _check_renewed(session, made, recreate)

@@ -114,5 +114,5 @@ def fake(platform: Platform) -> Mapping[str, Provider] | None:
 
     assert isinstance(platform, MemoryPlatform)  # noqa: S101 - `make` made it
     return dict.fromkeys(
-        ("machine", "etcd", "patroni", "postgres", "extensions"), platform.provider
+        ("machine", "etcd", "patroni", "postgres", "extensions", "pooler"), platform.provider
     )

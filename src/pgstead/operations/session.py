@@ -503,6 +503,7 @@ def _providers(session: Session) -> Mapping[str, Provider]:
     from pgstead.clusters.groups import group  # noqa: PLC0415
     from pgstead.clusters.machines import MachineProvider  # noqa: PLC0415
     from pgstead.clusters.patroni.config import PatroniProvider  # noqa: PLC0415
+    from pgstead.clusters.pooler.provider import PoolerProvider  # noqa: PLC0415
     from pgstead.clusters.postgres.extensions import ExtensionsProvider  # noqa: PLC0415
     from pgstead.clusters.postgres.provider import PostgresProvider  # noqa: PLC0415
 
@@ -526,6 +527,7 @@ def _providers(session: Session) -> Mapping[str, Provider]:
         "postgres": PostgresProvider(
             groups, platform, digest, recorded=recorded, previous=previous
         ),
+        "pooler": PoolerProvider(groups, recorded=recorded, previous=previous),
         "extensions": ExtensionsProvider(groups, recorded=recorded, previous=previous),
     }
 

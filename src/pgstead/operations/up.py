@@ -11,6 +11,7 @@ from pathlib import Path
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni.rebuild import BY_NAME
+from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
 from pgstead.drivers import Driver, connection_string
@@ -130,6 +131,8 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
             for scope in _with_new_etcd(session, made):
                 patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
+        if session.platform.kind != "memory":
+            await_logins(group(session.machines), session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None
     aside = tuple(place for place in session.platform.kept() if place not in before)

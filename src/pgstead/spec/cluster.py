@@ -335,6 +335,10 @@ class Statistics(Model):
     port: Port = Field(STATISTICS_PORT, description="Its port.")
 
 
+POOL_SIZE = 20
+"""A pooler's usual number of connections for each role and database, in transaction mode."""
+
+
 class Pooler(Model):
     """A connection pooler, PgBouncer, in front of HAProxy."""
 
@@ -346,11 +350,25 @@ class Pooler(Model):
             " installed PgBouncer is 1.21 or newer, else for its session."
         ),
     )
-    pool_size: int = Field(
-        20, ge=1, le=10_000, description="Connections to the server for each role and database."
+    pool_size: int | None = Field(
+        None,
+        ge=1,
+        le=10_000,
+        description=(
+            "The most connections to the server for each role and database; further clients wait."
+            f" By default one for each client in session mode; in transaction mode {POOL_SIZE}, and"
+            " more once a client has waited for 3 s."
+        ),
     )
     max_clients: int = Field(
         2000, ge=1, le=100_000, description="Maximum number of clients at the same time."
+    )
+    package_source: PackageSource = Field(
+        "distribution",
+        description=(
+            "Where PgBouncer comes from: the distribution, or PostgreSQL's own apt repository,"
+            " which Ubuntu needs. Not on the platform local."
+        ),
     )
 
 
@@ -690,7 +708,7 @@ def _large_pools(cluster: Cluster) -> Iterator[Finding]:
     if balancer.pooler is None:
         return
     limit = given_connections(cluster.postgres.parameters.items())
-    needed = balancer.pooler.pool_size * balancer.members
+    needed = (balancer.pooler.pool_size or POOL_SIZE) * balancer.members
     if limit.isdecimal() and needed >= int(limit):
         yield (
             ("pooler", "pool_size"),

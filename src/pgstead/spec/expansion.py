@@ -407,7 +407,8 @@ def _pooler(cluster: Cluster) -> dict[str, Tree]:
     if pooler is None:
         return {}
     names = {"certificate_names": list(cluster.postgres.names)} if cluster.postgres.names else {}
-    return {"pooler": {**pooler.model_dump(), **names, "password": _password(POOLER_PASSWORD)}}
+    given = pooler.model_dump(exclude_none=True)
+    return {"pooler": {**given, **names, "password": _password(POOLER_PASSWORD)}}
 
 
 def _times(cluster: Cluster) -> dict[str, Tree]:

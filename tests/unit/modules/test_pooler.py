@@ -1,4 +1,4 @@
-"""PgBouncer is started with what its version can do, and not at all with known holes."""
+"""PgBouncer is started with what its version can do, and not at all with known vulnerabilities."""
 
 from __future__ import annotations
 
@@ -7,48 +7,78 @@ from pathlib import Path
 
 import pytest
 
+from pgstead import agent
 from pgstead.modules.parts.scripts import script
+
+RELEASES = [
+    ("1.18.0", "1.18.0-1+deb12u2", "session"),
+    ("1.18.0", "1.18.0-1+deb12u10", "session"),
+    ("1.18.0", "1.18.0-1+deb12u1", None),
+    ("1.18.0", "1.18.0-1.pgdg110+1", None),
+    ("1.22.0", "1.22.0-1build4", None),
+    ("1.24.1", "1.24.1-1+deb13u3", "transaction"),
+    ("1.24.1", "1.24.1-1+deb13u3~bpo12+1", None),
+    ("1.24.1", "1.24.1-1+deb13u2", None),
+    ("1.24.1", "1.24.1-1.pgdg120+1", None),
+    ("1.26.1", "1.26.1-1.pgdg24.04+1", "transaction"),
+    ("1.26.0", "", None),
+    ("1.26.1", "", "transaction"),
+]
+
+
+def shell(folder: Path, words: list[str], **programs: str) -> subprocess.CompletedProcess[str]:
+    """Run a command on a machine where those programs are shell scripts."""
+    for name, text in programs.items():
+        file = folder / name.replace("_", "-")
+        file.write_text(f"#!/bin/sh\n{text}\n")
+        file.chmod(0o755)
+    environment = {"PATH": f"{folder}:/usr/bin:/bin"}
+    return subprocess.run(words, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(
-    ("version", "package", "told"),
+    ("version", "package", "mode"),
     [
-        ("1.18.0", "1.18.0-1+deb12u2", "session"),
-        ("1.18.0", "1.18.0-1+deb12u1", None),
-        ("1.24.1", "1.24.1-1+deb13u3", "transaction"),
-        ("1.24.1", "1.24.1-1+deb13u2", None),
-        ("1.26.1", "1.26.1-1.pgdg12+1", "transaction"),
-        ("1.26.0", "", None),
-        ("1.26.1", "", "transaction"),
+        *RELEASES,
+        ("1.22.0", "1.18.0-1+deb12u2", None),  # another program than the package's
+        ("1.26.1", "1.22.0-1build4", "transaction"),
     ],
 )
 def test_a_version_does_what_it_can(
-    tmp_path: Path, version: str, package: str, told: str | None
+    tmp_path: Path, version: str, package: str, mode: str | None
 ) -> None:
-    program, asked = tmp_path / "pgbouncer", tmp_path / "dpkg-query"
-    program.write_text(
-        f'#!/bin/sh\n[ "$1" = --version ] && echo "PgBouncer {version}" || echo ran\n'
-    )
-    asked.write_text(f"#!/bin/sh\n[ -n '{package}' ] && echo '{package}'\n")
-    for one in (program, asked):
-        one.chmod(0o755)
+    programs = {
+        "pgbouncer": f'[ "$1" = --version ] && echo "PgBouncer {version}" || echo ran',
+        "dpkg_query": f"[ -n '{package}' ] && echo '{package}'",
+    }
     file = script(
         "pooler/pgbouncer.sh.j2",
-        program=str(program),
+        program="pgbouncer",
+        functions=agent.source("pooler/release.sh"),
+        fixed="a newer one",
         mode="auto",
-        version_file=tmp_path / "version.ini",
-        log_pipe=tmp_path / "log",
+        folder="/etc",
+        run=tmp_path,
+        logins="/dev/null",
         pause_seconds=1,
         files=1000,
-        configuration="pgstead.ini",
     )
-    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
-    done = subprocess.run(
-        ["sh", "-c", file.content], env=environment, capture_output=True, text=True, check=False
-    )
-    if told is None:
+    done = shell(tmp_path, ["sh", "-c", file.content], **programs)
+    checked = shell(tmp_path, agent.command("pooler/unfit.sh", "pgbouncer", ""))
+    if mode is None:
         assert (done.returncode, done.stdout) == (1, "")
         assert "CVE" in done.stderr
+        assert checked.stdout.startswith(f"installed {version}")
     else:
         assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
-        assert f"pool_mode = {told}\n" in (tmp_path / "version.ini").read_text()
+        assert f"%include /etc/{mode}.ini\n" in (tmp_path / "version.ini").read_text()
+        assert (checked.returncode, checked.stdout) == (0, "")
+
+
+@pytest.mark.parametrize(("package", "mode"), [one[1:] for one in RELEASES if one[1]])
+def test_a_machine_without_it_is_judged_by_new_lists(
+    tmp_path: Path, package: str, mode: str | None
+) -> None:
+    lists = f'[ -n "${{APT_CONFIG:-}}" ] && echo "  Candidate: {package}"'
+    done = shell(tmp_path, agent.command("pooler/unfit.sh", "absent", "true"), apt_cache=lists)
+    assert (done.returncode, done.stdout) == (0, "" if mode else f"available {package}\n")

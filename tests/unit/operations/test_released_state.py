@@ -86,7 +86,7 @@ def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
     with open_session(file) as session:
         password = session.materials.password("superuser")
         changes = planning.make(session).changes
-    assert {change.action for change in changes} <= {Action.NONE, Action.UPDATE}
+    assert {one.action for one in changes if one.kind != "pooler"} <= {Action.NONE, Action.UPDATE}
     up(file, ASKING)
     with open_session(file) as session:
         assert planning.make(session).summary.startswith("Nothing to do")
@@ -102,5 +102,5 @@ def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None
         with open_session(file) as session:
             assert len(session.state.recorded()) == 7
             changes = planning.make(session).changes
-    assert {change.action for change in changes} == {Action.NONE, Action.UPDATE}
+    assert {one.action for one in changes if one.kind != "pooler"} == {Action.NONE, Action.UPDATE}
     assert {change.address for change in changes if change.exclusive} <= {"machine.load-balancer-1"}

@@ -1,9 +1,15 @@
-# versions ASK SOCKET VENV PACKAGE...: prints the versions of HAProxy, Patroni and the packages.
+# versions ASK SOCKET VENV POOLER STARTED PACKAGE...: prints the versions of servers and packages.
 #
-# ASK is the text of haproxy_version.py. SOCKET (HAProxy's) and VENV (Patroni's) may be empty.
+# ASK is the text of haproxy_version.py. SOCKET (HAProxy's), VENV (Patroni's) and POOLER
+# (PgBouncer's program) may be empty. The file STARTED has the release that PgBouncer runs.
 . ../packages/show.sh
-ask=$1 socket=$2 venv=$3
-shift 3
+. ../pooler/release.sh
+ask=$1 socket=$2 venv=$3 pooler=$4 started=$5
+shift 5
+if [ -n "$pooler" ]; then
+    echo "pgbouncer-installed $(PATH=$PATH:/usr/sbin release_of "$pooler")"
+    [ ! -f "$started" ] || echo "pgbouncer $(cat "$started")"
+fi
 [ -z "$socket" ] || python3 -IS -c "$ask" "$socket"
 [ -z "$venv" ] || for one in "$venv"/lib/python3*/site-packages/patroni-*.dist-info; do
     one=${one##*/patroni-}

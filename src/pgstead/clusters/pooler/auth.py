@@ -1,16 +1,13 @@
 """The function in PostgreSQL by which a connection pooler checks passwords.
 
-It stands in every database, and in the template of new ones: PgBouncer before 1.19 asks in the
-database that the client wants. It tells nothing about superusers, replication and ended passwords.
-Whoever can change it decides who logs in, so it and its schema belong to a superuser alone, also
-where a database's owner made something of that name first.
+It is in the database postgres only, so that no dump of a user's database has it. It tells nothing
+about superusers, replication and expired passwords. Whoever can change it decides who logs in, so
+it and its schema belong to a superuser alone, also where somebody made something of that name.
 """
 
 from __future__ import annotations
 
 from pgstead.clients.postgres import PostgresClient
-
-TEMPLATE = "template1"
 
 _BODY = """
   select rolname, rolpassword from pg_authid
@@ -43,6 +40,7 @@ begin
     execute 'revoke all on function pgbouncer.secret_of from ' || one;
   end loop;
 end $$;
+grant connect on database postgres to pgbouncer;
 grant usage on schema pgbouncer to pgbouncer;
 grant execute on function pgbouncer.secret_of to pgbouncer;
 """  # noqa: S608 - constants only
@@ -52,12 +50,25 @@ select bool_and(
   prosrc = %s and prosecdef and proconfig is not distinct from '{"search_path=pg_catalog, pg_temp"}'
   and pg_get_function_arguments(pg_proc.oid) = 'wanted text'
   and (select bool_and(rolsuper) from pg_roles where oid in (proowner, nspowner))
+  and has_database_privilege(pooler.oid, 'postgres', 'connect')
   and has_schema_privilege(pooler.oid, pronamespace, 'usage')
   and array(select grantee from aclexplode(proacl) where grantee <> proowner) = array[pooler.oid]
   and not exists (
     select from aclexplode(nspacl) where privilege_type = 'CREATE' and grantee <> nspowner))
 from pg_proc join pg_namespace on pg_namespace.oid = pronamespace, pg_roles as pooler
 where nspname = 'pgbouncer' and proname = 'secret_of' and pooler.rolname = 'pgbouncer'
+"""
+
+_REMOVE = """
+do $$
+begin
+  drop function pgbouncer.secret_of(text);
+  begin
+    drop schema pgbouncer;
+  exception when dependent_objects_still_exist then
+    null;
+  end;
+end $$
 """
 
 
@@ -75,9 +86,26 @@ def make_ready(server: PostgresClient) -> None:
 
 
 def databases(server: PostgresClient) -> list[str]:
-    """The databases that clients can connect to; -2 marks one that is half dropped."""
+    """The databases that may have a copy of the function, templates too."""
     rows = server.rows(
         "select datname from pg_catalog.pg_database"
-        " where datallowconn and not datistemplate and datconnlimit <> -2 order by 1"
+        " where datallowconn and datname <> 'postgres' and datconnlimit <> -2 order by 1"
     )
     return [row[0] for row in rows]
+
+
+def has_copy(server: PostgresClient) -> bool:
+    """Whether the database has the function: from an earlier release, or from a dump of one."""
+    server.distrust_owner()
+    found = server.rows(
+        "select 1 from pg_proc where oid = to_regprocedure('pgbouncer.secret_of(text)')"
+        " and prosrc = %s",
+        _BODY,
+    )
+    return bool(found)
+
+
+def remove_copy(server: PostgresClient) -> None:
+    """Remove the function from the database, and its schema unless a user has something in it."""
+    if has_copy(server):
+        server.rows(_REMOVE)

@@ -36,10 +36,6 @@ def password_key(role: str) -> str:
     return f"password:{role}"
 
 
-POOLED, READY = "pooler", "ready"
-"""The attribute of what a connection pooler needs in each database, and its wanted value."""
-
-
 def locale_key(database: str) -> str:
     """The attribute of a database's locale."""
     return f"locale:{database}"
@@ -101,9 +97,6 @@ def attributes(
         found.update(_of_role(role, digest))
     for database in access.databases:
         found.update(_of_database(database))
-    if access.pooled:
-        label = "function by which the connection pooler checks passwords"
-        found[POOLED] = Attribute(READY, OnChange.RELOAD, label)
     for name, value in parameters.items():
         label = f"parameter {name} in PostgreSQL"
         found[runs_key(name)] = Attribute(str(value), OnChange.RELOAD, label)

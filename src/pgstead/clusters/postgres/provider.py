@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
@@ -26,7 +26,6 @@ from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
-from pgstead.clusters.pooler import auth as pooler_auth
 from pgstead.clusters.postgres import content, lost_password, obstacles, server_log
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.provider import ClusterProvider
@@ -241,22 +240,9 @@ class PostgresProvider(ClusterProvider):
                     held.update(_slots(target, there))
                     held.update(content.seen(server, target.access, self.digest, earlier))
                 configuration = server.configuration(target.parameters)
-                if machine == primary and target.access.pooled:
-                    held[content.POOLED] = self._pooled(
-                        target, machine, pooler_auth.databases(server)
-                    )
         except ClientError as error:
             return error
         return Looked(held, configuration, notes)
-
-    def _pooled(self, target: Target, machine: str, databases: Iterable[str]) -> str:
-        """What a connection pooler needs; only a database itself can tell."""
-        lacking: list[str] = []
-        for name in databases:
-            with connected(target, machine, self.previous, database=name) as server:
-                if not pooler_auth.is_ready(server):
-                    lacking.append(name)
-        return f"missing or changed in {', '.join(lacking)}" if lacking else content.READY
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Wait for the primary, then create roles and databases."""
@@ -330,17 +316,6 @@ class PostgresProvider(ClusterProvider):
                 if slot.drop and target.scope is None:
                     server.drop_slot(slot.name)
             content.converge(server, target.access)
-            pooled = (
-                (pooler_auth.TEMPLATE, *pooler_auth.databases(server))
-                if target.access.pooled
-                else ()
-            )
-        for name in pooled:
-            here = connected(target, primary, self.previous, CHANGE_SECONDS, database=name)
-            with here as server:
-                if alone:
-                    server.commit_locally()
-                pooler_auth.make_ready(server)
 
     def _reset(self, machine: str) -> None:
         target = next(t for t in self.targets.values() if machine in t.servers)

@@ -19,6 +19,7 @@ from pgstead.clusters.groups import status_of
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, binary, path
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.modules.pooler import pgbouncer
 from pgstead.platforms.base import Platform
 from pgstead.platforms.guests.packages import PackageVersions, parse
 
@@ -26,6 +27,7 @@ SECONDS = 5.0
 """For all machines together; one that has not answered by then is left out."""
 
 POSTGRESQL, PATRONI, ETCD, HAPROXY = "PostgreSQL", "Patroni", "etcd", "HAProxy"
+PGBOUNCER = "PgBouncer"
 
 _FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy"}
 """The programs' names in the facts of the local platform."""
@@ -145,6 +147,8 @@ def _programs(machine: Machine) -> dict[str, tuple[str, ...]]:
         found[ETCD] = ("etcd-server", "etcd-client")
     if isinstance(member, LoadBalancer) and commands.get("haproxy") == binary("haproxy"):
         found[HAPROXY] = ("haproxy",)
+    if pgbouncer.SERVICE in commands:
+        found[PGBOUNCER] = ("pgbouncer",)
     return found
 
 
@@ -154,8 +158,8 @@ def _look(
     wanted = _programs(machine)
     venv = _venv(machine)
     names = [names[0] for names in wanted.values() if names]
-    balancer = isinstance(machine.membership, LoadBalancer)
-    words = (_HAPROXY_SOCKET if balancer else "", path(venv) if venv else "")
+    pooler = (binary("pgbouncer"), path(pgbouncer.RELEASE)) if PGBOUNCER in wanted else ("", "")
+    words = (_HAPROXY_SOCKET if HAPROXY in wanted else "", path(venv) if venv else "", *pooler)
     on_system = platform.kind != "local"
     lines: list[str] = []
     if any(words) or on_system:  # else the machine has nothing to add
@@ -165,8 +169,12 @@ def _look(
     packages = parse(lines)
     told_of = {line.split()[0]: line.split()[1] for line in lines if len(line.split()) > 1}
     runs = _running(machine, told_of.get("haproxy"))
+    if "pgbouncer" in told_of:
+        runs[PGBOUNCER] = told_of["pgbouncer"]
     for name, of_it in wanted.items():
-        if not on_system:
+        if name == PGBOUNCER and of_it[0] not in packages:
+            yield Program(name, runs.get(name), told_of.get("pgbouncer-installed"))
+        elif not on_system:
             key = f"postgresql-{machine.postgresql}" if name == POSTGRESQL else _FACTS[name]
             yield Program(name, runs.get(name), local.get(key))
         elif name == PATRONI and machine.release is not None:

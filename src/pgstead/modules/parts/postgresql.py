@@ -143,26 +143,35 @@ def postgresql_packages(
         return Software()
     if source == "distribution" or context.facts.shares_kernel:
         return Software(packages=packages)
-    return _from_postgresql(packages)
+    return from_postgresql(context, packages)
 
 
-def _from_postgresql(wanted: tuple[Package, ...]) -> Software:
+def from_postgresql(
+    context: Context, wanted: tuple[Package, ...], *, name: str | None = None
+) -> Software:
     """Install the packages by a script that first adds the repository.
 
-    Its key comes with the distribution's package postgresql-common.
+    Its key comes with the distribution's package postgresql-common. A machine's second script
+    needs a `name`.
     """
     words = [f"{one.name}={one.version}*" if one.version else one.name for one in wanted]
     named = (f"{one.name}-{one.version}" if one.version else one.name for one in wanted)
     done = f"{DONE}/{'+'.join(named)}"
     service = next((one.service for one in wanted if one.version), None)
+    install = script(
+        "packages/install-from-postgresql.sh.j2",
+        name=name,
+        done=path(done),
+        shared=context.facts.shares_host,
+    )
     return Software(
         packages=(Package("ca-certificates"), Package("postgresql-common")),
         directories=folders(),
-        files=(script("packages/install-from-postgresql.sh.j2", done=path(done)),),
+        files=(install,),
         setup=(
             Command(
-                "postgresql-packages",
-                call("install-from-postgresql", *words),
+                name or "postgresql-packages",
+                call(name or "install-from-postgresql", *words),
                 creates=done,
                 service=service,
                 ahead=True,

@@ -6,7 +6,9 @@ PgBouncer takes each client's key from its own login, and logs in to PostgreSQL 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
+from pgstead import agent
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
     Directory,
@@ -21,15 +23,20 @@ from pgstead.machine import (
     path,
 )
 from pgstead.membership import PAUSE_SECONDS, POOLER
+from pgstead.modules.base import Context
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.hba import ANYWHERE
+from pgstead.modules.parts.postgresql import from_postgresql
+from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import call, folders, script
+from pgstead.modules.parts.software import combine
 from pgstead.passwords import unambiguous
 from pgstead.render import render
-from pgstead.spec.cluster import Pooler
+from pgstead.spec.cluster import POOL_SIZE, Pooler
 
-__all__ = ["pooler_software"]
+__all__ = ["pooler_cautions", "pooler_software"]
 
+SERVICE = "pgbouncer"
 FOLDER = "/etc/pgbouncer"
 CONFIGURATION = f"{FOLDER}/pgstead.ini"
 USERS = f"{FOLDER}/users"
@@ -37,8 +44,31 @@ RULES = f"{FOLDER}/rules"
 TLS = f"{FOLDER}/tls"
 RUN = "/run/pgbouncer"
 VERSION = f"{RUN}/version.ini"
+RELEASE = f"{RUN}/release"
+"""The version of the package that was started."""
+
+KEPT = "/var/lib/pgbouncer"
 SPARE_FILES = 1000
-"""For connections to servers, and what a program has open anyway."""
+"""What a program has open anyway."""
+
+FIXED = "1.26.1 or newer, or Debian's 1.18.0-1+deb12u2 or 1.24.1-1+deb13u3"
+"""What `agent/pooler/release.sh` accepts."""
+
+FROM_POSTGRESQL = "pgbouncer-from-postgresql"
+"""The setup command that installs it from PostgreSQL's repository."""
+
+LOGINS: Final = """select coalesce(string_agg(
+  '"' || replace(usename, '"', '""') || '" "' || passwd || '"', chr(10) order by usename), '')
+  from pg_catalog.pg_roles, pgbouncer.secret_of(rolname)
+  where rolname <> 'pgbouncer' and rolname !~ '[[:cntrl:]]'
+    and passwd ~ '^SCRAM-SHA-256[[:alnum:]$:+/=]+$'"""
+"""The text of an `auth_file` with all roles that may log in."""
+
+DIGEST_OF_LOGINS: Final = (
+    "select encode(sha256(convert_to((" + LOGINS + ") || chr(10), 'UTF8')), 'hex')"
+)
+LOGINS_FILE = "logins."
+"""The name of that file on the machine, before its digest."""
 
 
 def pooler_software(
@@ -51,8 +81,14 @@ def pooler_software(
     allow_from: Sequence[str],
     user: str,
     install: bool,
+    context: Context | None = None,
+    has_psql: bool = False,
 ) -> Software:
-    """PgBouncer in front of `server`, with the certificate `pair`; it runs as `user`."""
+    """PgBouncer in front of `server`, with the certificate `pair`; it runs as `user`.
+
+    `has_psql` tells that the machine has PostgreSQL's programs anyway.
+    """
+    local = context is not None and context.facts.shares_kernel
     address, port = server
     texts = {"ca.crt": pair.ca, "server.crt": pair.certificate, "server.key": pair.key}
     text = render(
@@ -70,29 +106,49 @@ def pooler_software(
     )
     start = script(
         "pooler/pgbouncer.sh.j2",
-        service="pgbouncer",
+        service=SERVICE,
         program=binary("pgbouncer"),
+        functions=agent.source("pooler/release.sh"),
+        fixed=FIXED,
         mode=pooler.mode,
-        version_file=path(VERSION),
-        log_pipe=path(f"{RUN}/log"),
+        folder=path(FOLDER),
+        run=path(RUN),
+        logins=path(f"{SCRIPTS}/pgbouncer-logins"),
         pause_seconds=PAUSE_SECONDS,
-        files=pooler.max_clients + SPARE_FILES,
-        configuration=path(CONFIGURATION),
+        files=2 * pooler.max_clients + SPARE_FILES,
+    )
+    logins = script(
+        "pooler/pgbouncer-logins.sh.j2",
+        service=SERVICE,
+        psql=binary("psql") if local else "psql",
+        address=address,
+        port=port,
+        role=POOLER,
+        ca=path(f"{TLS}/ca.crt"),
+        users=path(USERS),
+        run=path(RUN),
+        kept=path(KEPT),
+        query=LOGINS,
+        digest_query=DIGEST_OF_LOGINS,
     )
     password = unambiguous(password).replace('"', '""')
-    return Software(
-        packages=(Package("pgbouncer"),) if install else (),
+    packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
+    software = Software(
+        packages=tuple(packages) if install else (),
         users=(User(user),),
         directories=(
             *folders(),
             Directory(FOLDER, mode=0o750, owner=user),
             Directory(TLS, mode=0o750, owner=user),
             Directory(RUN, mode=0o755, owner=user),
+            Directory(KEPT, mode=0o700, owner=user),
         ),
         files=(
             _file(CONFIGURATION, text, user),
             _file(USERS, f'"{POOLER}" "{password}"\n', user, secret=True),
+            *_modes(pooler, user),
             start,
+            logins,
             *_rules(allow_from, user),
             *tls_files(TLS, texts, owner=user, service="pgbouncer"),
         ),
@@ -107,6 +163,29 @@ def pooler_software(
             ),
         ),
     )
+    if context and install and not local and pooler.package_source == "postgresql":
+        # It replaces the distribution's package, whose own service is switched off by then.
+        newer = from_postgresql(context, (Package("pgbouncer"),), name=FROM_POSTGRESQL)
+        return combine(software, newer)
+    return software
+
+
+def pooler_cautions(pooler: Pooler | None) -> Iterator[str]:
+    """Warnings about a pooler's settings, in whole sentences."""
+    if pooler is not None and pooler.pool_size is not None and pooler.mode != "transaction":
+        where = "session mode" if pooler.mode == "session" else "session mode (PgBouncer 1.18)"
+        yield (
+            f"pooler.pool_size is {pooler.pool_size}: in {where}, further clients of a role and"
+            " database wait until one leaves. Remove pool_size to serve them."
+        )
+
+
+def _modes(pooler: Pooler, user: str) -> Iterator[File]:
+    """The settings of each mode; the start script chooses one."""
+    for mode in ("session", "transaction"):
+        values = {"mode": mode, "pooler": pooler, "usual": POOL_SIZE}
+        text = render("pgstead.modules.pooler", "mode.ini.j2", **values)
+        yield _file(f"{FOLDER}/{mode}.ini", text, user)
 
 
 def _rules(networks: Sequence[str], user: str) -> Iterator[File]:

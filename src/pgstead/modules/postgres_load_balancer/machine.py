@@ -55,7 +55,7 @@ from pgstead.modules.parts.containers import (
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
-from pgstead.modules.pooler.pgbouncer import pooler_software
+from pgstead.modules.pooler.pgbouncer import pooler_cautions, pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
     MetricsWithPassword,
@@ -362,6 +362,7 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
         allow_from=variables.haproxy.allow_from,
         user="haproxy",
         install=variables.install_dependencies,
+        context=context,
     )
 
 
@@ -372,6 +373,7 @@ def cautions(variables: PostgresLoadBalancer, context: Context) -> tuple[str, ..
         *_long_validity(variables.haproxy),
         *(found.warning for found in findings(Settings(balancer=variables.haproxy.timings))),
         *_image(variables, context),
+        *pooler_cautions(variables.pooler),
         *without_effect(variables, context, "container_runtime", "fluentd"),
     )
 

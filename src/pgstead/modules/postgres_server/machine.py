@@ -26,7 +26,7 @@ from pgstead.modules.parts.locales import (
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, kept_major
 from pgstead.modules.parts.software import combine
-from pgstead.modules.pooler.pgbouncer import pooler_software
+from pgstead.modules.pooler.pgbouncer import pooler_cautions, pooler_software
 from pgstead.modules.postgres_server.installation import (
     DATA,
     FOLDER,
@@ -66,7 +66,7 @@ def machine(variables: PostgresServer, context: Context) -> Machine:
         if contained
         else from_packages(variables, context, major, address, password, locale=locale),
         Software(files=_shared_files(variables, context, address, pair)),
-        _pooler(variables, context, address),
+        _pooler(variables, context, address, contained=contained),
         common_software(variables, context, address),
     )
     return Machine(
@@ -157,7 +157,9 @@ def _shared_files(
     )
 
 
-def _pooler(variables: PostgresServer, context: Context, address: str) -> Software:
+def _pooler(
+    variables: PostgresServer, context: Context, address: str, *, contained: bool
+) -> Software:
     if variables.pooler is None:
         return Software()
     hosts = (address, *variables.domains)
@@ -170,6 +172,8 @@ def _pooler(variables: PostgresServer, context: Context, address: str) -> Softwa
         allow_from=variables.pooler.allow_from or variables.allowed_networks or (),
         user=POOLER,  # the system user postgres could log in as superuser
         install=variables.install_dependencies,
+        context=context,
+        has_psql=not contained,
     )
 
 
@@ -215,6 +219,7 @@ def cautions(variables: PostgresServer, context: Context) -> tuple[str, ...]:
         *_image(variables, context),
         *registry_cautions(variables.container_registry),
         *_networks(variables, context),
+        *pooler_cautions(variables.pooler),
         *without_effect(variables, context, *NOT_LOCAL),
     )
 

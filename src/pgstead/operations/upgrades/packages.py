@@ -16,11 +16,12 @@ from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
-from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, Program
+from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, PGBOUNCER, Program
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
@@ -221,12 +222,22 @@ class _Upgrade:
         )
 
     def _upgrade(self, machine: Machine, behind: list[Program]) -> Steps:
-        """Install what is newer on that machine, and have its server run it."""
-        platform, name = self.session.platform, machine.name
+        """Install what is newer on that machine, and have its servers run it."""
+        name = machine.name
         new = [one for one in behind if one.can_be_had]
         if new:
             what = ", ".join(f"{one.name} {one.available}" for one in new)
             yield Step(f"install {what} on {name}", partial(self._install, name, new))
+        if others := [one for one in behind if one.name != PGBOUNCER]:
+            yield from self._restart(machine, others)
+        if pooler := [one for one in behind if one.name == PGBOUNCER]:
+            restart = partial(self.session.platform.restart, name, pgbouncer.SERVICE)
+            title = f"restart {pgbouncer.SERVICE} of {name}"
+            yield Step(title, self._explained(machine, pooler, restart), stops=pgbouncer.SERVICE)
+
+    def _restart(self, machine: Machine, behind: list[Program]) -> Steps:
+        """Have the machine's main server run what is installed."""
+        platform, name = self.session.platform, machine.name
         service = KINDS[type(machine.membership)][1]
         if behind[0].name == HAPROXY and platform.kind != "local":
             # Its master starts itself again from the new program, and keeps the connections.
@@ -266,7 +277,7 @@ class _Upgrade:
 
         def is_new() -> bool:
             seen = versions.look(platform, [machine], {}, seconds=SECONDS).get(name, ())
-            return bool(seen) and all(one.runs and not one.needs_restart for one in seen)
+            return any(one.name == HAPROXY and one.runs and not one.needs_restart for one in seen)
 
         wait(is_new, deadline=RELOAD_SECONDS, what=f"the new {service} of {name}")
 

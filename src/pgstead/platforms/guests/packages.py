@@ -47,7 +47,7 @@ def parse(lines: Sequence[str]) -> dict[str, PackageVersions]:
 def update_lists(reach: Reach, machine: str, proxy: str | None) -> None:
     """Get new lists of packages. Raises `PlatformError` if a source does not answer."""
     words = agent.command("packages/update-lists.sh")
-    done = reach.run([*_through(proxy), *words], timeout=LIST_SECONDS)
+    done = reach.run([*through(proxy), *words], timeout=LIST_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: {_errors(done.stderr)}")
 
@@ -60,7 +60,7 @@ def unknown(reach: Reach, names: Sequence[str], proxy: str | None) -> list[str]:
     if not names:
         return []
     words = agent.command("packages/unknown.sh", agent.source("packages/update-lists.sh"), *names)
-    done = reach.run([*_through(proxy), *words], timeout=LIST_SECONDS)
+    done = reach.run([*through(proxy), *words], timeout=LIST_SECONDS)
     if done.code != 0:
         raise PlatformError(_errors(done.stderr))
     return done.stdout.split()
@@ -69,12 +69,13 @@ def unknown(reach: Reach, names: Sequence[str], proxy: str | None) -> list[str]:
 def upgrade(reach: Reach, machine: str, names: Sequence[str], proxy: str | None) -> None:
     """Install the newest versions of those packages that are there; no service is restarted."""
     words = agent.command("packages/upgrade.sh", *names)
-    done = reach.run([*_through(proxy), *words], timeout=INSTALL_SECONDS)
+    done = reach.run([*through(proxy), *words], timeout=INSTALL_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: {_errors(done.stderr)}")
 
 
-def _through(proxy: str | None) -> list[str]:
+def through(proxy: str | None) -> list[str]:
+    """The words that go before a command which should use that proxy."""
     return ["env", f"http_proxy={proxy}", f"https_proxy={proxy}"] if proxy else []
 
 
@@ -91,7 +92,7 @@ def newest_patroni(reach: Reach, machine: str, venv: str, proxy: str | None) -> 
     Raises `PlatformError` if pip's package index does not answer.
     """
     options = ["--dry-run", "--quiet", "--report=-", "--no-deps", "--upgrade"]
-    done = reach.run([*_through(proxy), *_pip(venv), *options, "patroni"], timeout=LIST_SECONDS)
+    done = reach.run([*through(proxy), *_pip(venv), *options, "patroni"], timeout=LIST_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")
     planned = json.loads(done.stdout)["install"]
@@ -101,7 +102,7 @@ def newest_patroni(reach: Reach, machine: str, venv: str, proxy: str | None) -> 
 def upgrade_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str | None) -> None:
     """Install that version of Patroni; what runs has all of its modules in memory."""
     wanted = f"patroni[etcd3,psycopg3]=={version}"
-    words = [*_through(proxy), *_pip(venv), "--quiet", "--upgrade", wanted]
+    words = [*through(proxy), *_pip(venv), "--quiet", "--upgrade", wanted]
     done = reach.run(words, timeout=INSTALL_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")

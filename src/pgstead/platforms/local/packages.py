@@ -20,7 +20,7 @@ from pgstead.run import run
 DOWNLOAD_SECONDS = 900.0
 _INSTALL_LINE = re.compile(r"^Inst (\S+)", re.MULTILINE)
 _PROGRAM_FOLDERS = ("usr/bin", "usr/sbin")
-_WANTED = ("etcd", "etcdctl", "haproxy")
+_WANTED = ("etcd", "etcdctl", "haproxy", "pgbouncer")
 
 
 def unpack(packages: Sequence[str], cache: Path) -> list[str]:

@@ -1,0 +1,177 @@
+"""The resource `pooler.<name>`: what connection poolers need in a PostgreSQL, and nothing more.
+
+It comes after the poolers' machines: one that was started by an earlier release of pgstead still
+needs its function in every database.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+
+from pgstead.clients import pgbouncer
+from pgstead.clients.postgres import Login
+from pgstead.clusters.etcd.view import Previous
+from pgstead.clusters.groups import Groups
+from pgstead.clusters.pooler import auth
+from pgstead.clusters.postgres.content import HOME, NONE, listed
+from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary, targets
+from pgstead.clusters.provider import ClusterProvider
+from pgstead.engine.plan import POOLING
+from pgstead.engine.resource import (
+    Attribute,
+    Observed,
+    Present,
+    Recorded,
+    Resource,
+    Step,
+    Steps,
+    Unknown,
+    Value,
+)
+from pgstead.errors import ClientError, NotReady
+from pgstead.machine import OnChange
+from pgstead.membership import POOLER
+from pgstead.modules.pooler.pgbouncer import DIGEST_OF_LOGINS, LOGINS_FILE
+from pgstead.parallel import together
+from pgstead.waiting import wait
+
+FUNCTION, READY = "function", "ready"
+COPIES = "copies"
+
+CONSOLE_SECONDS = 3.0
+"""For a pooler to learn its own new password."""
+
+LOGINS_SECONDS = 60.0
+"""For a new pooler's HAProxy to find the primary, and for the pooler to read the roles."""
+
+
+def resource_of(target: Target, groups: Groups) -> Resource | None:
+    """The resource of one target; None where it has no pooler."""
+    if not target.access.pooled:
+        return None
+    function = "function by which the connection pooler checks passwords"
+    copies = f"databases other than {HOME} with that function"
+    attributes = {
+        FUNCTION: Attribute(READY, OnChange.RELOAD, function),
+        COPIES: Attribute(NONE, OnChange.RELOAD, copies),
+    }
+    cluster = () if target.scope is None else (target.scope.address,)
+    names = dict.fromkeys((*target.servers, *_consoles(target, groups)))
+    after = (target.address, *cluster, *(f"machine.{name}" for name in names))
+    return Resource(_address(target), POOLING, attributes, after, body=target)
+
+
+def _address(target: Target) -> str:
+    return f"{POOLING}.{target.address.partition('.')[2]}"
+
+
+def _consoles(target: Target, groups: Groups) -> dict[str, Login]:
+    """How to log in to the target's poolers, by machine."""
+    if target.scope is not None:
+        return {
+            name: Login(one.address, one.pooler_port, POOLER, one.pooler_password, one.operator.ca)
+            for name, one in target.scope.poolers.items()
+            if one.pooler_port
+        }
+    return {
+        name: Login(one.address, one.pooler_port, POOLER, one.pooler_password, one.ca)
+        for name, one in groups.standalone.items()
+        if name in target.servers and one.pooler_port
+    }
+
+
+class PoolerProvider(ClusterProvider):
+    """Implements `engine.resource.Provider` for `pooler` resources."""
+
+    def __init__(
+        self, groups: Groups, *, recorded: Mapping[str, Recorded], previous: Previous
+    ) -> None:
+        super().__init__(recorded)
+        self.targets = {_address(one): one for one in targets(groups).values() if one.access.pooled}
+        self.previous = previous
+
+    def _observe(self, address: str) -> Observed:
+        target = self.targets.get(address)
+        if target is None:
+            return None
+        primary = find_primary(target)
+        if primary is None:
+            made = self._was_made(target.address)
+            return Unknown(f"{target.address} has no primary that answers") if made else None
+        try:
+            return Present(dict(self._seen(target, primary)))
+        except ClientError as error:
+            return Unknown(error.message) if self._was_made(address) else None
+
+    def _seen(self, target: Target, primary: str) -> Iterator[tuple[str, Value]]:
+        with connected(target, primary, self.previous) as server:
+            yield FUNCTION, READY if auth.is_ready(server) else "missing or changed"
+            others = auth.databases(server)
+
+        def has_copy(name: str) -> bool:
+            with connected(target, primary, self.previous, database=name) as server:
+                return auth.has_copy(server)
+
+        yield COPIES, listed(filter(has_copy, others))
+
+    def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
+        """Create the function, and remove its copies."""
+        del recorded
+        yield from self.update(resource, dict.fromkeys(resource.attributes, OnChange.RELOAD))
+
+    def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+        """Repair the function, or remove its copies."""
+        target = self.targets[resource.address]
+        if FUNCTION in changed:
+            yield Step("the connection pooler's function", partial(self._make, target))
+        if COPIES in changed:
+            yield Step("remove that function from other databases", partial(self._clear, target))
+
+    def _make(self, target: Target) -> None:
+        with changing(target, self.previous, HOME) as server:
+            auth.make_ready(server)
+
+    def _clear(self, target: Target) -> None:
+        with changing(target, self.previous, HOME) as server:
+            others = auth.databases(server)
+        for name in others:
+            with changing(target, self.previous, name) as server:
+                auth.remove_copy(server)
+
+
+def await_logins(groups: Groups, previous: Previous) -> None:
+    """Return once the poolers that keep a list of roles have the current one.
+
+    Poolers and servers that do not answer are left to `status`. Raises `NotReady`.
+    """
+    for target in targets(groups).values():
+        if consoles := _consoles(target, groups):
+            together(partial(_await_logins, target, previous), consoles)
+
+
+def _await_logins(target: Target, previous: Previous, login: Login) -> None:
+    def loaded() -> str | None:
+        with suppress(ClientError), pgbouncer.console(login) as console:
+            return console.settings()["auth_file"].rpartition("/")[2]
+        return None
+
+    def is_current() -> bool:
+        name = loaded() or ""
+        if name.startswith(LOGINS_FILE) and (primary := find_primary(target)):
+            with suppress(ClientError), connected(target, primary, previous) as server:
+                server.distrust_owner()
+                return name == f"{LOGINS_FILE}{server.rows(DIGEST_OF_LOGINS)[0][0]}"
+        return True
+
+    pooler = f"the connection pooler at {login.host}"
+    try:
+        wait(loaded, deadline=CONSOLE_SECONDS, what=pooler)
+    except NotReady:
+        return
+    try:
+        what = f"{pooler} to read the roles from PostgreSQL"
+        wait(is_current, deadline=LOGINS_SECONDS, what=what, interval=(0.1, 0.5))
+    except NotReady as error:
+        raise NotReady(error.message, hint="`pgstead logs` of its machine shows why") from None
