@@ -219,6 +219,7 @@ class LoadBalancer:
 
     `virtual_ip` is an address that it shares with others: one of them holds it. `metrics_pages` are
     paths such as `patroni/postgres-1`: what kind of server is asked, and which one.
+    `allow_from` are the networks whose clients it accepts; none for all.
     """
 
     name: str
@@ -234,6 +235,7 @@ class LoadBalancer:
     virtual_ip: str | None = None
     pooler_port: int | None = None
     pooler_password: str = field(default="", repr=False)
+    allow_from: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from functools import lru_cache
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from pgstead.certificates.types import KeyKind
 from pgstead.errors import SpecError
@@ -30,6 +31,20 @@ def make_key(kind: KeyKind) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
     if kind == "ecdsa-p256":
         return ec.generate_private_key(ec.SECP256R1())
     return rsa.generate_private_key(public_exponent=65537, key_size=int(kind.split("-")[1]))
+
+
+def derive_key(parent: PrivateKey, purpose: bytes) -> ec.EllipticCurvePrivateKey:
+    """A P-256 key that follows from `parent` and `purpose`, and reveals nothing about `parent`."""
+    if isinstance(parent, ec.EllipticCurvePrivateKey):
+        secret = b"%x" % parent.private_numbers().private_value
+    elif isinstance(parent, rsa.RSAPrivateKey):
+        secret = b"%x" % parent.private_numbers().d
+    else:
+        secret = parent.private_bytes_raw()
+    # 64 bits more than the order has, so that the remainder is uniform (FIPS 186-5, A.2.1).
+    number = int.from_bytes(HKDF(hashes.SHA256(), 40, salt=None, info=purpose).derive(secret))
+    curve = ec.SECP256R1()
+    return ec.derive_private_key(number % (curve.group_order - 1) + 1, curve)
 
 
 def key_pem(key: PrivateKey) -> str:

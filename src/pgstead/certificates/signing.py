@@ -10,13 +10,20 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from pgstead.certificates.inspection import is_authority, load_certificate
-from pgstead.certificates.keys import PrivateKey, key_pem, load_key, make_key, signature_hash
+from pgstead.certificates.keys import (
+    PrivateKey,
+    derive_key,
+    key_pem,
+    load_key,
+    make_key,
+    signature_hash,
+)
 from pgstead.certificates.types import Authority, CertificateRequest, KeyKind, KeyPair
 from pgstead.errors import SpecError
 
@@ -40,15 +47,43 @@ def make_authority(
     private = make_key(key)
     public = private.public_key()
     subject = _subject_name(name, organization)
-    identifier = x509.SubjectKeyIdentifier.from_public_key(public)
     builder = _start_builder(subject, subject, public, now, now + timedelta(hours=validity_hours))
-    certificate = (
+    certificate = _as_authority(builder, public).sign(private, signature_hash(private))
+    return Authority(certificate=_certificate_pem(certificate), key=key_pem(private))
+
+
+def derive_authority(parent: Authority) -> Authority:
+    """A self-signed authority that is valid as long as `parent`; neither trusts the other.
+
+    The same parent always gives the same text, so that it can be made again after the state was
+    lost. For a parent without its key, the result is random.
+    """
+    given = load_certificate(parent.certificate)
+    fingerprint = given.fingerprint(hashes.SHA256())
+    source = load_key(parent.key, "key of the authority") if parent.key else make_key("ecdsa-p256")
+    private = derive_key(source, b"pgstead internal authority " + fingerprint)
+    subject = _subject_name(f"internal {fingerprint.hex()[:16]}", "pgstead")
+    builder = x509.CertificateBuilder(
+        issuer_name=subject,
+        subject_name=subject,
+        public_key=private.public_key(),
+        serial_number=int.from_bytes(fingerprint[:16]) + 1,
+        not_valid_before=given.not_valid_before_utc.replace(tzinfo=None),
+        not_valid_after=given.not_valid_after_utc.replace(tzinfo=None),
+    )
+    builder = _as_authority(builder, private.public_key())
+    certificate = builder.sign(private, hashes.SHA256(), ecdsa_deterministic=True)
+    return Authority(certificate=_certificate_pem(certificate), key=key_pem(private))
+
+
+def _as_authority(
+    builder: x509.CertificateBuilder, public: CertificatePublicKeyTypes
+) -> x509.CertificateBuilder:
+    return (
         builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(signs=True), critical=True)
-        .add_extension(identifier, critical=False)
-        .sign(private, signature_hash(private))
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
     )
-    return Authority(certificate=_certificate_pem(certificate), key=key_pem(private))
 
 
 def check_authority(name: str, authority: Authority) -> None:

@@ -1,17 +1,25 @@
-"""Check that HAProxy took up a new configuration: if it cannot, it keeps the old one in silence."""
+"""Asks HAProxy on its own machine: whether it took up a new configuration, and what it sees.
+
+If it cannot take one up, it keeps the old one in silence.
+"""
 
 from __future__ import annotations
 
 import re
+import socket
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from pgstead import agent
+from pgstead.clients.haproxy import Server, parse
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError
-from pgstead.machine import path
-from pgstead.modules.postgres_load_balancer.machine import MASTER_SOCKET
+from pgstead.machine import Machine, path
+from pgstead.membership import LoadBalancer
+from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET, MASTER_SOCKET
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
@@ -33,6 +41,44 @@ class Master(NamedTuple):
     pid: int
     reloads: int
     failed: int
+
+
+def shut_out(balancer: LoadBalancer) -> str | None:
+    """This computer's address towards the load balancer, if `allow_from` does not include it.
+
+    A router in between may translate it to another one.
+    """
+    if not balancer.allow_from:
+        return None
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.connect((balancer.address, balancer.port))  # only chooses a route; nothing is sent
+        own = ip_address(probe.getsockname()[0])
+        allowed = (balancer.address, *balancer.allow_from)
+        if not any(own in ip_network(one, strict=False) for one in allowed):
+            return str(own)
+    return None
+
+
+def warnings(machines: Iterable[Machine]) -> Iterator[str]:
+    """What pgstead cannot do where `allow_from` shuts this computer out."""
+    for machine in machines:
+        if isinstance(one := machine.membership, LoadBalancer) and (own := shut_out(one)):
+            lost = ["`status` has to ask HAProxy on its machine"]
+            lost += ["`metrics` gets no answer"] if one.metrics_port else []
+            lost += ["the connection pooler is neither checked nor paused"] * bool(one.pooler_port)
+            yield (
+                f"allow_from does not include this computer ({own}): `psql` and drills cannot"
+                f" connect through the load balancer, {', '.join(lost)}; add {own}/32 to it"
+            )
+            return
+
+
+def servers(platform: Platform, machine: str) -> tuple[Server, ...]:
+    """The statistics, without their port; empty if HAProxy does not answer."""
+    with suppress(PgsteadError):
+        command = agent.command("load_balancer/ask.pl", path(ADMIN_SOCKET), "show stat")
+        return tuple(parse(platform.reach(machine).run(command).stdout))
+    return ()
 
 
 def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
@@ -60,7 +106,7 @@ def _check(platform: Platform, machine: str, before: Master) -> None:
 def _master(platform: Platform, machine: str) -> Master | None:
     """None if it does not answer, or is older than 2.5, which does not tell of failures."""
     with suppress(PgsteadError):
-        command = agent.command("load_balancer/show-processes.pl", path(MASTER_SOCKET))
+        command = agent.command("load_balancer/ask.pl", path(MASTER_SOCKET), "show proc")
         if found := _MASTER.search(platform.reach(machine).run(command).stdout):
             return Master(*map(int, found.groups()))
     return None

@@ -96,6 +96,9 @@ class Materials(Protocol):
         generation of one that pgstead makes. It holds for all certificates asked for later.
         """
 
+    def internal_authority(self, name: str) -> str:
+        """The name of the internal authority that belongs to this one, and is replaced with it."""
+
     def certificate(self, request: CertificateRequest) -> KeyPair:
         """A certificate for that request, renewed before it expires or if the request changed.
 
@@ -124,6 +127,7 @@ class Context:
     `alerts` is whether somebody is told of problems.
     `virtual_ips` are the addresses of the load balancers that share each virtual address, and
     `balancers` is how many load balancers there are.
+    `with_internal` are the authorities that have an internal one (`modules.authorities`).
     """
 
     facts: Facts
@@ -143,3 +147,4 @@ class Context:
     etcd_version: Callable[[EtcdMember], str | None] = lambda _member: None
     etcd_release: Callable[[EtcdMember], str | None] = lambda _member: None
     balancers: int = 1
+    with_internal: frozenset[str] = frozenset()

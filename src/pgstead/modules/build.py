@@ -17,6 +17,7 @@ from pgstead.certificates import Authority
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
+from pgstead.modules.authorities import shared_with_roles, with_internal
 from pgstead.modules.base import Context
 from pgstead.modules.checks import (
     Built,
@@ -76,6 +77,7 @@ def build(stack: Stack, context: Context) -> Blueprint:
 
 def _blueprint(stack: Stack, context: Context) -> Blueprint:
     context = replace(context, authorities=_authorities(stack))
+    context = replace(context, with_internal=with_internal(stack, context))
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
     _reserve(stack, modules, resolver, context)
@@ -98,7 +100,9 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
     return Blueprint(
         machines=tuple(one.machine for one in built),
         outputs={module.key: _outputs(module, resolver) for module in modules},
-        warnings=_warnings(stack, built, joint_cautions(timings)),
+        warnings=_warnings(
+            stack, built, (*joint_cautions(timings), *shared_with_roles(built, context))
+        ),
         timings=timings,
         servers=tuple(server_settings(stack, built)),
         secrets=frozenset(

@@ -47,6 +47,10 @@ class FakeMaterials:
             self._given[name] = source
         return self._given.get(name) or Authority(f"<authority {name}>\n", f"<key of {name}>\n")
 
+    def internal_authority(self, name: str) -> str:
+        """Its name, with a suffix."""
+        return f"{name}/internal"
+
     def certificate(self, request: CertificateRequest) -> KeyPair:
         """A certificate whose text is the request."""
         known = self.asked.setdefault(request.name, request)

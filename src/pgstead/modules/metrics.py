@@ -41,12 +41,19 @@ def numbers_command() -> tuple[str, ...]:
 
 
 def monitoring_software(
-    context: Context, server: Server, address: str, *, serve: bool, install: bool
+    context: Context,
+    server: Server,
+    address: str,
+    *,
+    serve: bool,
+    install: bool,
+    clients: str = "ca.crt",
 ) -> Software:
     """The exporter of a PostgreSQL server's metrics.
 
     Load balancers may ask for them only if it is to `serve`; alerts need the program alone. Its
-    files are reloaded, not restarted with: PostgreSQL has nothing to do with them.
+    files are reloaded, not restarted with: PostgreSQL has nothing to do with them. `clients` names
+    the file, among the server's certificates, with the authority of the load balancers'.
     """
     if not serve and not context.alerts:
         return Software()
@@ -58,6 +65,7 @@ def monitoring_software(
         "data": path(server.data),
         "notes": path(NOTES) if context.backups else None,
         "tls": path(server.tls),
+        "clients": clients,
         "address": address,
         "port": NUMBERS_PORT,
         "command": call(SERVICE, "--serve"),

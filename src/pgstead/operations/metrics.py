@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import yaml
 
 from pgstead.clients.http import Https
+from pgstead.clusters.balancer import shut_out
 from pgstead.errors import ClientError, SpecError
 from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
 from pgstead.monitoring.pages import merged
@@ -102,6 +103,8 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
     if len(failed) == len(wanted):
         words = f"no load balancer serves metrics: {failed[0][1].message}"
         hint = f"`pgstead up {session.file}` starts what is stopped, and applies the stack file"
+        if own := shut_out(wanted[0].balancer):
+            hint = f"its allow_from does not include this computer: add {own}/32"
         raise ClientError(words, hint=hint)
     for page, error in failed:
         tell(f"{page.instance}: no metrics of {page.job}: {error.message}")

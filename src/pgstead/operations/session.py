@@ -237,6 +237,7 @@ class Session:
     @property
     def warnings(self) -> tuple[str, ...]:
         """All warnings about the stack file, the state and unfinished work."""
+        from pgstead.clusters import balancer  # noqa: PLC0415 - start-up time
         from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
 
         mended = (f"repaired what a killed drill had left broken: {w}" for w in self.brought_back)
@@ -250,6 +251,7 @@ class Session:
             *self.blueprint.warnings,
             *left_behind(self.blueprint.machines, self.state.recorded()),
             *self.materials.warnings(),
+            *(balancer.warnings(self.blueprint.machines) if self.platform.kind != "memory" else ()),
             *self.unadopted,
             *filter(None, self.tried.values()),
         )
@@ -416,6 +418,11 @@ class Session:
         """Forget everything that depends on the machines' addresses, to work it out again."""
         for built in ("blueprint", "machines", "desired"):
             vars(self).pop(built, None)
+
+    def read_materials_anew(self) -> None:
+        """Read the saved materials again, for the next step of replacing an authority."""
+        vars(self).pop("materials", None)
+        self.begin_anew()
 
     def machine(self, name: str) -> Machine:
         """The machine of that name. Raises `SpecError` if there is none."""

@@ -19,7 +19,7 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import condition
+from pgstead.clusters import balancer, condition
 from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
@@ -61,6 +61,7 @@ SHOWN_EVENTS = 5
 _WITHOUT_API = (Watcher, AlertSender)
 
 SILENT = "does not answer"
+SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
 NO_SPACE = "no space"
@@ -392,7 +393,7 @@ def _etcd_roles(groups: Groups) -> dict[str, str]:
 def _member(
     machine: Machine, clusters: Clusters, view: StackView, looking: Future[Any]
 ) -> MemberStatus:
-    seen = _asked(machine, clusters)
+    seen = _asked(machine, clusters, view)
     if seen.healthy and not isinstance(machine.membership, _WITHOUT_API):
         return seen
     looking.exception()  # wait: its own processes there would make a machine look as if it were on
@@ -403,7 +404,7 @@ def _member(
     return seen if power.on else replace(seen, state=STOPPED, lag=None, healthy=False)
 
 
-def _asked(machine: Machine, clusters: Clusters) -> MemberStatus:
+def _asked(machine: Machine, clusters: Clusters, view: StackView) -> MemberStatus:
     member = machine.membership
     expires = _expiry(machine)
     if isinstance(member, EtcdMember):
@@ -411,7 +412,7 @@ def _asked(machine: Machine, clusters: Clusters) -> MemberStatus:
     if isinstance(member, PatroniMember):
         return _patroni(machine, member, clusters.patroni, expires)
     if isinstance(member, LoadBalancer):
-        return _balancer(machine, member, expires)
+        return _balancer(machine, member, expires, view)
     if isinstance(member, Watcher):
         return MemberStatus(machine.name, "sentinel", "running", "")
     if isinstance(member, AlertSender):
@@ -462,24 +463,31 @@ def _patroni(
     )
 
 
-def _balancer(machine: Machine, member: LoadBalancer, expires: datetime | None) -> MemberStatus:
+def _balancer(
+    machine: Machine, member: LoadBalancer, expires: datetime | None, view: StackView
+) -> MemberStatus:
+    """A load balancer; where its `allow_from` shuts us out, it is asked on its machine."""
     state, healthy, up = "running", True, 0
+    closed = balancer.shut_out(member) is not None
     if member.statistics_port:
+        proxy = HaproxyClient(member.address, member.statistics_port, member.operator)
         try:
-            servers = HaproxyClient(
-                member.address, member.statistics_port, member.operator
-            ).servers()
-            up = sum(server.up for server in servers if server.proxy == PRIMARY)
-            healthy = up == 1
-            state = "to the leader" if healthy else f"{up} servers take writes"
+            servers, closed = proxy.servers(), False
         except ClientError:
-            state, healthy = SILENT, False
+            servers = balancer.servers(view.platform, machine.name) if member.allow_from else ()
+            closed = closed or bool(servers)
+        up = sum(server.up for server in servers if server.proxy == PRIMARY)
+        healthy = up == 1
+        state = "to the leader" if healthy else f"{up} servers take writes" if servers else SILENT
     if member.pooler_port is not None:
         place = (member.address, member.pooler_port, POOLER, member.pooler_password)
         try:
             state = f"{state}; {pgbouncer.pools(Login(*place, member.operator.ca))}"
         except ClientError:
-            state, healthy = "its connection pooler does not answer", False
+            if not closed:
+                state, healthy = "its connection pooler does not answer", False
+    if closed and healthy:
+        state = f"{state}; {SHUT_OUT}"
     address = f"{member.address}:{member.port}"
     return MemberStatus(
         machine.name,
@@ -488,6 +496,7 @@ def _balancer(machine: Machine, member: LoadBalancer, expires: datetime | None) 
         address,
         certificate_expires=expires,
         healthy=healthy,
+        reason=SHUT_OUT if closed and not healthy else "",
         primaries=up,
     )
 

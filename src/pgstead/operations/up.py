@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from pgstead.clusters.groups import PatroniScope, group
+from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni.rebuild import BY_NAME
 from pgstead.clusters.pooler.provider import await_logins
@@ -18,6 +18,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
+from pgstead.membership import PatroniMember
 from pgstead.operations import plan as planning
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.connect import for_first_write, reachable, refresh_files
@@ -40,6 +41,8 @@ standby that cannot serve may do so by itself."""
 ANSWERS = 240.0
 """Seconds for repaired servers to answer again: they may have to recover first, and an emulated
 machine takes minutes for what others do in seconds."""
+
+RESTART_SENTINEL = "pgstead has a new certificate: restart `pgstead sentinel` wherever it runs"
 
 
 def up(
@@ -74,7 +77,10 @@ def up(
             return Up(session.stack.name, session.file, (), "nothing was changed", accepted=False)
         if made.pending and _claim_addresses(session):
             made = planning.make(session, recreate=recreate)
-        done = _carried_out(session, made, asking, began + time.monotonic() - asked)
+        began += time.monotonic() - asked
+        done = _carried_out(session, made, asking, began)
+        if session.materials.goes_on():
+            done = _with_internal_authority(session, made, asking, began, done)
         return replace(done, left_to_do=(*done.left_to_do, *store(session)), uses=uses)
 
 
@@ -139,6 +145,54 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     return _result(session, made, changed, first_write=written, ready=ready, put_aside=aside)
 
 
+def _with_internal_authority(
+    session: Session, made: Plan, asking: Asking, began: float, done: Up
+) -> Up:
+    """Take the remaining steps to a new internal authority, each when all machines have the last.
+
+    The plan's warnings have announced them.
+    """
+    former = _patroni_members(session)
+    while session.materials.goes_on() and _reached_all(made):
+        session.read_materials_anew()
+        _await_patroni(_patroni_members(session), accepts=True)
+        made = planning.make(session)
+        more = _carried_out(session, made, asking, began)
+        done = replace(
+            done,
+            changed=tuple(dict.fromkeys((*done.changed, *more.changed))),
+            ready_seconds=more.ready_seconds,
+            left_out=more.left_out,
+            left_to_do=more.left_to_do,
+        )
+    now = _patroni_members(session)
+    if not done.left_to_do and not done.left_out:
+        renewed = [old for old, new in zip(former, now, strict=True) if old != new]
+        _await_patroni(renewed, accepts=False)
+        _await_patroni(now, accepts=True)
+    if now != former and session.platform.kind != "local":  # there, `up` has restarted it
+        done = replace(done, left_to_do=(*done.left_to_do, RESTART_SENTINEL))
+    return done
+
+
+def _patroni_members(session: Session) -> list[PatroniMember]:
+    found = (one.membership for one in session.machines if session.platform.kind != "memory")
+    return [one for one in found if isinstance(one, PatroniMember)]
+
+
+def _await_patroni(members: Sequence[PatroniMember], *, accepts: bool) -> None:
+    """Wait until they accept pgstead's certificate, or refuse it: Patroni reloads in its loop."""
+    wait(
+        lambda: all(api(member).answers() == accepts for member in members),
+        deadline=ANSWERS,
+        what=f"Patroni to {'accept the new' if accepts else 'refuse the former'} certificates",
+    )
+
+
+def _reached_all(made: Plan) -> bool:
+    return not any(change.kind == MACHINE for change in (*made.left_out, *made.unknown))
+
+
 def _in_sight(session: Session, made: Plan) -> list[str]:
     """The names of all machines, without those whose changes are postponed."""
     away = {change.address for change in made.left_out}
@@ -171,8 +225,8 @@ def _with_new_etcd(session: Session, made: Plan) -> list[PatroniScope]:
 def _settled(session: Session, made: Plan) -> None:
     """Record which passwords and authorities are in use now, and delete unused ones."""
     session.materials.mark_applied(passwords(session.machines))
-    if not any(change.kind == MACHINE for change in (*made.left_out, *made.unknown)):
-        session.materials.mark_trusted()  # it has come to every machine
+    if _reached_all(made):
+        session.materials.mark_trusted()
     session.materials.prune()
 
 

@@ -402,7 +402,7 @@ class LoadBalancer(Model):
     allow_from: tuple[Network, ...] | None = Field(
         None,
         min_length=1,
-        description="Networks whose clients may connect, e.g. [10.0.0.0/8]. By default any.",
+        description="Networks that may connect, to any port, e.g. [10.0.0.0/8]. By default any.",
     )
     pooler: Pooler | None = Field(
         None,

@@ -17,12 +17,14 @@ from pgstead.certificates import (
     CertificateRequest,
     KeyKind,
     check_authority,
+    derive_authority,
     due,
     end_of,
     issue,
     make_authority,
     matches,
     read,
+    signed_by,
 )
 from pgstead.errors import SpecError
 
@@ -224,3 +226,14 @@ def test_an_authority_outside_its_period() -> None:
 def test_keys_stay_out_of_reprs(authority: Authority) -> None:
     pair = issue(REQUEST, authority, now=NOW)
     assert "PRIVATE" not in repr(pair) + repr(authority)
+
+
+@pytest.mark.parametrize("kind", ["ecdsa-p256", "rsa-2048"])
+def test_an_internal_authority_follows_from_its_parents_key(kind: KeyKind) -> None:
+    parent = make_authority("own", "user", key=kind)
+    derived = derive_authority(parent)
+    check_authority("internal", derived)
+    assert derive_authority(parent) == derived
+    assert derive_authority(Authority(parent.certificate)).key != derived.key
+    assert not signed_by(derived.certificate, parent.certificate)
+    assert read(derived.certificate).not_after == read(parent.certificate).not_after

@@ -318,7 +318,8 @@ def test_one_given_authority_is_one_however_often_it_is_given(
     given = {"key": "a key", "key_algorithm": "RSA", "certificate": GIVEN}
     machines = build_all({"a": {**etcd, "ca": given}, "b": own}, materials=materials).machines
     (name,) = {request.authority for request in materials.asked.values()}
-    assert materials.authority(name) == Authority(f"{GIVEN}\n", "a key")
+    kept = materials.authority(name)
+    assert (kept.certificate.strip(), kept.key) == (GIVEN, "a key")
     first, second = (machine.membership for machine in machines)
     assert isinstance(first, EtcdMember)
     assert isinstance(second, LoadBalancer)

@@ -95,7 +95,7 @@ def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
 
 @pytest.mark.parametrize("file", [3], indirect=True)
 def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None:
-    """With backups, a pooler, metrics and a fallback. Only the pooler restarts."""
+    """With backups, a pooler, metrics and a fallback. Only the pooler and etcd restart."""
     transfer.moved(file)
     with patch("pgstead.engine.secrets.materials.datetime") as clock:
         clock.now.return_value = datetime(2026, 12, 27, tzinfo=UTC)  # no certificate is due
@@ -103,4 +103,5 @@ def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None
             assert len(session.state.recorded()) == 7
             changes = planning.make(session).changes
     assert {one.action for one in changes if one.kind != "pooler"} == {Action.NONE, Action.UPDATE}
-    assert {change.address for change in changes if change.exclusive} <= {"machine.load-balancer-1"}
+    restarted = {change.address for change in changes if change.exclusive}
+    assert restarted <= {"machine.etcd-1", "machine.load-balancer-1"}

@@ -36,7 +36,7 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Status:
     file.write_text(STACK)
     up(file, ASKING)
 
-    def asked(machine: Machine, clusters: module.Clusters) -> MemberStatus:
+    def asked(machine: Machine, *_: object) -> MemberStatus:
         well = not machine.name.startswith("postgres")
         state = "healthy" if well else module.SILENT
         return MemberStatus(machine.name, "any", state, "10.0.0.1", healthy=well)
@@ -82,7 +82,7 @@ def test_a_full_disk_is_a_problem_once_and_has_figures(
     monkeypatch.setattr(module, "_view", lambda machines: None)
     monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
     monkeypatch.setattr(
-        module, "_asked", lambda machine, _: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+        module, "_asked", lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1")
     )
     monkeypatch.setattr(
         condition,
@@ -137,7 +137,7 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
     monkeypatch.setattr(module, "_view", lambda machines: None)
     monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
     monkeypatch.setattr(
-        module, "_asked", lambda machine, _: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+        module, "_asked", lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1")
     )
     with open_session(file) as session:
         assert module.status(session).whole

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -11,6 +11,7 @@ from pgstead.certificates import (
     CertificateRequest,
     KeyPair,
     check_authority,
+    derive_authority,
     due,
     end_of,
     issue,
@@ -33,8 +34,11 @@ class Authorities:
         self._wanted: dict[str, Authority] = {}
         self._requests: dict[str, CertificateRequest] = {}
         self._steps: dict[str, trust.RotationStep] = {}
-        self.warnings: dict[str, None] = {}
-        """Warnings, without duplicates, e.g. that an authority will expire soon."""
+        self._expiring: dict[str, None] = {}
+        self._parents: dict[str, str] = {}
+        """For each internal authority, the name of the one that it belongs to."""
+        self._stored = rows.of_kind("trust")
+        """What machines trusted before this run."""
 
     def get(self, name: str, source: Authority | int = 1) -> Authority:
         """See `modules.base.Materials.authority`."""
@@ -49,6 +53,17 @@ class Authorities:
             row = self._rows.get(f"authority/{place}", lambda: self._make(name))
             self._wanted[name] = Authority(row["certificate"], row["key"])
         return self._wanted[name]
+
+    def internal(self, name: str) -> str:
+        """See `modules.base.Materials.internal_authority`."""
+        internal = f"{name}/internal"
+        if internal not in self._parents:
+            parent = self.get(name)
+            place = f"internal-authority/{read(parent.certificate).fingerprint}"
+            row = self._rows.get(place, lambda: asdict(derive_authority(parent)))
+            self._wanted[internal] = Authority(row["certificate"], row["key"])
+            self._parents[internal] = name
+        return internal
 
     def _make(self, name: str) -> Row:
         made = make_authority(name, "pgstead", now=self._now)
@@ -77,8 +92,9 @@ class Authorities:
         else:
             row = kept  # we do not have the old authority's key; the next step signs it again
         self._rows.keep(name, row)
-        if warning := _caution(row["certificate"], request, signer):
-            self.warnings[warning] = None
+        known_as = self._parents.get(request.authority, request.authority)
+        if warning := _caution(row["certificate"], known_as, signer):
+            self._expiring[warning] = None
         return KeyPair(row["certificate"], row["key"], "".join(step.bundle))
 
     def once(self, request: CertificateRequest, trusted: str) -> KeyPair:
@@ -86,10 +102,13 @@ class Authorities:
 
         Raises `SpecError` if there is none.
         """
-        for one in self._wanted.values():
+        for name, one in self._wanted.items():
             if one.key and one.certificate.strip() in trusted:
-                return issue(request, one, now=self._now)
-        raise SpecError(f"the key of the certificate authority is needed to sign {request.name}")
+                return issue(replace(request, authority=name), one, now=self._now)
+        raise SpecError(
+            f"the key of the certificate authority is needed to sign {request.name}",
+            hint="add its `key` in `certificate_authorities`, or sign where that key is kept",
+        )
 
     def _check_single(self, request: CertificateRequest) -> None:
         if self._requests.setdefault(request.name, request) != request:
@@ -106,17 +125,19 @@ class Authorities:
         if name not in self._steps:
             wanted = self.get(name).certificate
             row = self._rows.find(place)
-            now = trust.Trust.parse(row) if row else self._former(wanted, kept)
+            now = trust.Trust.parse(row) if row else self._former(name, kept)
             self._steps[name] = trust.next_rotation_step(now, wanted)
-            if words := trust.before(name, self._steps[name].action):
-                self.warnings[words] = None
             self._rows.keep(place, self._steps[name].begun.row())
         return self._steps[name]
 
-    def _former(self, wanted: str, kept: Row | None) -> trust.Trust:
-        """What is trusted if an authority has a new name: the same as under its old name."""
+    def _former(self, name: str, kept: Row | None) -> trust.Trust:
+        """What is trusted if an authority has a new name: the same as under its old name.
+
+        Where machines run without an internal authority, it takes over from its parent.
+        """
         if kept is None:
-            return trust.Trust.only(wanted)
+            row = self._stored.get(self._parents.get(name, name))
+            return trust.Trust.parse(row) if row else trust.Trust.only(self.get(name).certificate)
         known = map(trust.Trust.parse, self._rows.of_kind("trust").values())
         before = next((one for one in known if kept["ca"] in one.signers), None)
         return before or trust.Trust.only(kept["ca"])
@@ -141,12 +162,18 @@ class Authorities:
         return signer
 
     def _known(self, certificate: str) -> Authority:
-        """An authority that is in use, with its key if pgstead created it."""
-        for name, row in self._rows.of_kind("authority").items():
-            if row["certificate"] == certificate:
-                self._rows.ask(f"authority/{name}")
-                return Authority(certificate, row["key"])
-        return Authority(certificate)
+        """An authority that is in use, with its key if we have it."""
+        for kind in ("authority", "internal-authority"):
+            for name, row in self._rows.of_kind(kind).items():
+                if row["certificate"] == certificate:
+                    self._rows.ask(f"{kind}/{name}")
+                    return Authority(certificate, row["key"])
+        given = (one for one in self._wanted.values() if one.certificate == certificate)
+        return next(given, Authority(certificate))
+
+    def is_trusted(self, certificate: str) -> bool:
+        """Whether an earlier run has brought this authority to every machine."""
+        return any(certificate in row["trusted"] for row in self._stored.values())
 
     def mark_trusted(self) -> None:
         """Record that every machine has completed this run's steps; saved at once."""
@@ -155,8 +182,35 @@ class Authorities:
 
     def left_to_do(self) -> tuple[str, ...]:
         """What the user has to do next to replace an authority."""
-        found = (trust.after(name, step.action) for name, step in self._steps.items())
-        return tuple(words for words in found if words)
+        return self._left(internal=False) or self._left(internal=True)
+
+    def goes_on(self) -> bool:
+        """Whether steps are left, and only of internal authorities: users have no part in them."""
+        return bool(self._left(internal=True)) and not self._left(internal=False)
+
+    def _left(self, *, internal: bool) -> tuple[str, ...]:
+        found = (
+            trust.internal_after(self._parents[name], step.action)
+            if internal
+            else trust.after(name, step.action)
+            for name, step in self._steps.items()
+            if (name in self._parents) == internal
+        )
+        return tuple(filter(None, found))
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Which authorities are being replaced, or will expire soon."""
+        found = (self._replacing(name, step) for name, step in self._steps.items())
+        return (*filter(None, found), *self._expiring)
+
+    def _replacing(self, name: str, step: trust.RotationStep) -> str | None:
+        if (parent := self._parents.get(name)) is None:
+            return trust.before(name, step.action)
+        beside = self._steps.get(parent)
+        if beside is not None and beside.action is step.action:
+            return None  # they are replaced together
+        return trust.internal_before(parent, step.action)
 
 
 _WORTHWHILE = timedelta(hours=1)
@@ -182,13 +236,13 @@ def _kept_or_issued(
     }
 
 
-def _caution(certificate: str, request: CertificateRequest, authority: Authority) -> str | None:
+def _caution(certificate: str, name: str, authority: Authority) -> str | None:
     """A warning if a certificate expires early, because its authority does."""
     end = read(certificate).not_after
     if end < read(authority.certificate).not_after:
         return None
     return (
-        f"certificate authority {request.authority!r} expires on {end:%Y-%m-%d %H:%M} UTC, and all"
+        f"certificate authority {name!r} expires on {end:%Y-%m-%d %H:%M} UTC, and all"
         " its certificates with it: replace it before that"
     )
 

@@ -84,6 +84,11 @@ class StoredMaterials:
         with self._guard:
             return self._authorities.get(name, source)
 
+    def internal_authority(self, name: str) -> str:
+        """The name of the internal authority that belongs to this one."""
+        with self._guard:
+            return self._authorities.internal(name)
+
     def certificate(self, request: CertificateRequest) -> KeyPair:
         """The stored certificate of that name, or a new one."""
         with self._guard:
@@ -94,6 +99,11 @@ class StoredMaterials:
         with self._guard:
             return self._authorities.once(request, trusted)
 
+    def is_trusted(self, authority: str) -> bool:
+        """Whether every machine trusts the authority with this certificate already."""
+        with self._guard:
+            return self._authorities.is_trusted(authority)
+
     def mark_trusted(self) -> None:
         """Record that all machines have the authorities and certificates of this run."""
         with self._guard:
@@ -103,6 +113,11 @@ class StoredMaterials:
         """What the user has to do next to replace an authority (`engine.secrets.trust`)."""
         with self._guard:
             return self._authorities.left_to_do()
+
+    def goes_on(self) -> bool:
+        """Whether `up` can take the next step of replacing an authority without the user."""
+        with self._guard:
+            return self._authorities.goes_on()
 
     # -- values to remember
 
@@ -218,7 +233,7 @@ class StoredMaterials:
     def warnings(self) -> tuple[str, ...]:
         """Warnings for the user, e.g. that an authority expires soon."""
         with self._guard:
-            return tuple(self._authorities.warnings)
+            return self._authorities.warnings
 
     # -- saving
 

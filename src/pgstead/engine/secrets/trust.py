@@ -5,6 +5,9 @@ is introduced in three steps, each of them a whole `up`: first all machines trus
 one, then it signs all certificates, and then the old one is dropped. `next_rotation_step` derives
 each step from what is in effect, so that an interrupted run is repeated, and you may change your
 mind in between.
+
+An internal authority goes through the same steps: together with its parent, or else all in one
+`up`, since no client outside the stack has to learn of it.
 """
 
 from __future__ import annotations
@@ -13,7 +16,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = ["RotationAction", "RotationStep", "Trust", "after", "before", "next_rotation_step"]
+__all__ = [
+    "RotationAction",
+    "RotationStep",
+    "Trust",
+    "after",
+    "before",
+    "internal_after",
+    "internal_before",
+    "next_rotation_step",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,3 +123,37 @@ def after(name: str, action: RotationAction) -> str | None:
     if action not in _AFTER:
         return None
     return f"certificate authority {name!r} is being replaced: {_AFTER[action]}"
+
+
+_ROUNDS = {
+    RotationAction.TRUST: (
+        "after this plan, it reloads the same servers twice more, and restarts etcd's members once"
+        " more, one at a time"
+    ),
+    RotationAction.SIGN: (
+        "after this plan, it reloads the same servers once more, and restarts etcd's members, one"
+        " at a time"
+    ),
+    RotationAction.DROP: "this plan is the last step",
+}
+
+
+def internal_before(parent: str, action: RotationAction) -> str | None:
+    """What to tell the user before this step of the internal authority of `parent`."""
+    if action not in _ROUNDS:
+        return None
+    return (
+        f"`up` gives Patroni, etcd, statistics and metrics an internal certificate authority, so"
+        f" that they refuse client certificates of {parent!r}, such as those of roles:"
+        f" {_ROUNDS[action]}"
+    )
+
+
+def internal_after(parent: str, action: RotationAction) -> str | None:
+    """What the user has to do if `up` ended after this step; None if it was the last."""
+    if action not in _AFTER:
+        return None
+    return (
+        f"client certificates of {parent!r}, such as those of roles, may still open Patroni and"
+        " etcd: run `pgstead up` again when all machines can be reached"
+    )

@@ -242,7 +242,7 @@ def _membership(variables: EtcdServer, context: Context, address: str, pair: Key
     if variables.ca is None:
         tls = TlsClient(ca=pair.ca, certificate=pair.certificate, key=pair.key)
     else:
-        tls = operator(context, variables)
+        tls = operator(context, variables, pair)
     return EtcdMember(
         cluster=variables.cluster.initial_token,
         name=variables.name,

@@ -17,7 +17,16 @@ from pgstead.modules.base import Context
 from pgstead.modules.parts.model import Hours, Model, Secret, reveal
 from pgstead.spec.models import is_address
 
-__all__ = ["Issuing", "SigningAuthority", "issue", "lifetime_cautions", "operator", "tls_files"]
+__all__ = [
+    "Issuing",
+    "SigningAuthority",
+    "has_internal",
+    "identity",
+    "issue",
+    "lifetime_cautions",
+    "operator",
+    "tls_files",
+]
 
 MONTH = 30 * 24
 YEAR = 365 * 24
@@ -83,12 +92,15 @@ def issue(
 ) -> KeyPair:
     """The certificate `<module>/<what>`, signed by the variables' authority.
 
+    One that a `client` shows is signed by the internal authority, if there is one.
+
     `hosts` are addresses and names alike. Raises `SpecError` for an unknown authority.
     """
     hosts = tuple(dict.fromkeys(hosts))
+    signer = _for_clients if client else _authority
     request = CertificateRequest(
         name=f"{context.module}/{what}",
-        authority=_authority(context, variables.ca),
+        authority=signer(context, variables.ca),
         common_name=common_name,
         organization=variables.organization,
         addresses=tuple(host for host in hosts if is_address(host)),
@@ -103,8 +115,8 @@ def issue(
         return context.materials.certificate(request)
 
 
-def operator(context: Context, variables: Issuing) -> TlsClient:
-    """The certificate with which pgstead itself reaches the servers of that authority.
+def operator(context: Context, variables: Issuing, server: KeyPair | None = None) -> TlsClient:
+    """The certificate with which pgstead itself reaches the `server`, and others of its authority.
 
     It has no common name: etcd would take one for its user.
     """
@@ -112,14 +124,14 @@ def operator(context: Context, variables: Issuing) -> TlsClient:
     pair = context.materials.certificate(
         CertificateRequest(
             name=f"{name}/operator",
-            authority=name,
+            authority=_for_clients(context, variables.ca),
             common_name=None,
             organization="pgstead",
             server=False,
             client=True,
         )
     )
-    return TlsClient(ca=pair.ca, certificate=pair.certificate, key=pair.key)
+    return TlsClient(ca=(server or pair).ca, certificate=pair.certificate, key=pair.key)
 
 
 def tls_files(
@@ -154,6 +166,31 @@ def lifetime_cautions(variables: Issuing) -> tuple[str, ...]:
             f" {YEAR} (one year) is enough, since `up` renews certificates without a restart."
         ),
     )
+
+
+def identity(context: Context, ca: str | SigningAuthority) -> str:
+    """The same text for an authority, whether a module gives it by name or by its certificate."""
+    source = context.authorities.get(ca) if isinstance(ca, str) else ca
+    return str(ca) if source is None or isinstance(source, int) else source.certificate.strip()
+
+
+def has_internal(context: Context, ca: str | SigningAuthority | None) -> bool:
+    """Whether an internal authority signs for the servers' own clients.
+
+    Once it does, it stays: running servers could not go back to `ca` all at once.
+    """
+    if ca is None:
+        return False
+    key = f"internal/{_authority(context, ca)}"
+    if identity(context, ca) not in context.with_internal and not context.materials.recall(key):
+        return False
+    context.materials.remember(key, "yes")
+    return True
+
+
+def _for_clients(context: Context, ca: str | SigningAuthority | None) -> str:
+    name = _authority(context, ca)
+    return context.materials.internal_authority(name) if has_internal(context, ca) else name
 
 
 def _authority(context: Context, ca: str | SigningAuthority | None) -> str:

@@ -10,22 +10,28 @@ from pgstead.certificates import KeyPair
 from pgstead.machine import File, path
 from pgstead.membership import TlsClient
 from pgstead.modules.base import Context
-from pgstead.modules.parts.certificates import issue, operator, tls_files
+from pgstead.modules.parts.certificates import has_internal, issue, operator, tls_files
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import PatroniServer
 
 __all__ = ["Credentials", "credentials"]
 
 FOLDER = "/etc/patroni/tls"
+ROLES, INTERNAL = "roles-ca.crt", "internal-ca.crt"
+"""Whose clients PostgreSQL accepts, and whose the API and the exporter do, where these differ."""
 
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """The files on the machine, their paths, and what pgstead itself connects with."""
+    """The files on the machine, their paths, and what pgstead itself connects with.
+
+    `clients` is the name of the file with the authority of the API's clients.
+    """
 
     files: tuple[File, ...]
     paths: Mapping[str, str | None]
     operator: TlsClient
+    clients: str = "ca.crt"
 
 
 def credentials(variables: PatroniServer, context: Context, address: str) -> Credentials:
@@ -60,7 +66,11 @@ def _issued(variables: PatroniServer, context: Context, address: str) -> Credent
         "etcd_certificate": _path("etcd-client.crt"),
         "etcd_key": _path("etcd-client.key"),
     }
-    return _credentials(texts, paths, operator(context, variables))
+    if has_internal(context, variables.ca):
+        # Servers of both authorities are checked against ca.crt: a running Patroni does not take
+        # another path for etcd's (`reload_config` in its dcs/etcd.py).
+        texts |= {"ca.crt": server.ca + client.ca, ROLES: server.ca, INTERNAL: client.ca}
+    return _credentials(texts, paths, operator(context, variables, server))
 
 
 def _given(variables: PatroniServer) -> Credentials:
@@ -92,16 +102,18 @@ def _given(variables: PatroniServer) -> Credentials:
 def _credentials(
     texts: dict[str, str], paths: Mapping[str, str | None], tls: TlsClient
 ) -> Credentials:
+    roles, clients = (ROLES, INTERNAL) if INTERNAL in texts else ("ca.crt", "ca.crt")
     # Patroni's API reads whom to trust again only where that is another file (its `reload_config`).
-    api = f"api-{sha256(texts['ca.crt'].encode()).hexdigest()[:8]}-ca.crt"
+    api = f"api-{sha256(texts[clients].encode()).hexdigest()[:8]}-ca.crt"
     server: dict[str, str | None] = {
         "ca": _path("ca.crt"),
+        "roles_ca": _path(roles),
         "api_ca": _path(api),
         "server_certificate": _path("server.crt"),
         "server_key": _path("server.key"),
     }
-    files = tls_files(FOLDER, {**texts, api: texts["ca.crt"]}, owner="postgres", service="patroni")
-    return Credentials(files=files, paths={**server, **paths}, operator=tls)
+    files = tls_files(FOLDER, {**texts, api: texts[clients]}, owner="postgres", service="patroni")
+    return Credentials(files=files, paths={**server, **paths}, operator=tls, clients=clients)
 
 
 def _path(name: str) -> str:

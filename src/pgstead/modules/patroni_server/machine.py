@@ -130,6 +130,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             _server(variables),
             address,
             serve=variables.metrics,
+            clients=tls.clients,
             install=variables.install_dependencies,
         ),
         common_software(variables, context, address),

@@ -83,6 +83,7 @@ def pooler_software(
     install: bool,
     context: Context | None = None,
     has_psql: bool = False,
+    console_from: Sequence[str] = ANYWHERE,
 ) -> Software:
     """PgBouncer in front of `server`, with the certificate `pair`; it runs as `user`.
 
@@ -149,7 +150,7 @@ def pooler_software(
             *_modes(pooler, user),
             start,
             logins,
-            *_rules(allow_from, user),
+            *_rules(allow_from, console_from, user),
             *tls_files(TLS, texts, owner=user, service="pgbouncer"),
         ),
         services=(
@@ -188,10 +189,10 @@ def _modes(pooler: Pooler, user: str) -> Iterator[File]:
         yield _file(f"{FOLDER}/{mode}.ini", text, user)
 
 
-def _rules(networks: Sequence[str], user: str) -> Iterator[File]:
-    """The networks whose clients may connect; its console is open to pgstead everywhere."""
+def _rules(networks: Sequence[str], console: Sequence[str], user: str) -> Iterator[File]:
+    """The networks whose clients may connect, and those from which pgstead may use its console."""
     if networks:
-        lines = [f"{POOLER} {POOLER} {network}" for network in ANYWHERE]
+        lines = [f"{POOLER} {POOLER} {network}" for network in console]
         lines += [f"all all {network}" for network in networks]
         yield _file(RULES, "".join(f"hostssl {line} scram-sha-256\n" for line in lines), user)
 

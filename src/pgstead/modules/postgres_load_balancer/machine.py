@@ -37,6 +37,7 @@ from pgstead.modules.parts.certificates import (
     LONG,
     YEAR,
     SigningAuthority,
+    has_internal,
     issue,
     lifetime_cautions,
     operator,
@@ -88,6 +89,8 @@ class _Certificates:
     client: KeyPair
     server: KeyPair
     operator: TlsClient
+    internal: str
+    """The name of the file with the authority of etcd, and of the statistics' clients."""
 
 
 def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
@@ -136,13 +139,11 @@ def _with_authority(variables: PostgresLoadBalancer) -> PostgresLoadBalancer:
 
 def _certificates(variables: PostgresLoadBalancer, context: Context, address: str) -> _Certificates:
     name = variables.name
-    return _Certificates(
-        client=issue(context, variables, "patroni-client", common_name=name, client=True),
-        server=issue(
-            context, variables, "server", common_name=name, hosts=(address, name), server=True
-        ),
-        operator=operator(context, variables),
-    )
+    client = issue(context, variables, "patroni-client", common_name=name, client=True)
+    hosts = (address, name)
+    server = issue(context, variables, "server", common_name=name, hosts=hosts, server=True)
+    internal = "internal-ca.crt" if has_internal(context, variables.ca) else "ca.crt"
+    return _Certificates(client, server, operator(context, variables, server), internal)
 
 
 def _program(variables: PostgresLoadBalancer, context: Context) -> Software:
@@ -171,13 +172,14 @@ def _haproxy(
 ) -> Software:
     client, server = certificates.client, certificates.server
     texts = {
-        "ca.crt": client.ca,
+        "ca.crt": server.ca,
+        certificates.internal: client.ca,
         "patroni-client.pem": _joined(client),
         "server.pem": _joined(server),
     }
     configuration = File(
         CONFIGURATION,
-        _configuration(variables, context, address),
+        _configuration(variables, context, address, path(f"{TLS}/{certificates.internal}")),
         mode=0o640,
         owner="haproxy",
         on_change=OnChange.RELOAD,
@@ -250,7 +252,9 @@ def _service(variables: PostgresLoadBalancer, context: Context) -> Service:
     )
 
 
-def _configuration(variables: PostgresLoadBalancer, context: Context, address: str) -> str:
+def _configuration(
+    variables: PostgresLoadBalancer, context: Context, address: str, internal: str
+) -> str:
     haproxy, virtual_address = variables.haproxy, variables.virtual_address
     client = haproxy_word(path(f"{TLS}/patroni-client.pem"))
     ca = haproxy_word(path(f"{TLS}/ca.crt"))
@@ -276,10 +280,11 @@ def _configuration(variables: PostgresLoadBalancer, context: Context, address: s
         silence=tcp.keepalives_idle + tcp.keepalives_interval * tcp.keepalives_count,
         check_server=f"check check-ssl port {API_PORT} {verified}",
         ask_server=f"ssl {verified}",
+        ask_etcd=f"ssl verify required ca-file {haproxy_word(internal)} crt {client}",
         pages=tuple(_pages(haproxy)),
         known=_digest(haproxy.metrics) if haproxy.metrics else "",
         replica_path=f"/replica?lag={lag.replace(' ', '')}" if lag else "/replica",
-        tls={"server": path(f"{TLS}/server.pem"), "ca": path(f"{TLS}/ca.crt")},
+        tls={"server": path(f"{TLS}/server.pem"), "ca": internal},
     )
 
 
@@ -344,6 +349,7 @@ def _membership(variables: PostgresLoadBalancer, address: str, tls: TlsClient) -
         virtual_ip=variables.virtual_address,
         pooler_port=None if variables.pooler is None else variables.pooler.port,
         pooler_password=reveal(variables.pooler.password) if variables.pooler else "",
+        allow_from=tuple(haproxy.allow_from),
     )
 
 
@@ -360,6 +366,7 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
         listen=address if virtual is None else "*",  # which another machine may have at the moment
         password=reveal(pooler.password),
         allow_from=variables.haproxy.allow_from,
+        console_from=(f"{address}/32", *variables.haproxy.allow_from),
         user="haproxy",
         install=variables.install_dependencies,
         context=context,

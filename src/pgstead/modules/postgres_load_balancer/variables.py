@@ -179,7 +179,7 @@ class HAProxy(Model):
         default=1000, ge=1, description="Maximum number of sessions at the same time."
     )
     allow_from: Many[Network] = Field(
-        default=(), description="Networks whose clients may connect. By default any."
+        default=(), description="Networks whose clients may connect, to any port. By default any."
     )
     port: Port = Field(default=POSTGRES_PORT, description="Port that leads to the primary.")
     read_only: ReadOnly = Field(

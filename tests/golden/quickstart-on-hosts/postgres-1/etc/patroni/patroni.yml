@@ -7,7 +7,7 @@ restapi:
   connect_address: "10.0.0.4:4443"
   certfile: "@{path:/etc/patroni/tls/server.crt}"
   keyfile: "@{path:/etc/patroni/tls/server.key}"
-  cafile: "@{path:/etc/patroni/tls/api-7dd3b3b0-ca.crt}"
+  cafile: "@{path:/etc/patroni/tls/api-fc55a305-ca.crt}"
   verify_client: required
 
 # How members, and patronictl, call each other's API.
@@ -52,7 +52,7 @@ postgresql:
   parameters:
     unix_socket_directories: "@{path:/run/postgresql}"
     ssl: "on"
-    ssl_ca_file: "@{path:/etc/patroni/tls/ca.crt}"
+    ssl_ca_file: "@{path:/etc/patroni/tls/roles-ca.crt}"
     ssl_cert_file: "@{path:/etc/patroni/tls/server.crt}"
     ssl_key_file: "@{path:/etc/patroni/tls/server.key}"
     archive_command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' push %p"

@@ -7,7 +7,7 @@ restapi:
   connect_address: "127.40.7.4:4443"
   certfile: "@{path:/etc/patroni/tls/server.crt}"
   keyfile: "@{path:/etc/patroni/tls/server.key}"
-  cafile: "@{path:/etc/patroni/tls/api-b2f11c1e-ca.crt}"
+  cafile: "@{path:/etc/patroni/tls/api-3f574f14-ca.crt}"
   verify_client: required
 
 # How members, and patronictl, call each other's API.
@@ -49,7 +49,7 @@ postgresql:
   parameters:
     unix_socket_directories: "@{path:/run/postgresql}"
     ssl: "on"
-    ssl_ca_file: "@{path:/etc/patroni/tls/ca.crt}"
+    ssl_ca_file: "@{path:/etc/patroni/tls/roles-ca.crt}"
     ssl_cert_file: "@{path:/etc/patroni/tls/server.crt}"
     ssl_key_file: "@{path:/etc/patroni/tls/server.key}"
   pg_hba:

@@ -406,7 +406,7 @@ class Server(ThreadingHTTPServer):
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
         folder = self.settings["tls"]
-        context.load_verify_locations(f"{folder}/ca.crt")
+        context.load_verify_locations(f"{folder}/{self.settings['clients']}")
         context.load_cert_chain(f"{folder}/server.crt", f"{folder}/server.key")
         with context.wrap_socket(request, server_side=True) as encrypted:
             super().finish_request(encrypted, client_address)

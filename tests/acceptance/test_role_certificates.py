@@ -1,0 +1,228 @@
+"""A role's certificate opens PostgreSQL, and no other server."""
+
+import http.client
+import socket
+import ssl
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from pgstead.certificates import read
+from support.ledger import writing
+from support.members import mains, members
+from support.stack import Stack, stack_in
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+
+ROLES = ("analyst", "root")
+"""etcd takes a certificate's common name for its user, and root is its administrator."""
+
+NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
+
+ONE_AUTHORITY = """
+import sys
+from unittest.mock import patch
+from pgstead.cli import main
+patch("pgstead.modules.build.with_internal", lambda *_: frozenset()).start()
+sys.argv = ["pgstead", *sys.argv[1:]]
+main()
+"""
+"""pgstead as 0.2.0 was: one authority signs for everybody."""
+
+Pair = tuple[Path, Path]
+"""A certificate and its key."""
+
+
+def openssl(stack: Stack, *words: str) -> None:
+    subprocess.run(["openssl", *words], cwd=stack.folder, check=True, capture_output=True)
+
+
+def write(stack: Stack, *, postgres: int = 1, etcd: int = 1, **balancer: Any) -> None:
+    """A cluster with the user's own authority."""
+    if not (stack.folder / "own.crt").exists():
+        made = ("-keyout", "own.key", "-out", "own.crt", "-addext", "keyUsage=keyCertSign")
+        openssl(stack, "req", "-x509", *NEW_KEY, "-subj", "/CN=own", "-days", "900", *made)
+    servers = {
+        "members": postgres,
+        "synchronous": {} if postgres > 1 else False,
+        "roles": dict.fromkeys(ROLES),
+        "access": [{"roles": list(ROLES), "by": "certificate"}, {"roles": ["app"]}],
+    }
+    balancer = {"members": 1, "metrics": {}, **balancer}
+    stack.write(
+        {"postgres": servers, "etcd": {"members": etcd}, "load_balancer": balancer},
+        certificate_authorities={
+            stack.name: {"key": "${file:own.key}", "certificate": "${file:own.crt}"}
+        },
+    )
+
+
+def by_hand(stack: Stack, role: str) -> Pair:
+    """Without usages or addresses, but with pgstead's own organization."""
+    subject = ("-subj", f"/O=pgstead/CN={role}")
+    openssl(stack, "req", "-new", *NEW_KEY, *subject, "-keyout", f"{role}.key", "-out", "asked")
+    signer = ("-CA", "own.crt", "-CAkey", "own.key")
+    openssl(stack, "x509", "-req", "-in", "asked", *signer, "-days", "9", "-out", f"{role}.crt")
+    return stack.folder / f"{role}.crt", stack.folder / f"{role}.key"
+
+
+def issue(stack: Stack, *words: str) -> dict[str, str]:
+    found: dict[str, str] = stack.json("certificate", str(stack.file), *words)
+    return found
+
+
+def pair_of(issued: dict[str, str]) -> Pair:
+    return Path(issued["certificate"]), Path(issued["key"])
+
+
+def user(uri: str, **options: Any) -> object:
+    with psycopg.connect(uri, passfile="/nonexistent", **options) as connection:
+        return connection.execute("SELECT current_user").fetchall()[0][0]
+
+
+def logs_in(stack: Stack, role: str, pair: Pair) -> bool:
+    found = members(stack).balancer
+    uri = f"postgresql://{role}@{found.address}/app?sslmode=verify-full"
+    return user(uri, sslrootcert=stack.folder / "own.crt", sslcert=pair[0], sslkey=pair[1]) == role
+
+
+def doors(stack: Stack) -> dict[str, tuple[str, int, str]]:
+    """Every port that asks for a certificate, with a page that it has."""
+    found = members(stack)
+    balancer = found.balancer
+    places = {
+        "Patroni by the load balancer": (balancer.address, 4443, "/config"),
+        "statistics": (balancer.address, 8404, "/;csv"),
+    }
+    for name, member in found.postgres.items():
+        places[f"{name} Patroni"] = member.address, 4443, "/config"
+        places[f"{name} exporter"] = member.address, 4445, "/metrics"
+    for cluster in found.groups.etcd.values():
+        for name, one in cluster.members.items():
+            places[f"{name} clients"] = one.address, 2379, "/version"
+            places[f"{name} peers"] = one.address, 2380, "/version"
+    return places
+
+
+def opened(stack: Stack, pair: Pair) -> set[str]:
+    """The ports that answer this certificate at all."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only they may refuse
+    context.load_cert_chain(*pair)
+    found = set()
+    for name, (host, port, page) in doors(stack).items():
+        with closing(http.client.HTTPSConnection(host, port, context=context, timeout=30)) as web:
+            try:
+                web.request("GET", page)
+                web.getresponse().read()
+            except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
+                continue
+        found.add(name)
+    return found
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-role-certificates") as made:
+        write(made)
+        made.up()
+        yield made
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_a_roles_certificate_opens_only_postgresql(stack: Stack, role: str) -> None:
+    issued = issue(stack, "--role", role, "--output", f"for {role}", "--days", "30")
+    assert user(issued["uri"]) == role
+    assert stat.S_IMODE(Path(issued["key"]).stat().st_mode) == 0o600
+    said = read(Path(issued["certificate"]).read_text())
+    assert (said.client, said.server, said.not_after.isoformat()) == (
+        True,
+        False,
+        issued["expires"],
+    )
+    assert (said.not_after - datetime.now(UTC)) // timedelta(days=1) == 29
+    own = by_hand(stack, role)
+    assert logs_in(stack, role, own)
+    assert opened(stack, pair_of(issued)) == opened(stack, own) == set()
+
+
+def test_an_operators_certificate_opens_the_others_and_not_postgresql(stack: Stack) -> None:
+    issued = issue(stack, "--operator", "--output", "operator")
+    assert opened(stack, pair_of(issued)) == doors(stack).keys()
+    context = ssl.create_default_context(cafile=issued["ca"])
+    context.load_cert_chain(*pair_of(issued))
+    for host, port, _ in doors(stack).values():
+        with socket.create_connection((host, port)) as plain:
+            context.wrap_socket(plain, server_hostname=host).close()
+    with pytest.raises(psycopg.OperationalError, match="unknown ca"):
+        logs_in(stack, "analyst", pair_of(issued))
+
+
+@pytest.mark.load_balancer
+def test_allow_from_covers_every_port_and_pgstead_says_that_it_is_shut_out(stack: Stack) -> None:
+    file, allowed = str(stack.file), "127.9.9.9"
+    write(stack, allow_from=[f"{allowed}/32"], pooler={})
+    try:
+        assert "allow_from does not include this computer" in stack.run("plan", file).stderr
+        stack.up()
+        balancer = members(stack).balancer
+        pair = pair_of(issue(stack, "--operator", "--output", "shut-out"))
+        context = ssl.create_default_context(cafile=stack.folder / "own.crt")
+        context.load_cert_chain(*pair)
+
+        def shakes_hands(port: int, source: str) -> None:
+            with socket.create_connection((balancer.address, port), 30, (source, 0)) as plain:
+                context.wrap_socket(plain, server_hostname=balancer.address).close()
+
+        for port in (4443, 8404, 8405):
+            shakes_hands(port, allowed)
+            with pytest.raises((ssl.SSLEOFError, ConnectionResetError, BrokenPipeError)):
+                shakes_hands(port, "127.9.9.8")
+        console = {"host": balancer.address, "port": 6432, "password": balancer.pooler_password}
+        with pytest.raises(psycopg.OperationalError, match=r"login rejected|no authentication"):
+            user("user=pgbouncer dbname=pgbouncer sslmode=require", **console)
+        stack.becomes_whole()
+        (seen,) = (one for one in stack.status()["members"] if one["role"] == "load balancer")
+        assert seen["state"] == "to the leader; allow_from shuts this computer out"
+        assert "allow_from does not include" in stack.run("metrics", file, code=1).stderr
+    finally:
+        write(stack)
+        stack.up()
+
+
+@pytest.mark.parametrize(
+    ("postgres", "etcd"), [(1, 1), pytest.param(3, 3, marks=pytest.mark.exhaustive)]
+)
+def test_one_up_gives_a_running_stack_its_internal_authority(
+    own_folder: Path, postgres: int, etcd: int
+) -> None:
+    with stack_in(own_folder, "t-one-authority") as stack:
+        write(stack, postgres=postgres, etcd=etcd)
+        file = str(stack.file)
+        stack.run("up", file, "--yes", command=(sys.executable, "-c", ONE_AUTHORITY))
+        own = by_hand(stack, "root")
+        assert opened(stack, own) == doors(stack).keys()
+        stack.becomes_whole()
+        assert "internal certificate authority" in stack.run("plan", file).stderr
+        servers = members(stack).postgres
+        before = [mains(stack, one, name) for one in servers for name in ("postgres", "patroni")]
+        with writing(stack.dsn()) as ledger:
+            assert stack.up()["left_to_do"] == []
+            assert opened(stack, own) == set()
+            ledger.goes_on()
+        assert ledger.errors == []
+        assert logs_in(stack, "root", own)
+        assert [mains(stack, one, n) for one in servers for n in ("postgres", "patroni")] == before
+        assert stack.plan() == {}
+        stack.becomes_whole()
+        assert "no metrics" not in stack.run("metrics", file).stderr
+        if postgres > 1:
+            stack.run("switchover", file, "--yes")
