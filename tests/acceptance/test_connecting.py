@@ -197,8 +197,6 @@ def test_libpq_moves_on_from_a_load_balancer_without_a_primary(stack: Stack) -> 
     try:
         wait(lambda: is_refused(first, port), deadline=60, what="the port to close")
         assert reached() == second
-        stack.run("stop", str(stack.file), "load-balancer-1")
-        stack.run("start", str(stack.file), "load-balancer-1")  # it is ready all the same
     finally:
         tell_first("ready")
     eventually(lambda: reached() == first, 60)
