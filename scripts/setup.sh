@@ -207,12 +207,16 @@ install_prometheus() {
     rm -rf "$archive"
 }
 
-# node's driver for PostgreSQL.
+# node's driver for PostgreSQL: Debian 12's version and a new one, which verify servers differently.
 install_node_pg() {
-    [[ ! -d $venv/node/node_modules/pg ]] && has_program npm || return 0
-    say "installing node's pg"
-    npm install --silent --no-save --ignore-scripts --prefix "$venv/node" pg@8.23.1 </dev/null >&2 ||
-        say "it could not be installed: tests with drivers are skipped"
+    local version
+    has_program npm || return 0
+    for version in 8.8.0 8.23.1; do
+        [[ ! -d $venv/node-pg/$version/node_modules/pg ]] || continue
+        say "installing node's pg $version"
+        npm install --silent --no-save --ignore-scripts --prefix "$venv/node-pg/$version" "pg@$version" \
+            </dev/null >&2 || say "it could not be installed: tests with drivers are skipped"
+    done
 }
 
 # OpenStack's services have an environment of their own, in the user's cache.

@@ -16,7 +16,7 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
 from pgstead.waiting import wait
-from support.applications import DRIVERS, application, applications
+from support.applications import DRIVERS, OLD_MODULES, application, applications
 from support.members import eventually
 from support.stack import Stack, stack_in
 
@@ -61,6 +61,14 @@ def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str
     with applications(stack, "--role", ROLE, *words) as running:
         for one in running:
             assert one.insists(WHO) == f"{ROLE}|{DATABASE}|{standby}|t", one.driver
+
+
+@pytest.mark.parametrize("words", [(), ("--pooled",)])
+def test_an_older_pg_of_node_verifies_the_server(stack: Stack, words: tuple[str, ...]) -> None:
+    url = stack.dsn("--for", "node", "--with-password", *words)
+    variables = {"DATABASE_URL": url, "NODE_PATH": str(OLD_MODULES)}
+    with application("node", variables, stack.folder) as one:
+        assert one.ask("select current_user") == "ok app"
 
 
 @pytest.mark.exhaustive

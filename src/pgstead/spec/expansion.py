@@ -240,7 +240,7 @@ def _patroni(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[st
         "name": name,
         "ca": stack,
         **guests.postgres(name),
-        "certificate_names": [*balancers, *cluster.postgres.names],
+        "certificate_names": [*balancers, *_host_names(cluster)],
         "postgres": _postgres(cluster),
         "etcd": {
             "endpoints": [_output(one, "endpoint") for one in etcd_names(cluster)],
@@ -402,11 +402,19 @@ def _metrics(cluster: Cluster) -> dict[str, Tree]:
     return {"metrics": {**metrics.model_dump(), "password": password, "etcd": members}}
 
 
+def _host_names(cluster: Cluster) -> list[Tree]:
+    """The host names in the certificates that clients verify.
+
+    Before 8.23.1, node's pg looks for localhost when its host is an address.
+    """
+    return [*cluster.postgres.names, "localhost"]
+
+
 def _pooler(cluster: Cluster) -> dict[str, Tree]:
     pooler = cluster.load_balancer.pooler
     if pooler is None:
         return {}
-    names = {"certificate_names": list(cluster.postgres.names)} if cluster.postgres.names else {}
+    names = {"certificate_names": _host_names(cluster)}
     given = pooler.model_dump(exclude_none=True)
     return {"pooler": {**given, **names, "password": _password(POOLER_PASSWORD)}}
 

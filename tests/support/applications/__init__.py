@@ -25,7 +25,9 @@ from support.stack import Stack
 HERE = Path(__file__).parent
 MANUAL = HERE.parents[2] / "docs/connecting.md"
 JAR = Path("/usr/share/java/postgresql.jar")
-MODULES = Path(sys.prefix, "node/node_modules")
+OLD_MODULES, MODULES = (
+    Path(sys.prefix, "node-pg", one, "node_modules") for one in ("8.8.0", "8.23.1")
+)
 
 HEADINGS = {
     "libpq": "psycopg",

@@ -232,7 +232,10 @@ def test_a_load_balancer_takes_more_sessions_than_the_servers(balancer: str, ses
 def test_no_load_balancer_is_fine() -> None:
     made = stack("load_balancer: {members: 0}, postgres: {names: [db.example.org]}")
     assert not any(key.startswith("load") for key in made.modules)
-    assert made.modules["postgres-1"].variables["certificate_names"] == ["db.example.org"]
+    assert made.modules["postgres-1"].variables["certificate_names"] == [
+        "db.example.org",
+        "localhost",
+    ]
 
 
 def test_lines_of_an_expanded_module_lead_to_its_part_of_the_cluster() -> None:
