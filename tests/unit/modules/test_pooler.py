@@ -8,7 +8,11 @@ from pathlib import Path
 import pytest
 
 from pgstead import agent
+from pgstead.modules.base import Context, Facts
+from pgstead.modules.build import build
+from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.scripts import script
+from pgstead.spec import from_tree
 
 RELEASES = [
     ("1.18.0", "1.18.0-1+deb12u2", "session"),
@@ -82,3 +86,20 @@ def test_a_machine_without_it_is_judged_by_new_lists(
     lists = f'[ -n "${{APT_CONFIG:-}}" ] && echo "  Candidate: {package}"'
     done = shell(tmp_path, agent.command("pooler/unfit.sh", "absent", "true"), apt_cache=lists)
     assert (done.returncode, done.stdout) == (0, "" if mode else f"available {package}\n")
+
+
+def test_a_standalone_server_gets_both_from_postgresql_s_repository(tmp_path: Path) -> None:
+    source = {"package_source": "postgresql"}
+    server = {"source": "postgres-server", "name": "db", "ca": "own", "pooler": source, **source}
+    tree = {
+        "name": "shop",
+        "platform": {"kind": "memory"},
+        "certificate_authorities": {"own": {}},
+        "modules": {"db": {**server, "version": 17}},
+    }
+    stack = from_tree(tree, folder=tmp_path, environ={})
+    (machine,) = build(stack, Context(Facts("memory"), FakeMaterials())).machines
+    files = {one.path: one.content for one in machine.software.files}
+    assert len(files) == len(machine.software.files)
+    (command,) = (one for one in machine.software.setup if one.argv[-1] == "pgbouncer")
+    assert command.creates in files[f"/usr/local/lib/pgstead/{command.name}"]
