@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("pgbouncer", path="/usr/sbin") is None, reason="no pgbouncer"),
 ]
 
+NEWER = Path(sys.prefix) / "postgresql-17"
 MD5 = "md5" + "0123456789abcdef" * 2
 SCRAM = (
     "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY="
@@ -176,3 +178,23 @@ def test_a_cluster_starts_with_any_password_of_its_own(own_folder: Path, passwor
         stack.becomes_whole()
         assert stack.plan() == {}
         assert ask(stack.dsn("--pooled"), "select 1", password=password) == [1]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.skipif(not NEWER.is_dir(), reason="PostgreSQL 17 is not installed")
+def test_timeouts_that_only_newer_versions_have(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    platform = {"kind": "local", "binaries": {"postgresql": f"{NEWER}/bin"}}
+    with stack_in(own_folder, "t-timeouts") as stack:
+
+        def up(**more: Any) -> None:
+            modules = {"db": {**SERVER, "version": 17, **more}}
+            stack.write(certificate_authorities={"own": {}}, modules=modules, platform=platform)
+            stack.up()
+            assert stack.plan() == {}
+
+        up()
+        timeouts = ("transaction_timeout", "idle_session_timeout")
+        ask(stack.dsn("--admin"), *(f"alter role all set {name} = 1" for name in timeouts))
+        up(databases={"shop": {"extensions": ["hstore"]}, "more": {}})
+        stack.status(code=0)
