@@ -245,6 +245,7 @@ def leaves_nothing(stack: Stack) -> None:
     assert stack.plan() == {}
     assert ask(stack, "SELECT relreplident FROM pg_class WHERE relname = 'kept'") == "d"
     assert ask(stack, "SELECT to_regnamespace('pgstead_way_back')") is None
+    assert ask(stack, "SELECT to_regrole('pgstead_way_back')") is None
     for catalog in ("pg_publication", "pg_subscription", "pg_event_trigger"):
         assert ask(stack, f"SELECT count(*) FROM {catalog}") == 0
     assert not list(stack.root.glob("machines/*/var/lib/postgresql/data.way-back*"))
@@ -253,9 +254,19 @@ def leaves_nothing(stack: Stack) -> None:
 
 def test_a_fallback_keeps_every_row(three: Stack) -> None:
     ask(three, "CREATE DATABASE tuned")
-    ask(three, 'CREATE TABLE "Łódź" (id serial)', "tuned")
-    with awkward_settings(three.dsn("--admin"), "tuned"), rolled_back_with_every_row(three):
+    ask(three, 'CREATE TABLE "Łódź" (id serial); CREATE TABLE filled (id int)', "tuned")
+    # PostgreSQL's own connection for a subscription takes no options.
+    bearable = {"local_preload_libraries": "DEFAULT", "statement_timeout": "10000"}
+    bearable |= {"idle_session_timeout": "10000", "lock_timeout": "10000"}
+    admin = three.dsn("--admin")
+    with awkward_settings(admin, "tuned", **bearable), rolled_back_with_every_row(three):
+        ask(
+            three,
+            "BEGIN READ WRITE; SET ROLE NONE; INSERT INTO public.filled VALUES (1); END",
+            "tuned",
+        )
         three.run("upgrade", str(three.file), "--back", "--yes")
+    assert ask(three, "SELECT count(*) FROM filled", "tuned") == 1
 
 
 @pytest.mark.exhaustive

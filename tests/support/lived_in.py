@@ -36,13 +36,16 @@ CREATE OPERATOR owners.= (function = owners.same, leftarg = name, rightarg = nam
 
 
 @contextmanager
-def awkward_settings(admin: str, database: str, *, of: str = "") -> Iterator[None]:
+def awkward_settings(admin: str, database: str, *, of: str = "", **other: str) -> Iterator[None]:
     """Set them for a database, or for what `of` names, such as `ROLE ALL`, during a block.
 
     `admin` is the superuser's URI. The database gets an operator that fails whoever finds it.
+    `other` settings replace some of them.
     """
     of = of or f'DATABASE "{database}"'
-    settings = "".join(f"ALTER {of} SET {name} = {value};" for name, value in SETTINGS.items())
+    settings = "".join(
+        f"ALTER {of} SET {name} = {value};" for name, value in (SETTINGS | other).items()
+    )
     _execute(admin, database, OPERATORS + settings)
     try:
         yield

@@ -18,15 +18,10 @@ SERVICE = "way-back"
 LOGICAL = {"wal_level": "logical", "hot_standby_feedback": "on"}
 """Parameters for a fallback. With the feedback, its slots stay valid on a standby."""
 
-# Machines never run this import, but they keep it as 0.2.0 wrote it: a changed file shows in every
-# plan, and replaces a machine that pgstead cannot reach. Drop both when fallback.py next changes.
-_IMPORT = "from pgstead.agent.upgrades import major\n"
-_RELEASED_IMPORT = "from pgstead.modules.parts import major_on_machine as major\n"
-
 
 def programs() -> tuple[File, ...]:
     """The programs that do the work. Root starts them, so nobody else may change them."""
-    fallback = agent.source("upgrades/fallback.py").replace(_IMPORT, _RELEASED_IMPORT)
+    fallback = agent.source("upgrades/fallback.py")
     return (
         File(UPGRADE, agent.source("upgrades/major.py"), mode=0o644, on_change=OnChange.RELOAD),
         File(WAY_BACK, fallback, mode=0o644, on_change=OnChange.RELOAD),

@@ -163,8 +163,7 @@ def test_pgstead_itself_uses_no_old_name(project: Path) -> None:
         if not path.is_dir() and not path.with_suffix(".py").exists():
             old.add(module)
     for file in source.rglob("*.py"):
-        # That constant is text of a file on the machines, which must stay as it was released.
-        text = re.sub(r"(?m)^_RELEASED_IMPORT = .*", "", file.read_text())
+        text = file.read_text()
         used = set(re.findall(r"\bpgstead\.([\w.]*\w)", text))
         for statement in re.findall(r"from pgstead[\w.]* import (?:\([^)]*\)|[\w, ]+\w)", text):
             (node,) = ast.parse(statement).body

@@ -62,11 +62,26 @@ SCHEMA = """
 CREATE SCHEMA IF NOT EXISTS pgstead_way_back;
 CREATE TABLE IF NOT EXISTS pgstead_way_back.changes (command text);
 CREATE TABLE IF NOT EXISTS pgstead_way_back.keyless (id oid, identity "char");
+CREATE TABLE IF NOT EXISTS pgstead_way_back.overridden (name text);
+"""
+
+# The source may become a standby, which refuses serializable transactions, and a subscription
+# cannot send options. A setting of the role in the database overrides that of the database.
+NOT_SERIALIZABLE = r"""
+INSERT INTO pgstead_way_back.overridden SELECT 'default_transaction_isolation'
+FROM pg_db_role_setting, unnest(setconfig) AS setting,
+  (SELECT oid AS here FROM pg_database WHERE datname = current_database()) AS database,
+  (SELECT oid AS me FROM pg_roles WHERE rolname = current_user) AS role
+WHERE setdatabase IN (0, here) AND setrole IN (0, me)
+  AND starts_with(setting, 'default_transaction_isolation=')
+HAVING bool_or(setting ILIKE '%=serializable') AND NOT bool_or(setdatabase = here AND setrole = me);
+SELECT format('ALTER ROLE CURRENT_USER IN DATABASE %I SET %I FROM CURRENT', current_database(),
+  name) FROM pgstead_way_back.overridden \gexec
 """
 
 # A published table without a key refuses updates, so the publication goes with the first change of
 # the schema, which may make such a table. Of concurrent changes, one drops it, and all are noted.
-PUBLISH = rf"""{SCHEMA}
+PUBLISH = rf"""{SCHEMA}{NOT_SERIALIZABLE}
 INSERT INTO pgstead_way_back.keyless SELECT oid, relreplident {KEYLESS};
 SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY FULL', id::regclass)
 FROM pgstead_way_back.keyless \gexec
@@ -95,7 +110,7 @@ FROM unnest(ARRAY['sql_drop', 'ddl_command_end']) AS event \gexec
 SELECT pg_create_logical_replication_slot(:'slot', 'pgoutput');
 """
 
-UNPUBLISH = r"""
+UNPUBLISH = rf"""
 SELECT to_regnamespace('pgstead_way_back') IS NOT NULL AS published \gset
 \if :published
 SET lock_timeout = '2s';
@@ -105,11 +120,22 @@ DROP EVENT TRIGGER IF EXISTS pgstead_way_back_sql_drop, pgstead_way_back_ddl_com
 SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY %s', id::regclass,
   CASE identity WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END)
 FROM pgstead_way_back.keyless JOIN pg_class ON oid = id WHERE relreplident = 'f' \gexec
+{SCHEMA}
+SELECT format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name)
+FROM pgstead_way_back.overridden \gexec
 DROP SCHEMA pgstead_way_back CASCADE;
 \endif
 """
 
-SUBSCRIBE = f"""{SCHEMA}
+# A subscription's worker has no connection options. The settings of its owner, a role without a
+# password that only the follower has, override those of the database.
+SUBSCRIBE = rf"""{SCHEMA}
+SELECT 'CREATE ROLE pgstead_way_back SUPERUSER LOGIN'
+WHERE to_regrole('pgstead_way_back') IS NULL \gexec
+SELECT format('ALTER ROLE pgstead_way_back SET %I FROM CURRENT', name) FROM pg_settings
+WHERE source = 'client' AND name <> 'application_name' \gexec
+ALTER ROLE pgstead_way_back SET role = 'none';
+SET ROLE pgstead_way_back;
 CREATE SUBSCRIPTION :"slot" CONNECTION :'source' PUBLICATION pgstead_way_back
 WITH (create_slot = false, copy_data = false);
 """
@@ -432,6 +458,7 @@ class WayBack(major.Upgrade):
             self._start_follower(subscribing=False)
             for slot, name in self.databases.items():
                 self._ask(UNSUBSCRIBE, "-v", f"slot={slot}", database=name, port=FOLLOWER)
+            self._ask(f"DROP ROLE IF EXISTS {NAME}", port=FOLLOWER)
             self.halt()
             if self.data.exists():
                 self.data.rename(f"{self.data}{self.options['keep']}")

@@ -74,7 +74,6 @@ end $$
 
 def is_ready(server: PostgresClient) -> bool:
     """Whether the database that it is connected to has the function, as it should be."""
-    server.distrust_owner()
     return bool(server.rows(_READY, _BODY)[0][0])
 
 
@@ -96,7 +95,6 @@ def databases(server: PostgresClient) -> list[str]:
 
 def has_copy(server: PostgresClient) -> bool:
     """Whether the database has the function: from an earlier release, or from a dump of one."""
-    server.distrust_owner()
     found = server.rows(
         "select 1 from pg_proc where oid = to_regprocedure('pgbouncer.secret_of(text)')"
         " and prosrc = %s",

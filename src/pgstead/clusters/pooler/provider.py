@@ -161,7 +161,6 @@ def _await_logins(target: Target, previous: Previous, login: Login) -> None:
         name = loaded() or ""
         if name.startswith(LOGINS_FILE) and (primary := find_primary(target)):
             with suppress(ClientError), connected(target, primary, previous) as server:
-                server.distrust_owner()
                 return name == f"{LOGINS_FILE}{server.rows(DIGEST_OF_LOGINS)[0][0]}"
         return True
 
