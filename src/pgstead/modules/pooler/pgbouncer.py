@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from pgstead import agent
+from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
     Directory,
@@ -131,6 +132,8 @@ def pooler_software(
         kept=path(KEPT),
         query=LOGINS,
         digest_query=DIGEST_OF_LOGINS,
+        pgoptions=pgoptions(statement_timeout="5s"),
+        pinned_since=PINNED_SINCE,
     )
     password = unambiguous(password).replace('"', '""')
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
