@@ -5,7 +5,7 @@ import signal
 import socket
 import ssl
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import psycopg
@@ -151,6 +151,7 @@ def certificates_are_renewed_without_a_restart(stack: Stack) -> None:
 
 def another_authority_takes_over_while_clients_write(stack: Stack) -> None:
     before, leader, old = servers(stack), stack.leader(), authority(stack)
+    internal = members(stack).etcd.tls.ca
     document = yaml.safe_load(stack.run("expand", str(stack.file)).stdout)
     document["certificate_authorities"][stack.name] = {"generation": 2}
     stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
@@ -164,7 +165,11 @@ def another_authority_takes_over_while_clients_write(stack: Stack) -> None:
     assert new != old
     assert stack.leader() == leader
     assert not {name for name, pids in servers(stack).items() if pids != before[name]} - {"etcd-1"}
-    assert [signed_by(stack, ca) for ca in (old, new)] == [False, True]
+    found = members(stack)
+    patroni = [(one.address, one.api_port) for one in found.postgres.values()]
+    assert [signed_by(patroni, ca) for ca in (old, new)] == [False, True]
+    etcd = found.etcd
+    assert [signed_by(etcd.endpoints, ca) for ca in (internal, etcd.tls.ca)] == [False, True]
     assert stack.plan() == {}
 
 
@@ -174,13 +179,8 @@ def authority(stack: Stack) -> str:
     return (stack.folder / ".pgstead" / stack.name / "ca.crt").read_text()
 
 
-def signed_by(stack: Stack, ca: str) -> bool:
+def signed_by(places: Iterable[tuple[str, int]], ca: str) -> bool:
     """Whether every server shows a certificate by that authority."""
-    found = members(stack)
-    places = [(m.address, 4443) for m in found.postgres.values()]
-    places += [
-        (m.address, 2379) for one in found.groups.etcd.values() for m in one.members.values()
-    ]
     context = ssl.create_default_context(cadata=ca)
     for place in places:
         try:

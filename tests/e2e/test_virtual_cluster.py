@@ -143,9 +143,9 @@ def test_a_replaced_member_keeps_its_data_and_its_seat(up: Lab) -> None:
 
 def _seats(up: Lab) -> str:
     """The members of etcd, with their ids."""
-    cert, key = up.client_files()
-    words = (f"--cert={cert}", f"--key={key}", f"--user=root:{PASSWORD}-root")
-    listed = up.etcdctl(*words, "member", "list")
+    own = up.stack.json("certificate", str(up.stack.file), "--operator", "--overwrite")
+    words = (f"--cert={own['certificate']}", f"--key={own['key']}", f"--user=root:{PASSWORD}-root")
+    listed = up.etcdctl(*words, "member", "list", ca=Path(own["ca"]))
     assert listed.returncode == 0, listed.stderr
     return "\n".join(sorted(listed.stdout.splitlines()))
 
