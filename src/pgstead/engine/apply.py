@@ -20,6 +20,7 @@ from pgstead.engine.background import BackgroundWork
 from pgstead.engine.plan import Action, Change, Phase, Plan
 from pgstead.engine.resource import (
     Data,
+    Observed,
     Present,
     Provider,
     Recorded,
@@ -30,7 +31,7 @@ from pgstead.engine.resource import (
 )
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
 from pgstead.machine import OnChange
-from pgstead.waiting import interruption
+from pgstead.waiting import interruption, latest
 
 WORKERS = 16
 """Changes made in parallel: most of their time is spent waiting for servers."""
@@ -256,7 +257,7 @@ def _carry_out(change: Change, run: Run) -> None:
         _step(change, step, run)
     if change.resource is None:
         return run.journal.forget(change.address)
-    _verify(change.resource, provider)
+    _verify(change.resource, provider, change)
     return run.journal.record(_ready(change.resource))
 
 
@@ -331,9 +332,30 @@ def _step(change: Change, step: Step, run: Run) -> None:
     run.journal.step_ended(number)
 
 
-def _verify(resource: Resource, provider: Provider) -> None:
-    """Check the result: a change is successful only if the new values can be read."""
-    observed = provider.observe({resource.address: resource}).get(resource.address)
+OTHERS_SECONDS = 60.0
+"""For a change that runs at the same time to take effect in what this one checks."""
+
+
+def _verify(resource: Resource, provider: Provider, change: Change) -> None:
+    """Check the result: a change is successful only if the new values can be read.
+
+    What an update did not touch gets time to settle: PostgreSQL's resource also shows parameters
+    that Patroni's may be changing right now.
+    """
+
+    def is_final(seen: Observed) -> bool:
+        if change.action is not Action.UPDATE or not isinstance(seen, Present):
+            return True
+        wrong = _wrong(resource, seen)
+        return not wrong or any(key in change.changed for key in wrong)
+
+    observed = latest(
+        lambda: provider.observe({resource.address: resource}).get(resource.address),
+        is_final,
+        deadline=OTHERS_SECONDS,
+        interval=(0.2, 1.0),
+        what=f"other changes to take effect in {resource.address}",
+    )
     if isinstance(observed, Unknown):
         raise NotReady(f"{resource.address} was changed, but cannot be checked: {observed.reason}")
     if observed is None:
@@ -341,16 +363,17 @@ def _verify(resource: Resource, provider: Provider) -> None:
     wrong = _wrong(resource, observed)
     if wrong:
         raise NotReady(
-            f"{resource.address} was changed, but this is still wrong: {', '.join(wrong)}",
+            f"{resource.address} was changed, but this is still wrong: {', '.join(wrong.values())}",
             hint="`pgstead plan` shows the differences",
         )
 
 
-def _wrong(resource: Resource, observed: Present) -> list[str]:
-    return [
-        attribute.label
+def _wrong(resource: Resource, observed: Present) -> dict[str, str]:
+    """The labels of the values that are not as wanted, by key."""
+    return {
+        key: attribute.label
         for key, attribute in resource.attributes.items()
         if attribute.on_change is not OnChange.CREATE_ONLY
         and not isinstance(observed.values.get(key), Unknown)
         and observed.values.get(key) != attribute.value
-    ]
+    }

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action, Change
-from pgstead.engine.resource import Attribute, Recorded, Resource, Steps
+from pgstead.engine.resource import Attribute, Observed, Present, Recorded, Resource, Steps
 from pgstead.errors import PgsteadError, Refused
 from pgstead.machine import OnChange
 from pgstead.platforms.memory import MemoryProvider, World
@@ -236,3 +236,22 @@ def test_a_failure_stops_the_others_at_the_end_of_their_step() -> None:
     assert {one.status for one in journal.known.values()} == {"creating"}
     run(stack(), world, journal)
     assert converged(stack(), world, journal)
+
+
+def test_what_another_change_disturbs_for_a_moment_does_not_fail_an_update() -> None:
+    world, journal = World(), Journal()
+    before = stack(1)[0]
+    run([before], world, journal)
+    file = Attribute("2", OnChange.RELOAD, "file")
+    after = replace(before, attributes={**before.attributes, "file": file})
+    seen = MemoryProvider(world).observe({after.address: after})
+    passing = [Present({"file": "2", "service": "changing"})]
+
+    class Disturbed(MemoryProvider):
+        def observe(self, targets: Mapping[str, Resource | Recorded]) -> Mapping[str, Observed]:
+            return {after.address: passing.pop()} if passing else super().observe(targets)
+
+    plan = make_plan([after], journal.known, seen)
+    apply(plan, Run({"machine": Disturbed(world)}, journal, Watcher()))
+    assert not passing
+    assert converged([after], world, journal)
