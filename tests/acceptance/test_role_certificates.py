@@ -179,8 +179,11 @@ def test_allow_from_covers_every_port_and_pgstead_says_that_it_is_shut_out(stack
         context.load_cert_chain(*pair)
 
         def shakes_hands(port: int, source: str) -> None:
-            with socket.create_connection((balancer.address, port), 30, (source, 0)) as plain:
-                context.wrap_socket(plain, server_hostname=balancer.address).close()
+            # Wrapped first: `wrap_socket` leaks a socket that was reset already.
+            with context.wrap_socket(socket.socket(), server_hostname=balancer.address) as client:
+                client.settimeout(30)
+                client.bind((source, 0))
+                client.connect((balancer.address, port))
 
         for port in (4443, 8404, 8405):
             shakes_hands(port, allowed)
