@@ -101,6 +101,16 @@ def test_settings_of_roles_and_databases_do_not_hold_for_pgstead(stack: Stack) -
     assert ask(stack.dsn("--role", name), "select current_database()") == [name]
 
 
+def test_an_extension_without_the_schema_public_is_left_to_its_user(stack: Stack) -> None:
+    up(stack, databases={"bare": {}})
+    admin = stack.dsn("--admin")
+    ask(admin, "alter schema public rename to own", dbname="bare")
+    write(stack, databases={"bare": {"extensions": ["hstore"]}})
+    assert "has no schema public" in stack.run("up", str(stack.file), "--yes", code=1).stderr
+    ask(admin, "create extension hstore schema own", dbname="bare")
+    up(stack, databases={"bare": {"extensions": ["hstore"]}})
+
+
 def test_the_superuser_is_let_in_again_whatever_is_set(stack: Stack) -> None:
     write(stack)
     admin = stack.dsn("--admin")

@@ -360,7 +360,16 @@ class PostgresClient:
 
     def create_extension(self, name: str) -> None:
         """Create an extension in this database, with those that it needs."""
-        self._execute("create extension if not exists {} cascade", name)
+        try:
+            self._execute("create extension if not exists {} cascade", name)
+        except ClientError as error:
+            if self.rows("select pg_catalog.current_schema()")[0][0] is not None:
+                raise
+            raise ClientError(
+                error.message,
+                hint=f"the database has no schema public: create the extension {name} yourself,"
+                " in another schema (CREATE EXTENSION ... SCHEMA ...), and run the command again",
+            ) from None
 
     def update_extension(self, name: str) -> None:
         """Bring an extension to the newest version that is installed."""
