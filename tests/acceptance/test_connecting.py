@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,7 +17,7 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
 from pgstead.waiting import wait
-from support.applications import DRIVERS, OLD_MODULES, application, applications
+from support.applications import DRIVERS, OLD_MODULES, application, applications, snippet
 from support.members import eventually
 from support.stack import Stack, stack_in
 
@@ -27,7 +28,7 @@ ROLE, DATABASE, PASSWORD = "shop-web", "shop data", "a b+c&d:e@f/g'h\"$i\\j%41#?
 CLUSTER: dict[str, Any] = {
     "postgres": {
         "members": 2,
-        "roles": {ROLE: {"password": PASSWORD}},
+        "roles": {ROLE: {"password": PASSWORD, "createdb": True}},
         "databases": {DATABASE: {"owner": ROLE}},
     },
     "etcd": {"members": 1},
@@ -86,6 +87,35 @@ def test_a_driver_takes_the_passfile_and_refuses_another_authority(
     other = url.replace(str(plain["sslrootcert"]), "/etc/ssl/certs/ca-certificates.crt")
     with application(driver, {"DATABASE_URL": other, **told}, tmp_path) as one:
         assert "cert" in one.ask("select 1")
+
+
+DJANGO_TEST = """
+from django.db import connection
+from django.test import TestCase
+
+class Place(TestCase):
+    def test_it_is_a_database_of_its_own(self):
+        self.assertEqual(connection.cursor().connection.info.dbname, "test_shop data")
+"""
+
+
+@pytest.mark.parametrize("words", [(), ("--pooled",)])
+def test_djangos_test_runner_creates_and_drops_its_database(
+    stack: Stack, words: tuple[str, ...], tmp_path: Path
+) -> None:
+    (tmp_path / "settings.py").write_text(snippet("django"))
+    (tmp_path / "tests.py").write_text(DJANGO_TEST)
+    done = subprocess.run(
+        [sys.executable, "-m", "django", "test", "--settings=settings", "--noinput"],
+        cwd=tmp_path,
+        env={"DATABASE_URL": stack.dsn("--for", "django", "--role", ROLE, *words)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, "Ran 1 test" in done.stderr) == (0, True), done.stderr
+    with psycopg.connect(stack.dsn()) as client:
+        assert not client.execute("SELECT FROM pg_database WHERE datname ~ '^test_'").rowcount
 
 
 def test_the_plain_string_has_no_timeouts_and_points_to_the_others(stack: Stack) -> None:
