@@ -29,10 +29,20 @@ POOLER_BYTES = 995
 """PgBouncer 1.18 stops reading its auth_file at a longer password (MAX_PASSWORD)."""
 
 
+def is_one_line(password: str) -> bool:
+    """Whether a password file can hold it."""
+    return not re.search(r"[\r\n]", password)
+
+
 def check(password: str) -> None:
-    """Raise `ValueError`, without the password, if it cannot be used."""
-    if re.search(r"[\r\n]", password):
+    """Like `check_any`, for a password that pgstead writes to password files."""
+    if not is_one_line(password):
         raise ValueError("must be one line: a password file cannot hold a line break")
+    check_any(password)
+
+
+def check_any(password: str) -> None:
+    """Raise `ValueError`, without the password, if PostgreSQL does not take it."""
     if "\0" in password:
         raise ValueError("must not have a NUL character: PostgreSQL takes none")
     if re.search(r"[\ud800-\udfff]", password):

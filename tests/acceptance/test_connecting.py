@@ -28,7 +28,10 @@ ROLE, DATABASE, PASSWORD = "shop-web", "shop data", "a b+c&d:e@f/g'h\"$i\\j%41#?
 CLUSTER: dict[str, Any] = {
     "postgres": {
         "members": 2,
-        "roles": {ROLE: {"password": PASSWORD, "createdb": True}},
+        "roles": {
+            ROLE: {"password": PASSWORD, "createdb": True},
+            "poet": {"password": "two\nlines\n"},
+        },
         "databases": {DATABASE: {"owner": ROLE}},
     },
     "etcd": {"members": 1},
@@ -156,6 +159,14 @@ def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
     psycopg.connect(printed).close()
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(printed, password="the first one")
+
+
+def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> None:
+    for words in ((), ("--pooled",)):
+        psycopg.connect(stack.dsn("--role", "poet", "--with-password", *words)).close()
+    said = stack.run("psql", str(stack.file), "--role", "poet", "--", "-XAtwc", "select user")
+    assert said.stdout == "poet\n"
+    assert "--with-password" in stack.run("dsn", str(stack.file), "--role", "poet", code=2).stderr
 
 
 def direct(stack: Stack) -> str:

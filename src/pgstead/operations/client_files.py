@@ -11,6 +11,7 @@ from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import PgsteadError
 from pgstead.operations.connect import chosen, write_private
 from pgstead.operations.session import open_session
+from pgstead.passwords import is_one_line
 
 AUTHORITY, QUOTED, PLAIN = "ca.crt", "database.env", "docker.env"
 
@@ -49,7 +50,7 @@ def write_client_files(
     texts = {
         AUTHORITY: authority,
         QUOTED: "".join(f"{name}={_quoted(value)}\n" for name, value in values.items()),
-        PLAIN: "".join(f"{name}={value}\n" for name, value in values.items()),
+        PLAIN: "".join(f"{name}={value}\n" for name, value in values.items() if is_one_line(value)),
     }
     try:
         folder.mkdir(parents=True, exist_ok=True)

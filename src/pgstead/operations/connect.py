@@ -19,6 +19,7 @@ from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.operations.session import Session, open_session
+from pgstead.passwords import is_one_line
 from pgstead.spec.nearest import suggestion
 
 AUTHORITY = "ca.crt"
@@ -39,7 +40,7 @@ def connections(
     who, held = _administrator(access, database) if admin else _identity(access, role, database)
     password = _applied(session, address, who)
     authority, passfile = session.client_folder / AUTHORITY, _passfile(session, who)
-    write_private(passfile, passfile_line(who.name, password))
+    _write_passfile(passfile, who, password)
     refresh_files(session)
     return {
         target: Connection(endpoint, who.name, held, authority, passfile, password)
@@ -57,9 +58,13 @@ def refresh_files(session: Session) -> None:
         files = {_passfile(session, one): one for one in (access.superuser, *access.roles)}
         known = {file: one for file, one in files.items() if not one.drop and file.exists()}
         for file, role in known.items():
-            write_private(file, passfile_line(role.name, _applied(session, address, role)))
+            _write_passfile(file, role, _applied(session, address, role))
         if known:
             write_private(session.client_folder / AUTHORITY, ca)
+
+
+def _write_passfile(file: Path, role: Role, password: str) -> None:
+    write_private(file, passfile_line(role.name, password) if is_one_line(password) else "")
 
 
 def _passfile(session: Session, role: Role) -> Path:
@@ -253,6 +258,11 @@ def dsn_with_advice(
         several = len(found.endpoint.hosts) > 1 or (
             session.platform.kind != "local" and len(hosts) > 1
         )
+    if not (with_password or is_one_line(found.password)):
+        raise SpecError(
+            f"the password of {found.role} has a line break, which a passfile cannot hold",
+            hint="add --with-password, or remove the line break: YAML's `|` adds one at the end",
+        )
     if driver is None:
         return Printed(found.uri(with_password=with_password), (_USE_FOR,) if several else ())
     return Printed(
@@ -303,6 +313,8 @@ def psql(
         found = chosen(session, target, admin=admin, role=role, database=database)
     uri = connection_string(found, Driver.DUMP, with_password=False)
     program = shutil.which("psql") or _packaged()
+    if not is_one_line(found.password):
+        os.environ["PGPASSWORD"] = found.password
     sys.stdout.flush()
     os.execv(program, ["psql", uri, *arguments])  # noqa: S606 - an argument list, no shell
 

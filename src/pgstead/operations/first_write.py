@@ -33,7 +33,7 @@ class FirstWrite:
     """
 
     def __init__(self, connection: Connection, began: float) -> None:
-        self._uri = connection.uri()
+        self._uri = connection.uri(with_password=True)
         self._began = began
         self._stop = threading.Event()
         self._why = "nothing was tried yet"

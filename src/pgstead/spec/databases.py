@@ -13,14 +13,14 @@ from typing import Annotated, Any, Self
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from pgstead.membership import OWN_SLOTS
-from pgstead.spec.models import Locale, Model, PostgresName, PostgresNames, RolePassword
+from pgstead.spec.models import AnyPassword, Locale, Model, PostgresName, PostgresNames
 from pgstead.spec.source import TreePath
 
 
 class DeclaredRole(Model):
     """A role of PostgreSQL, which may log in unless told otherwise."""
 
-    password: RolePassword | None = Field(
+    password: AnyPassword | None = Field(
         None, description="Its password. By default pgstead makes one; see `pgstead dsn --role`."
     )
     login: bool = Field(True, description="Whether it may log in. Others are groups of roles.")

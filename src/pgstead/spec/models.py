@@ -276,8 +276,11 @@ Secret = Annotated[
 ]
 """Text that is never shown; plain text is accepted as well."""
 
-RolePassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check))]
+AnyPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_any))]
 """The password of a role of PostgreSQL."""
+
+RolePassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check))]
+"""That of a role that pgstead itself may log in as."""
 
 OwnPassword = Annotated[Secret, AfterValidator(partial(_password, passwords.check_own))]
 """That of a role that the servers themselves log in as."""

@@ -149,7 +149,7 @@ def test_postgresql_may_come_from_a_registry_with_a_password(make: Make, server:
         )
 
 
-@pytest.mark.parametrize("password", ["a\nb", "'quoted'", ' "', " a"])
+@pytest.mark.parametrize("password", ["'quoted'", ' "', " a"])
 def test_a_password_that_a_file_of_variables_cannot_hold(
     password: str, make: Make, server: Tree
 ) -> None:

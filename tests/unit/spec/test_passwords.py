@@ -13,10 +13,13 @@ NAMED = "cluster: {}\npasswords:\n  rewind: {}\n  superuser:\n    value: %s\n"
 
 
 @pytest.mark.parametrize(
-    ("text", "key"), [(ROLE, "roles.shop.password"), (NAMED, "passwords.superuser.value")]
-)
-@pytest.mark.parametrize(
-    ("odd", "why"), [("\n", "line break"), ("\r", "line break"), ("\0", "NUL")]
+    ("text", "key", "odd", "why"),
+    [
+        (ROLE, "roles.shop.password", "\0", "NUL"),
+        (NAMED, "passwords.superuser.value", "\0", "NUL"),
+        (NAMED, "passwords.superuser.value", "\n", "line break"),
+        (NAMED, "passwords.superuser.value", "\r", "line break"),
+    ],
 )
 def test_a_password_that_cannot_work(
     tmp_path: Path, text: str, key: str, odd: str, why: str
