@@ -208,15 +208,17 @@ def _signing_key(request: CertificateRequest, authority: Authority) -> PrivateKe
 
 
 def _check_period(request: CertificateRequest, signer: x509.Certificate, now: datetime) -> None:
+    # An internal authority has the period of its parent, which is the one that users can replace.
+    name = request.authority.removesuffix("/internal")
     if signer.not_valid_before_utc > now:
         raise SpecError(
-            f"certificate authority {request.authority!r} is valid only from "
+            f"certificate authority {name!r} is valid only from "
             f"{signer.not_valid_before_utc:%Y-%m-%d %H:%M} UTC",
             hint="check this machine's clock",
         )
     if signer.not_valid_after_utc <= now:
         raise SpecError(
-            f"certificate authority {request.authority!r} expired on "
+            f"certificate authority {name!r} expired on "
             f"{signer.not_valid_after_utc:%Y-%m-%d %H:%M} UTC",
             hint="replace its certificate by a newer one",
         )
