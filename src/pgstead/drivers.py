@@ -158,7 +158,7 @@ def advice(connection: Connection, driver: Driver, *, with_password: bool) -> It
                 else ("is down")
             )
             yield (
-                f"node's pg takes one host, so this string fails while {hosts[0][0]} {what}. Set"
+                f"node's pg takes one host, so it hangs or fails while {hosts[0][0]} {what}. Set"
                 " `cluster.load_balancer.virtual_ip`, with at least two load balancers; the string"
                 " then names that address."
             )
@@ -173,7 +173,7 @@ def advice(connection: Connection, driver: Driver, *, with_password: bool) -> It
         )
     elif driver is Driver.JDBC:
         yield (
-            "JDBC gives up an open connection to a dead host only by `socketTimeout`, which also"
-            " ends any statement that takes longer. Append `&socketTimeout=3`, or as many seconds"
-            f" as your longest statement needs ({_MANUAL})."
+            "JDBC gives up an open connection to a dead host only after twice its `socketTimeout`,"
+            " which also ends any statement that takes longer. Append `&socketTimeout=3`, or as"
+            f" many seconds as your longest statement needs ({_MANUAL})."
         )

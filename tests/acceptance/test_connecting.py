@@ -143,8 +143,23 @@ def test_a_folder_holds_all_that_an_application_needs(stack: Stack, tmp_path: Pa
     plain = dict(line.split("=", 1) for line in (there / "docker.env").read_text().splitlines())
     assert plain["PGPASSWORD"] == PASSWORD
     assert str(stack.folder) not in str(plain)
-    said = stack.run("env", str(stack.file), "--to", str(stack.file), code=1)
-    assert "name another folder with --to" in said.stderr
+    stack.run("env", str(stack.file), "--to", str(there))  # its own files are replaced
+
+
+def test_bad_input_is_refused_and_no_file_of_the_users_is_lost(
+    stack: Stack, tmp_path: Path
+) -> None:
+    (tmp_path / "ca.crt").write_text("mine")
+    for words, told in (
+        (("env", "--to", str(tmp_path)), "ca.crt exists"),
+        (("env", "--to", str(stack.file)), "name another folder with --to"),
+        (("env", "--to", ""), "is empty"),
+        (("env", "--to", "new", "--at", "relative"), "must begin with /"),
+        (("dsn", "--for", "dump", "--pooled"), "other clients"),
+        (("dsn", "--database", "by hand"), "add --role"),
+    ):
+        assert told in stack.run(*words, str(stack.file), code=2).stderr
+    assert {one.name: one.read_text() for one in tmp_path.iterdir()} == {"ca.crt": "mine"}
 
 
 def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:

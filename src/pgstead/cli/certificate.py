@@ -44,14 +44,16 @@ def certificate(
 
     Writes its key, the certificate and the CA's certificate, and prints how to connect.
     """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.certificate import for_operator, for_role  # noqa: PLC0415 - start-up
 
     if operator == (role is not None):
         raise typer.BadParameter("give either --role ROLE or --operator")
-    if role is None:
-        made = for_operator(file, folder, days=days, overwrite=overwrite)
-    else:
-        made = for_role(file, role, folder, days=days, database=database, overwrite=overwrite)
+    with telling():
+        if role is None:
+            made = for_operator(file, folder, days=days, overwrite=overwrite)
+        else:
+            made = for_role(file, role, folder, days=days, database=database, overwrite=overwrite)
     warn(made.warnings)
     files = {"key": str(made.key), "certificate": str(made.certificate), "ca": str(made.ca)}
     if form is Format.JSON:

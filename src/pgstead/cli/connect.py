@@ -41,8 +41,13 @@ ADMIN = Annotated[bool, typer.Option("--admin", help="Connect as the superuser."
 FOR = "The driver that reads the string; `dump` is for pg_dump, pg_restore and bulk loads."
 
 
-def _chosen(role: str, *, read_only: bool, pooled: bool) -> tuple[Target, str | None]:
+def _chosen(
+    role: str, *, read_only: bool, pooled: bool, driver: Driver | None = None
+) -> tuple[Target, str | None]:
     """The endpoint, and the role if one is named."""
+    if pooled and driver is Driver.DUMP:
+        words = "cannot be --for dump: a restore's settings would reach the pooler's other clients"
+        raise typer.BadParameter(words, param_hint="--pooled")
     if read_only and pooled:
         words = "leads to the primary, so that it cannot be --read-only"
         raise typer.BadParameter(words, param_hint="--pooled")
@@ -72,18 +77,20 @@ def dsn(
     ] = None,
 ) -> None:
     """Print a connection string that is ready to use."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect import dsn_with_advice  # noqa: PLC0415 - start-up time
 
-    target, name = _chosen(role, read_only=read_only, pooled=pooled)
-    found = dsn_with_advice(
-        file,
-        target,
-        admin=admin,
-        with_password=with_password,
-        role=name,
-        database=database,
-        driver=driver,
-    )
+    target, name = _chosen(role, read_only=read_only, pooled=pooled, driver=driver)
+    with telling():
+        found = dsn_with_advice(
+            file,
+            target,
+            admin=admin,
+            with_password=with_password,
+            role=name,
+            database=database,
+            driver=driver,
+        )
     typer.echo(found.text)
     _advise(found.advice)
 
@@ -97,7 +104,7 @@ def env(
     file: StackFile = DEFAULT_FILE,
     *,
     folder: Annotated[
-        Path, typer.Option("--to", metavar="FOLDER", help="The folder to write the files to.")
+        str, typer.Option("--to", metavar="FOLDER", help="The folder to write the files to.")
     ],
     at: Annotated[
         Path | None,
@@ -114,21 +121,32 @@ def env(
     form: Output = Format.TEXT,
 ) -> None:
     """Write what an application elsewhere needs: the CA and its environment."""
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.client_files import write_client_files  # noqa: PLC0415 - start-up time
 
+    if not folder:  # as from a variable that is not set
+        raise typer.BadParameter("is empty; name a folder", param_hint="--to")
     if at is not None and not at.is_absolute():
         raise typer.BadParameter(f"must begin with /, given {at}", param_hint="--at")
-    target, name = _chosen(role, read_only=read_only, pooled=pooled)
-    done = write_client_files(
-        file, folder, at=at, target=target, driver=driver, admin=admin, role=name, database=database
-    )
+    target, name = _chosen(role, read_only=read_only, pooled=pooled, driver=driver)
+    with telling():
+        done = write_client_files(
+            file,
+            Path(folder),
+            at=at,
+            target=target,
+            driver=driver,
+            admin=admin,
+            role=name,
+            database=database,
+        )
     if form is Format.JSON:
         files = [str(one) for one in done.files]
         print_json({"files": files, "at": str(done.at), "advice": list(done.advice)})
         return
     uses = (
         "the CA's certificate",
-        "for shells, systemd and Compose; holds the password",
+        "for shells and systemd; holds the password",
         "for `docker run --env-file`; holds the password",
     )
     for one, use in zip(done.files, uses, strict=True):
@@ -152,11 +170,12 @@ def psql(
 
     Arguments after `--` go to psql: pgstead psql stack.yaml -- -c 'SELECT 1'
     """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect import psql as run  # noqa: PLC0415 - start-up time
 
     file, arguments = split_file(words)
     target, name = _chosen(role, read_only=read_only, pooled=pooled)
-    run(file, target, arguments, admin=admin, role=name, database=database)
+    run(file, target, arguments, admin=admin, role=name, database=database, watching=telling)
 
 
 def access(

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
-from pgstead.errors import PgsteadError
+from pgstead.errors import SpecError
 from pgstead.operations.connect import chosen, write_private
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 
 AUTHORITY, QUOTED, PLAIN = "ca.crt", "database.env", "docker.env"
+MARK = "# Written by `pgstead env`, which replaces this file.\n"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,24 +51,36 @@ def write_client_files(
     values = variables(there, driver)
     texts = {
         AUTHORITY: authority,
-        QUOTED: "".join(f"{name}={_quoted(value)}\n" for name, value in values.items()),
+        QUOTED: MARK + "".join(f"{name}={_quoted(value)}\n" for name, value in values.items()),
         PLAIN: "".join(f"{name}={value}\n" for name, value in values.items() if is_one_line(value)),
     }
     try:
+        _spare_others(folder, texts)
         folder.mkdir(parents=True, exist_ok=True)
         for name, text in texts.items():
             write_private(folder / name, text)
         (folder / AUTHORITY).chmod(0o644)  # in a container, another user reads it
     except OSError as error:
-        raise PgsteadError(
+        raise SpecError(
             f"cannot write to {folder}: {error.strerror}", hint="name another folder with --to"
         ) from None
     notes = tuple(advice(there, driver, with_password=True))
     return ClientFiles(tuple(folder / name for name in texts), at or folder, notes)
 
 
+def _spare_others(folder: Path, texts: Mapping[str, str]) -> None:
+    """Raise `SpecError` if one of the files is there, and is not from an earlier run."""
+    there = {name: (folder / name).read_bytes() for name in texts if (folder / name).exists()}
+    others = [name for name, content in there.items() if content != texts[name].encode()]
+    if others and not there.get(QUOTED, b"").startswith(MARK.encode()):
+        raise SpecError(
+            f"{folder / others[0]} exists, and `pgstead env` did not write it",
+            hint="remove it, or name another folder with --to",
+        )
+
+
 def _quoted(value: str) -> str:
-    """A value as shells, systemd and Compose all read it."""
+    """A value as shells and systemd both read it."""
     if "'" not in value:
         return f"'{value}'"
     return '"' + re.sub(r'["\\$`]', r"\\\g<0>", value) + '"'

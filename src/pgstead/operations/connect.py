@@ -6,8 +6,8 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -172,10 +172,15 @@ def _identity(access: PostgresAccess, role: str | None, database: str | None) ->
     return _administrator(access, None) if first is None else (roles[databases[first]], first)
 
 
+_UNKNOWN = {
+    "role": "list it under `roles`: pgstead knows the passwords of those only",
+    "database": "for one that was created by hand, add --role or --admin",
+}
+
+
 def _unknown(what: str, name: str, known: Iterable[str]) -> SpecError:
     return SpecError(
-        f"the stack file has no {what} {name}{suggestion(name, known)}",
-        hint=f"there are {', '.join(known) or 'none'}",
+        f"the stack file has no {what} {name}{suggestion(name, known)}", hint=_UNKNOWN[what]
     )
 
 
@@ -263,13 +268,17 @@ def dsn_with_advice(
             f"the password of {found.role} has a line break, which a passfile cannot hold",
             hint="add --with-password, or remove the line break: YAML's `|` adds one at the end",
         )
+    notes: tuple[str, ...] = (_NOT_POOLED,) if admin and target is Target.POOLED else ()
     if driver is None:
-        return Printed(found.uri(with_password=with_password), (_USE_FOR,) if several else ())
+        notes += (_USE_FOR,) if several else ()
+        return Printed(found.uri(with_password=with_password), notes)
     return Printed(
         connection_string(found, driver, with_password=with_password),
-        tuple(advice(found, driver, with_password=with_password)),
+        (*notes, *advice(found, driver, with_password=with_password)),
     )
 
+
+_NOT_POOLED = "The pooler lets no superuser in: leave out --pooled."
 
 _USE_FOR = (
     f"For an application, add --for {'|'.join(Driver)}: the string then fits the driver, and has"
@@ -307,9 +316,13 @@ def psql(
     admin: bool,
     role: str | None = None,
     database: str | None = None,
+    watching: Callable[[], AbstractContextManager[object]] = nullcontext,
 ) -> None:
-    """Replace this process by psql, connected. Raises `MissingSoftware` without psql."""
-    with open_session(file) as session:
+    """Replace this process by psql, connected. Raises `MissingSoftware` without psql.
+
+    What comes before, and may wait for hosts, runs inside `watching`.
+    """
+    with watching(), open_session(file) as session:
         found = chosen(session, target, admin=admin, role=role, database=database)
     uri = connection_string(found, Driver.DUMP, with_password=False)
     program = shutil.which("psql") or _packaged()
