@@ -152,11 +152,7 @@ def advice(connection: Connection, driver: Driver, *, with_password: bool) -> It
         yield "asyncpg cannot read a password with a colon from a passfile: add --with-password."
     if driver is Driver.NODE:
         if len(hosts) > 1:
-            what = (
-                "is down or does not have the right role"
-                if connection.endpoint.session
-                else ("is down")
-            )
+            what = "is down or has another role" if connection.endpoint.session else "is down"
             yield (
                 f"node's pg takes one host, so it hangs or fails while {hosts[0][0]} {what}. Set"
                 " `cluster.load_balancer.virtual_ip`, with at least two load balancers; the string"
