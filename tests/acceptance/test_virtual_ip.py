@@ -18,6 +18,7 @@ import pytest
 
 from pgstead.certificates import make_authority
 from pgstead.machine import Machine
+from pgstead.membership import API_PORT
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.platforms.cloud_init import conventional, conventional_text
@@ -109,10 +110,10 @@ class Network:
     balancers: tuple[Balancer, ...]
 
     def reached(self) -> bool:
-        """Whether a client is let in at the virtual address."""
+        """Whether a client is let in at the virtual address; PostgreSQL's port has no server."""
         with self.client.network(), socket.socket() as client:
             client.settimeout(0.2)
-            return client.connect_ex((VIRTUAL, PORT)) == 0
+            return client.connect_ex((VIRTUAL, API_PORT)) == 0
 
     def holder(self) -> Balancer:
         """The one that has the address, once clients reach it."""

@@ -143,7 +143,9 @@ class Change:
             return Phase.MACHINES
         if self.action is not Action.UPDATE:
             return Phase.CREATE if self.action is Action.CREATE else Phase.MACHINES
-        if any(key.startswith(RUNNING) for key in self.changed):
+        # Nothing waits for a service beside the servers, and its machine's files may need settings.
+        started = (how for key, how in self.changed.items() if key.startswith(RUNNING))
+        if any(how is not OnChange.RELOAD for how in started):
             return Phase.CREATE if self.held else Phase.REPAIR
         if self.kind == MACHINE:
             return self._phase_of_machine()

@@ -212,6 +212,14 @@ def test_a_stopped_service_is_repaired_first_and_disturbs_nobody() -> None:
     assert (change.phase, change.exclusive) == (Phase.REPAIR, True)
 
 
+def test_a_service_beside_the_servers_starts_after_the_clusters_settings() -> None:
+    """The same change may reload PostgreSQL, and then checks all of its settings."""
+    key = "running:lost-clients"
+    resource = machine("a", **{key: ("running", OnChange.RELOAD)})
+    (change,) = one(resource, recorded(resource), Present({key: "stopped"})).pending
+    assert (change.phase, change.exclusive) == (Phase.FILES, False)
+
+
 def test_joining_a_cluster_that_serves_is_done_alone() -> None:
     cluster = Resource("etcd.main", "etcd", {})
     member = replace(FILE, place={"cluster": "etcd.main"})
