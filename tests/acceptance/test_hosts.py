@@ -179,13 +179,12 @@ def a_host_that_is_down_is_left_out_and_comes_back(lab: Lab, stack: Stack) -> No
     with writing(stack.dsn("--with-password")) as ledger:
         drivers_go_on_without_the_first_host(lab, stack)
         host.power_off()
-        seen = len(ledger.acknowledged)
         assert {one["action"] for one in stack.plan().values()} <= {"leave", "unknown"}
         stack.run("status", str(stack.file), code=None)
         host.power_on()
         host.wait_until_up()
         stack.becomes_whole(300)
-        assert len(ledger.acknowledged) > seen
+        ledger.goes_on(180)  # it has no timeouts: the kernel may send again only after 120 s
 
 
 def drivers_go_on_without_the_first_host(lab: Lab, stack: Stack) -> None:
