@@ -10,11 +10,11 @@ from pathlib import Path
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import SpecError
-from pgstead.operations.connect import chosen, write_private
+from pgstead.operations.connect import AUTHORITY, chosen, write_private
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 
-AUTHORITY, QUOTED, PLAIN = "ca.crt", "database.env", "docker.env"
+QUOTED, PLAIN = "database.env", "docker.env"
 MARK = "# Written by `pgstead env`, which replaces this file.\n"
 
 
