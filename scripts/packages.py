@@ -38,6 +38,13 @@ OF_TESTS = {
 """A file or a program of each package."""
 
 
+def pgaudit() -> dict[str, str]:
+    """Its library and package, for the newest PostgreSQL that apt has installed."""
+    servers = Path("/usr/lib/postgresql").glob("[0-9][0-9]/bin/postgres")
+    newest = sorted(server.parent.parent for server in servers)[-1:]
+    return {f"{one}/lib/pgaudit.so": f"postgresql-{one.name}-pgaudit" for one in newest}
+
+
 if __name__ == "__main__":
-    lacking = missing({**OF_A_HOST, **OF_AN_IMAGE, **SSH, **OF_TESTS})
+    lacking = missing({**OF_A_HOST, **OF_AN_IMAGE, **SSH, **OF_TESTS, **pgaudit()})
     print("\n".join(sorted(set(lacking.values()))))

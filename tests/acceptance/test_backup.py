@@ -15,8 +15,8 @@ import psycopg
 import pytest
 
 from pgstead.run import run as run_program
+from support.awkward_settings import awkward_settings
 from support.backups import backed_up
-from support.lived_in import awkward_settings
 from support.members import eventually, members
 from support.processes import those
 from support.stack import SMALL, Stack, stack_in

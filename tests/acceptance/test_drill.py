@@ -22,7 +22,7 @@ from pgstead.drills.table import TABLE
 from pgstead.drills.verdict import Verdict
 from pgstead.operations import drill as operation
 from pgstead.waiting import wait
-from support.lived_in import awkward_settings
+from support.awkward_settings import awkward_settings
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]

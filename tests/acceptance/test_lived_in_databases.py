@@ -11,7 +11,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from support.lived_in import awkward_settings
+from support.awkward_settings import awkward_settings
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [

@@ -21,10 +21,10 @@ from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.session import open_session
 from pgstead.operations.upgrades.fallback import back
 from pgstead.waiting import wait
+from support.awkward_settings import awkward_settings
 from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
-from support.lived_in import awkward_settings
 from support.members import kill, members
 from support.stack import SMALL, Stack, stack_in
 

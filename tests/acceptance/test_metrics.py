@@ -26,7 +26,7 @@ from pgstead.monitoring.pages import samples
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
-from support.lived_in import awkward_settings
+from support.awkward_settings import awkward_settings
 from support.s3 import free_ports
 from support.stack import SMALL, Stack, stack_in
 
