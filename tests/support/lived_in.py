@@ -32,8 +32,9 @@ ODD = """Größe "x" 'y' a=b\\c; $HOME"""
 """The name of a database, and of a role, a schema, a table and a column."""
 
 SLOT = "unread"
-"""A logical slot of `DATABASE` for pgoutput, and its publication. In a cluster, it survives restarts
-once `pgstead up` has seen it.
+"""A logical slot of `DATABASE` for pgoutput, and its publication.
+
+In a cluster, it survives restarts once `pgstead up` has seen it.
 """
 
 PARAMETERS = {"wal_level": "logical"}
