@@ -191,6 +191,9 @@ NAMES = {
         "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
         " points",
     },
+    "operations.backups.restore": {
+        "operations.backups.restore_plan": "FLUSHED Wanted Restoring make_plan source flush options"
+    },
     "operations.drafting": {
         "operations.state.adopt": "Adoptee Adoption Chosen drafted=_drafted fill=_fill"
     },

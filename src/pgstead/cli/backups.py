@@ -32,8 +32,9 @@ if TYPE_CHECKING:
 
     from pgstead.clusters.backups.catalog import Backups
     from pgstead.clusters.backups.etcd_snapshots import Snapshots
-    from pgstead.operations.backups.restore import Restored, Restoring, Wanted
+    from pgstead.operations.backups.restore import Restored
     from pgstead.operations.backups.restore_elsewhere import Talk
+    from pgstead.operations.backups.restore_plan import Restoring, Wanted
 
 Server = Annotated[
     str | None,
@@ -196,7 +197,7 @@ def restore(
     was interrupted.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backups.restore import Wanted  # noqa: PLC0415
+    from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415
 
     if sum((to is not None, point is not None, latest)) > 1:
         raise SpecError("give one of --to, --to-point and --latest")

@@ -18,15 +18,8 @@ from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES
-from pgstead.operations.backups.restore import (
-    Restoring,
-    Wanted,
-    flush,
-    make_plan,
-    options,
-    postgres_of,
-    push_passwords,
-)
+from pgstead.operations.backups.restore import postgres_of, push_passwords
+from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -21,7 +20,7 @@ from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
 from pgstead.clusters.backups.catalog import LONGEST, call
-from pgstead.clusters.backups.timelines import choose, parse_backups, parse_timelines, shown
+from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, group, status_of
 from pgstead.clusters.patroni import view as patroni_view
@@ -29,86 +28,32 @@ from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres.content import converge
 from pgstead.clusters.postgres.lost_password import literal
-from pgstead.clusters.servers import Servers, leading
+from pgstead.clusters.servers import Servers
 from pgstead.engine.resource import Step
-from pgstead.errors import ClientError, NotReady, PgsteadError, Refused, SpecError
+from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES
-from pgstead.operations.backups.take import only_target, points
+from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
+from pgstead.operations.backups.take import only_target
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
-from pgstead.platforms.base import KEPT, stamp
+from pgstead.platforms.base import KEPT
 from pgstead.platforms.local.files import write_file
-from pgstead.spec.nearest import suggestion
 from pgstead.waiting import pause, wait, waiting_for
 
 FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
 """Keys of Patroni's that name a leader, or a position, which nobody has any more."""
-
-FLUSHED = 200.0
-"""Seconds for the last WAL to be archived; after failures PostgreSQL tries again once a minute.
-The script itself gives up before."""
 
 REWINDS, STARTS = 1800.0, 120.0
 """Seconds for a member to be rewound, and then to start, before it is copied again."""
 
 FOLLOWS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
-
-
-@dataclass(frozen=True, slots=True)
-class Wanted:
-    """What to go back to: a moment (seconds since 1970), a restore point, else the end of all."""
-
-    moment: float | None = None
-    point: str | None = None
-    target: str | None = None
-    overwrite: bool = False
-    """Whether the data that is there may go: then no room is needed for another copy."""
-
-
-@dataclass(frozen=True, slots=True)
-class Restoring:
-    """A restore that is planned, or under way.
-
-    `backup` is the label of the one that it begins with, `machine` whose data it is restored to,
-    and `keep` the end of the name under which its former data stays; empty where it is
-    overwritten. `recovered` tells that the data is there, and only the others have to follow.
-    Where another cluster's data comes here, `system` is its identifier; if it is another stack's,
-    `origin` is that stack's file and the target's name there. `folder` is where its backups were
-    found, if they have to be brought here first. For the user: `timeline_number`, the most `wal`
-    to replay, about how many `seconds` it takes, and `point_made`, the time of the restore point.
-    """
-
-    target: str
-    machine: str
-    backup: str
-    backup_end: float
-    size: int
-    timeline: str
-    moment: float | None
-    point: str | None
-    keep: str
-    recovered: bool = False
-    system: str | None = None
-    origin: tuple[str, str] | None = None
-    folder: str | None = None
-    timeline_number: int = 0
-    wal: int = 0
-    seconds: float = 0.0
-    point_made: float | None = None
-
-    @property
-    def goal(self) -> str:
-        """What it goes back to, in words."""
-        if self.point is not None:
-            return f"the restore point {self.point}"
-        return "the end of the archive" if self.moment is None else shown(self.moment)
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,82 +130,6 @@ def note(session: Session, planned: Restoring) -> None:
     write_file(session.restoring, json.dumps(asdict(planned), indent=1) + "\n")
 
 
-def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None) -> Restoring:
-    """What to restore, from which backup. Raises `SpecError` and `Refused`; changes nothing.
-
-    `before` is what an interrupted restore was about to do.
-    """
-    now = time.time()
-    target = only_target(session, wanted.target or (before.target if before else None))
-    if wanted.moment is not None and wanted.moment > now:
-        raise SpecError(f"{shown(wanted.moment)} is in the future")
-    machine = before.machine if before else source(target)
-    taken = parse_backups(call(session, machine, "info"))
-    if not taken:
-        raise Refused(f"{target.name} has no backup yet", hint="`pgstead backup` takes one")
-    moment = now if wanted.moment is None else wanted.moment
-    known = None
-    if wanted.point is not None:
-        known = points(session).get(f"{target.name}/{wanted.point}")
-        if known is None and before is None:
-            known = _sought(session, target, machine, wanted)
-        moment = taken[0].end if known is None else known  # it may be anywhere after that
-    choice = choose(taken, parse_timelines(call(session, machine, "timelines")), moment)
-    backup = choice.backup
-    if before is None and not wanted.overwrite:
-        _check_room(session, machine)
-    return Restoring(
-        target=target.name,
-        machine=machine,
-        backup=backup.label,
-        backup_end=backup.end,
-        size=backup.size,
-        timeline=choice.timeline,
-        moment=wanted.moment,
-        point=wanted.point,
-        keep=before.keep if before else "" if wanted.overwrite else stamp(),
-        system=before.system if before else None,
-        origin=before.origin if before else None,
-        timeline_number=choice.number,
-        wal=choice.wal,
-        seconds=choice.seconds,
-        point_made=known,
-    )
-
-
-def _sought(session: Session, target: Servers, machine: str, wanted: Wanted) -> float:
-    """When a restore point was made that is not noted here. Raises `Refused` if there is none."""
-    own = (name for name in points(session) if name.startswith(f"{target.name}/"))
-    like = suggestion(wanted.point or "", (name.partition("/")[2] for name in own))
-    flush(session, target, wanted)
-    what = f"the restore point {wanted.point} to be found in the archive"
-    with waiting_for(what, LONGEST) as shown:
-        shown.reason = f"it was not made by pgstead here{like}"
-        found = call(session, machine, "seek", wanted.point or "", seconds=LONGEST).strip()
-    if not found:
-        raise Refused(
-            f"{target.name} has no restore point {wanted.point}{like}",
-            hint="nothing was stopped; --to TIME goes back to any moment",
-        )
-    return float(found)
-
-
-def _check_room(session: Session, machine: str) -> None:
-    try:
-        call(session, machine, "room")
-    except NotReady as error:
-        hint = "free disk space, or give --overwrite, which deletes the current data"
-        raise Refused(error.message, hint=hint) from None
-
-
-def source(target: Servers) -> str:
-    """The machine to restore to: the leader's, whose data is the newest, if there is one."""
-    try:
-        return leading(target)
-    except NotReady:
-        return target.machines[0]
-
-
 def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[Step]:
     first = planned.machine
     others = [one for one in target.machines if one != first]
@@ -285,50 +154,6 @@ def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[St
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
     yield Step("set roles as the stack file says", partial(_set_roles, session, target))
     yield Step("note that it is done", partial(session.restoring.unlink, missing_ok=True))
-
-
-def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> None:
-    """As far as a server still takes writes: the last minutes may be what is wanted.
-
-    Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
-    lack rows without a word. Raises `Refused` for a moment that the archive does not reach.
-    """
-    flushed = _flushed(session, target, planned)
-    if isinstance(planned, Restoring) and not (flushed and planned.timeline == "latest"):
-        _check_reached(session, planned)
-
-
-def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> bool:
-    try:
-        machine = leading(target)
-    except NotReady:  # nobody writes
-        return False
-    try:
-        with waiting_for("the last WAL to be archived", FLUSHED):
-            return bool(call(session, machine, "flush", seconds=FLUSHED).strip())
-    except NotReady as error:
-        if planned.moment is None and planned.point is None:
-            raise NotReady(
-                f"the last writes cannot be archived, so nothing was stopped: {error.message}",
-                hint="`pgstead backups` shows what waits; run the command again once it is done",
-            ) from error
-    return False
-
-
-def _check_reached(session: Session, planned: Restoring) -> None:
-    """PostgreSQL knows that it has reached a moment only by a commit that comes after it."""
-    if planned.moment is None or session.restoring.exists():  # the servers are stopped already
-        return
-    try:
-        last = float(call(session, planned.machine, "committed", str(planned.timeline_number)))
-    except (NotReady, ValueError):  # the recovery will tell
-        return
-    if 0 < last <= planned.moment:
-        raise Refused(
-            f"{planned.goal} is after the last archived commit of timeline"
-            f" {planned.timeline_number}, which is from {shown(last)}",
-            hint="nothing was stopped; give an earlier time, or --latest",
-        )
 
 
 def _stop(session: Session, target: Servers, others: list[str]) -> None:
@@ -405,17 +230,6 @@ def _clear(session: Session, planned: Restoring, machines: list[str]) -> None:
 
 def _end_of_name(planned: Restoring) -> str:
     return f"{KEPT}{planned.keep}" if planned.keep else ""
-
-
-def options(planned: Restoring) -> tuple[str, ...]:
-    """What pgBackRest's restore is told: with which backup to begin, and where to stop."""
-    goal = ["--type=default"]
-    if planned.point is not None:
-        goal = ["--type=name", f"--target={planned.point}", "--target-action=promote"]
-    elif planned.moment is not None:
-        at = datetime.fromtimestamp(planned.moment, UTC).strftime("%Y-%m-%d %H:%M:%S.%f+00")
-        goal = ["--type=time", f"--target={at}", "--target-action=promote"]
-    return (f"--set={planned.backup}", f"--target-timeline={planned.timeline}", *goal)
 
 
 def _restore(session: Session, target: Servers, planned: Restoring) -> None:

@@ -26,18 +26,8 @@ from pgstead.engine.state.export import check_empty, put_content, read_export, r
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.operations import platforms
-from pgstead.operations.backups.restore import (
-    Restored,
-    Restoring,
-    Wanted,
-    carry_out,
-    come_from,
-    flush,
-    make_plan,
-    note,
-    source,
-    unfinished,
-)
+from pgstead.operations.backups.restore import Restored, carry_out, come_from, note, unfinished
+from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, source
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
