@@ -14,6 +14,7 @@ import psutil
 import psycopg
 import pytest
 
+from pgstead.operations.session import open_session
 from pgstead.run import run as run_program
 from support.awkward_settings import awkward_settings
 from support.backups import backed_up
@@ -122,8 +123,11 @@ def test_a_point_comes_back_and_one_that_is_not_there_stops_nothing(stack: Stack
 def test_where_the_goal_is_not_reached_all_serves_as_before(stack: Stack) -> None:
     run(stack, "CREATE TABLE still (id int)")
     stack.run("restore-point", str(stack.file), "noted")
-    (notes,) = stack.folder.rglob("restore-points.json")
-    notes.write_text(notes.read_text().replace("/noted", "/only noted"))
+    with open_session(stack.file) as session:
+        notes = session.journal("restore-points")
+        notes.write(
+            {name.replace("/noted", "/only noted"): at for name, at in notes.read().items()}
+        )
     said = restore(stack, "--to-point", "only noted", code=1)
     assert "serves as before" in said
     assert "recovery ended before configured recovery target was reached" in said

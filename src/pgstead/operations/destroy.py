@@ -173,6 +173,8 @@ def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ..
     kept = session.platform.dispose(data=data)
     if not kept and not keeps_backups:  # whose passphrase is among the materials
         session.state.wipe()
+    for name in session.state.journal():
+        session.state.note(name, None)
     if session.client_folder.is_dir():
         shutil.rmtree(session.client_folder)
     return kept

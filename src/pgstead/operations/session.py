@@ -34,6 +34,7 @@ from pgstead.errors import (
 )
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
+from pgstead.operations.journal import Entry, take_over
 from pgstead.platforms.base import HasHosts
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
@@ -65,7 +66,7 @@ DESTROY, STATE = "destroy", "state "
 """The command that removes machines, and the prefix of commands that do not touch them."""
 
 FILLING = "filling.json"
-"""The file of `Session.filling`."""
+"""The file in which pgstead 0.2 kept `Session.filling`."""
 
 RESTORE, ETCD_RESTORE = "restore", "etcd restore"
 
@@ -352,25 +353,29 @@ class Session:
         """The file in which a drill notes what it breaks, until it is repaired."""
         return self.client_folder / BROKEN
 
-    @property
-    def restoring(self) -> Path:
-        """Where a restore notes what it is about to do, until it is done."""
-        return self.client_folder / "restore.json"
+    def journal(self, name: str) -> Entry:
+        """An entry of the stack's journal."""
+        return Entry(self.state, self.client_folder, name)
 
     @property
-    def filling(self) -> Path:
-        """The file that notes which data still has to be restored into new machines."""
-        return self.client_folder / FILLING
+    def restoring(self) -> Entry:
+        """What a restore is about to do, until it is done."""
+        return self.journal("restore")
 
     @property
-    def restoring_etcd(self) -> Path:
-        """The file in which a restore of etcd notes its goal, until it is done."""
-        return self.client_folder / "etcd-restore.json"
+    def filling(self) -> Entry:
+        """Which data still has to be restored into new machines."""
+        return self.journal("filling")
 
     @property
-    def upgrading(self) -> Path:
-        """The file in which a major upgrade notes its progress, until it is done."""
-        return self.client_folder / "upgrade.json"
+    def restoring_etcd(self) -> Entry:
+        """The goal of a restore of etcd, until it is done."""
+        return self.journal("etcd-restore")
+
+    @property
+    def upgrading(self) -> Entry:
+        """The progress of a major upgrade, until it is done."""
+        return self.journal("upgrade")
 
     @property
     def unfinished(self) -> Mapping[str, Refused]:
@@ -638,6 +643,8 @@ def open_session(
         if command and command not in ANYWHERE:
             session.must_be_at_home()
             session.settle()
+        if command and session.original is None:
+            take_over(state, session.client_folder)
         if command and command != DRILL:
             closing.enter_context(session.sentinels_held(command))
         if command and command != DESTROY and not command.startswith(STATE):

@@ -141,9 +141,8 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
     )
     with open_session(file) as session:
         assert module.status(session).whole
-        session.client_folder.mkdir(parents=True, exist_ok=True)
         for note in (session.restoring_etcd, session.restoring, session.filling):
-            note.write_text("{}")
+            note.write({})
         with lock(session.state, "restore"):  # which is still at work
             assert module.status(session).whole
         etcd, postgres, data = module.status(session).problems

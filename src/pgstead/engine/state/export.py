@@ -71,15 +71,24 @@ def read_passphrase(file: Path | None, environment: Mapping[str, str] = os.envir
 
 
 def export_state(
-    state: State, target: Path, *, passphrase: str | None = None, keys: KeyPlace | None = None
+    state: State,
+    target: Path,
+    *,
+    passphrase: str | None = None,
+    keys: KeyPlace | None = None,
+    journal: bool = False,
 ) -> None:
     """Write the state to `target`, a new file for its owner alone.
 
     Encrypted with the passphrase, or without one with the stack's own key, which is then
     needed to import it. The lock should be held. Raises `StateError`.
+
+    The `journal` of unfinished work is for a state that goes on with the same machines.
     """
     vault = Vault(state, keys)
     content = take_snapshot(state, vault.load())
+    if journal:
+        content["journal"] = state.journal()
     header: dict[str, Any] = {"format": FORMAT, "version": VERSION, "stack": state.stack_id}
     if passphrase is not None:
         header["scrypt"] = _SCRYPT | {"salt": base64.b64encode(os.urandom(16)).decode()}

@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from pgstead.engine.state.store import State, clear, update_materials
+from pgstead.engine.state.store import State, clear, journal_row, update_materials
 from pgstead.engine.state.tables import applies, resources, stacks, steps
 
 _APPLY_KEYS = ("command", "by", "started", "ended", "outcome", "summary")
@@ -49,6 +49,8 @@ def restore_rows(
         connection.execute(identity.values(values))
         if content["resources"]:
             connection.execute(sa.insert(resources), content["resources"])
+        for name, noted in content.get("journal", {}).items():
+            connection.execute(sa.insert(resources), journal_row(state.stack, name, noted))
         update_materials(connection, state.stack, ciphertexts)
         for each in content["applies"]:
             _insert_apply(connection, state.stack, each)

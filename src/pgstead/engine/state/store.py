@@ -25,6 +25,7 @@ __all__ = [
     "clear",
     "default_url",
     "draft",
+    "journal_row",
     "open_state",
     "recorded_row",
     "update_materials",
@@ -116,6 +117,19 @@ class State(History):
         row = sa.update(stacks).where(stacks.c.name == self.stack)
         self.database.write(row.values(maintenance={k: dict(v) for k, v in hosts.items()} or None))
 
+    def journal(self) -> dict[str, Any]:
+        """The entries of `operations.journal`, by name."""
+        rows = self.database.read(_JOURNAL, of=journal_of(self.stack))
+        return {row.address: row.attributes["content"] for row in rows}
+
+    def note(self, name: str, content: object) -> None:
+        """Replace an entry of the journal; None deletes it."""
+        self.check_writable()
+        if content is None:
+            self.database.write(_FORGET, of=journal_of(self.stack), at=name)
+        else:
+            self.database.write(self._upsert, **journal_row(self.stack, name, content))
+
     def recorded(self) -> dict[str, Recorded]:
         """All recorded resources, by address."""
         mine = sa.select(resources).where(resources.c.stack == self.stack)
@@ -204,6 +218,21 @@ def clear(connection: sa.Connection, stack: str) -> None:
     connection.execute(sa.delete(steps).where(steps.c.apply.in_(old)))
     for table in (applies, resources, materials):
         connection.execute(sa.delete(table).where(table.c.stack == stack))
+    connection.execute(sa.delete(resources).where(resources.c.stack == journal_of(stack)))
+
+
+def journal_of(stack: str) -> str:
+    """The name under which a stack's journal is among the resources; no stack can have it.
+
+    So the journal needs no table of its own, and earlier releases can still share the database.
+    """
+    return f"{stack}/journal"
+
+
+def journal_row(stack: str, name: str, content: object) -> dict[str, Any]:
+    """An entry of the journal as a row of the resources' table."""
+    row = recorded_row(journal_of(stack), Recorded(name, "journal", {}))
+    return row | {"attributes": {"content": content}}
 
 
 def update_materials(
@@ -226,6 +255,9 @@ def update_materials(
 
 _FORGET = sa.delete(resources).where(
     resources.c.stack == sa.bindparam("of"), resources.c.address == sa.bindparam("at")
+)
+_JOURNAL = sa.select(resources.c.address, resources.c.attributes).where(
+    resources.c.stack == sa.bindparam("of")
 )
 _MATERIALS = sa.select(materials.c.name, materials.c.ciphertext).where(
     materials.c.stack == sa.bindparam("of")

@@ -1,12 +1,11 @@
 """Restore a standalone etcd cluster from a snapshot.
 
 The new data is laid beside the old while etcd runs, so that a damaged snapshot stops nothing. What
-is being done is noted in a file first: a run that was killed is finished by the next.
+is being done is noted in the state first: a run that was killed is finished by the next.
 """
 
 from __future__ import annotations
 
-import json
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -32,7 +31,6 @@ from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
-from pgstead.platforms.local.files import write_file
 from pgstead.waiting import wait, waiting_for
 
 RAISE = 1_000_000_000
@@ -132,13 +130,13 @@ def restore(
 
 
 def _unfinished(session: Session) -> Restoring | None:
-    with suppress(OSError, ValueError, TypeError):
-        return Restoring(**json.loads(session.restoring_etcd.read_text(encoding="utf-8")))
+    with suppress(TypeError):
+        return Restoring(**session.restoring_etcd.read())
     return None
 
 
 def _write(session: Session, planned: Restoring) -> None:
-    write_file(session.restoring_etcd, json.dumps(asdict(planned), indent=1) + "\n")
+    session.restoring_etcd.write(asdict(planned))
 
 
 # -- what to restore ---------------------------------------------------------------------------
@@ -260,7 +258,7 @@ def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterat
     yield Step(title, partial(_forget_leaders, session, cluster))
     yield Step("clear alarms of that time", partial(_clear_alarms, session, cluster))
     yield Step("check what etcd says", partial(_check, session, cluster, planned))
-    yield Step("note that it is done", partial(session.restoring_etcd.unlink, missing_ok=True))
+    yield Step("note that it is done", session.restoring_etcd.clear)
 
 
 def _on(machines: Collection[str], work: Callable[[str], object]) -> None:
@@ -300,7 +298,7 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
 def _back(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     words = ("back", planned.stamp, f"{KEPT}{planned.stamp}")
     _on(cluster.members, lambda machine: call(session, machine, *words, seconds=LONGEST))
-    session.restoring_etcd.unlink(missing_ok=True)
+    session.restoring_etcd.clear()
 
 
 def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:

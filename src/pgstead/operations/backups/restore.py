@@ -1,13 +1,12 @@
 """Take a cluster or a server back to an earlier moment, in its place.
 
 Nothing but one server's data is touched before that moment is reached. What is being done is noted
-in a file first, so that a run that was killed is finished by the next; until then no other command
-changes the stack.
+in the state first, so that a run that was killed is finished by the next; until then no other
+command changes the stack.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -43,7 +42,6 @@ from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
-from pgstead.platforms.local.files import write_file
 from pgstead.waiting import pause, wait, waiting_for
 
 FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
@@ -120,14 +118,14 @@ def carry_out(
 
 def unfinished(session: Session) -> Restoring | None:
     """What an interrupted restore was about to do."""
-    with suppress(OSError, ValueError, TypeError):
-        return Restoring(**json.loads(session.restoring.read_text(encoding="utf-8")))
+    with suppress(TypeError):
+        return Restoring(**session.restoring.read())
     return None
 
 
 def note(session: Session, planned: Restoring) -> None:
     """Note what is about to be done, for the next run to finish."""
-    write_file(session.restoring, json.dumps(asdict(planned), indent=1) + "\n")
+    session.restoring.write(asdict(planned))
 
 
 def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[Step]:
@@ -153,7 +151,7 @@ def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[St
         yield Step("have the others follow", partial(follow, session, target, others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
     yield Step("set roles as the stack file says", partial(_set_roles, session, target))
-    yield Step("note that it is done", partial(session.restoring.unlink, missing_ok=True))
+    yield Step("note that it is done", session.restoring.clear)
 
 
 def _stop(session: Session, target: Servers, others: list[str]) -> None:
@@ -319,7 +317,7 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
         lead(self.session, self.target, first)
         for machine in others:
             start_servers(self.session, machine, self.target.service)
-        self.session.restoring.unlink(missing_ok=True)
+        self.session.restoring.clear()
         raise NotReady(
             f"{self.target.name} was not restored, and serves as before: {error.message}",
             hint="`pgstead backups` shows what can be restored",

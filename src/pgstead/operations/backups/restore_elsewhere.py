@@ -2,12 +2,11 @@
 
 First come the machines, with an empty PostgreSQL, by an ordinary `up`; then its data, by an
 ordinary restore, only that the backups are another cluster's. What is still to be restored is noted
-in a file, so that a run that was killed is finished by the next.
+in the state, so that a run that was killed is finished by the next.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import tempfile
 import time
@@ -25,13 +24,12 @@ from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.export import check_empty, put_content, read_export, read_passphrase
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
-from pgstead.operations import platforms
 from pgstead.operations.backups.restore import Restored, carry_out, come_from, note, unfinished
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, source
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.session import FILLING, RESTORE, Session, open_session
+from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.stored_state import fetch, store, system_of
 from pgstead.operations.up import up
 from pgstead.platforms.base import stamp
@@ -73,7 +71,8 @@ def copy(
                 flush(session, only_target(session, planned.target), planned)
             text = renamed(session.stack, name)
         write_file(new, f"# A copy of {file.name}, made by `pgstead restore`.\n{text}")
-        _write(_note(new), plans)
+        with open_session(new, command=RESTORE) as session:
+            _write(session, plans)
     return finish(new, talk)
 
 
@@ -125,8 +124,9 @@ def bring_back(
     """
     if is_filling(file):
         if given:
-            note, moment, point = _note(file), wanted.moment, wanted.point
-            _write(note, [replace(one, moment=moment, point=point) for one in _read(note)])
+            with open_session(file, command=RESTORE) as session:
+                moment, point = wanted.moment, wanted.point
+                _write(session, [replace(p, moment=moment, point=point) for p in _read(session)])
         return finish(file, talk)
     stack = spec.load(file)
     _check_lost(stack, file)
@@ -144,7 +144,7 @@ def bring_back(
     with open_session(file, command="state import") as session:
         put_content(session.state, {**content, "resources": []})
     with open_session(file) as session:
-        _write(session.filling, tuple(_lost(session, wanted, found)))
+        _write(session, tuple(_lost(session, wanted, found)))
     return finish(file, talk)
 
 
@@ -200,49 +200,47 @@ def _lost(session: Session, wanted: Wanted, found: Path | None) -> Iterator[Rest
 
 def is_filling(file: Path) -> bool:
     """Whether data still has to come into the stack's new machines."""
-    return file.exists() and _note(file).exists()
+    if not file.exists():
+        return False
+    with open_session(file) as session:
+        return session.filling.exists()
 
 
-def _note(file: Path) -> Path:
-    return platforms.folder_of(spec.load(file), file) / FILLING
-
-
-def _read(place: Path) -> tuple[Restoring, ...]:
-    with suppress(OSError, ValueError, TypeError):
-        found = json.loads(place.read_text(encoding="utf-8"))
-        return tuple(Restoring(**one) for one in found)
+def _read(session: Session) -> tuple[Restoring, ...]:
+    with suppress(TypeError):
+        return tuple(Restoring(**one) for one in session.filling.read())
     return ()
 
 
-def _write(place: Path, plans: Sequence[Restoring]) -> None:
-    write_file(place, json.dumps([asdict(one) for one in plans], indent=1) + "\n")
+def _write(session: Session, plans: Sequence[Restoring]) -> None:
+    session.filling.write([asdict(one) for one in plans])
 
 
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
     """Make the machines, and restore what is still noted."""
-    began, place = time.monotonic(), _note(file)
+    began = time.monotonic()
     done: list[Restored] = []
     with open_session(file) as session:
-        has_begun = session.restoring.exists()
-    if _read(place) and not has_begun:
+        needs_machines = _read(session) and not session.restoring.exists()
+    if needs_machines:
         up(file, talk.asking)
     while True:
         with open_session(file, command=RESTORE) as session:
-            planned, plans = unfinished(session), _read(place)
+            planned, plans = unfinished(session), _read(session)
             if planned is None and not plans:
                 break
             if planned is None:
                 planned, plans = _planned(session, plans[0]), plans[1:]
                 note(session, planned)  # from here on, an ordinary restore finishes it
-                _write(place, plans)
+                _write(session, plans)
             try:
                 done.append(carry_out(session, planned, say=talk.say, tell=talk.tell, began=began))
             except NotReady:
                 if not session.restoring.exists():  # the new machines are as empty as before
-                    _write(place, (planned, *plans))
+                    _write(session, (planned, *plans))
                 raise
-    place.unlink(missing_ok=True)
     with open_session(file, command=RESTORE) as session:
+        session.filling.clear()
         talk.asking.warn(store(session))
         # A copy beside the original has a repository of its own, and nothing in it.
         for etcd in (one for one in clusters(session) if look(session, one).taken):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable
 from functools import partial
@@ -28,7 +27,6 @@ from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import SCRIPT
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
-from pgstead.platforms.local.files import write_file
 from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
@@ -36,7 +34,7 @@ T = TypeVar("T", bound="Servers | EtcdCluster")
 R = TypeVar("R")
 
 POINTS = "restore-points.json"
-"""The file, in the stack's folder, with the times of restore points: which backup to begin with."""
+"""The file in which pgstead 0.2 kept the times of restore points."""
 
 
 def only_target(session: Session, name: str | None) -> Servers:
@@ -162,14 +160,11 @@ def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]
         with connect(login_to(target)) as server:
             server.rows("SELECT pg_catalog.pg_create_restore_point(%s)", point)
         known[f"{target.name}/{point}"] = at
-        write_file(session.client_folder / POINTS, json.dumps(known, indent=1) + "\n")
+        session.journal("restore-points").write(known)
         return target.name, at
 
 
 def points(session: Session) -> dict[str, float]:
-    """When restore points were made from here, by target and name."""
-    try:
-        found = json.loads((session.client_folder / POINTS).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
+    """When restore points were made with pgstead, by target and name."""
+    found = session.journal("restore-points").read()
     return dict(found) if isinstance(found, dict) else {}

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
     """Write the state, with all keys and passwords, to `target`, encrypted. Raises `StateError`."""
     with open_session(file, command="state export") as session:
-        export_state(session.state, target, passphrase=read_passphrase(passphrase_file))
+        passphrase = read_passphrase(passphrase_file)
+        export_state(session.state, target, passphrase=passphrase, journal=True)
 
 
 def restore(file: Path, source: Path, passphrase_file: Path | None, *, force: bool) -> Imported:

@@ -1,7 +1,7 @@
 """Upgrade PostgreSQL to another major version in its place, standbys included.
 
 The leader's data is upgraded, and the standbys get the same of links to their own files. Until the
-new version leads, every failure brings the old one back. What is being done is noted in a file, so
+new version leads, every failure brings the old one back. The state has what is being done, so
 that a run that was killed is finished, or taken back, by the next.
 """
 
@@ -60,7 +60,6 @@ from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
 from pgstead.parallel import together
-from pgstead.platforms.local.files import write_file
 from pgstead.waiting import latest, wait, waiting_for
 
 PAUSE_SECONDS = 60.0
@@ -205,8 +204,8 @@ def too_late(session: Session, left: Upgrading) -> Refused:
 
 def unfinished(session: Session) -> Upgrading | None:
     """The note that an interrupted upgrade left."""
-    with suppress(OSError, ValueError, TypeError):
-        found = json.loads(session.upgrading.read_text(encoding="utf-8"))
+    with suppress(KeyError, TypeError):
+        found = session.upgrading.read()
         way = found["way"] and WayBack(**found["way"])
         return Upgrading(**{**found, "standbys": tuple(found["standbys"]), "way": way})
     return None
@@ -552,7 +551,7 @@ class Upgrade:
     def _write(self, **changes: Any) -> None:
         """Note where the upgrade is."""
         self.note = replace(self.note, **changes)
-        write_file(self.session.upgrading, json.dumps(asdict(self.note), indent=1) + "\n")
+        self.session.upgrading.write(asdict(self.note))
 
     def _etcd(self) -> EtcdClient:
         client = etcd_of(self.session, self.scope)
@@ -777,7 +776,7 @@ class Upgrade:
         self._call_all("clean")
 
     def _done(self) -> None:
-        self.session.upgrading.unlink(missing_ok=True)
+        self.session.upgrading.clear()
         self.session.begin_anew()
         made = planning.make(self.session)
         if not made.refused:
@@ -848,7 +847,7 @@ class Upgrade:
     def _end(self) -> None:
         await_serving(self.session, self.everyone)
         self.clean()
-        self.session.upgrading.unlink(missing_ok=True)
+        self.session.upgrading.clear()
 
 
 def _of_version(machine: Resource) -> dict[str, OnChange]:
