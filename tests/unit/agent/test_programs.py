@@ -192,11 +192,34 @@ def test_python_programs_need_only_the_standard_library_of_3_9(name: str) -> Non
     assert {one.partition(".")[0] for one in modules} <= sys.stdlib_module_names
 
 
+@pytest.mark.parametrize("name", names("[!_]*.py"))
+def test_the_files_of_a_program_share_no_name_once_they_are_joined(name: str) -> None:
+    origins: dict[str, set[object]] = {}
+    for node in ast.parse(agent.source(name)).body:
+        found: dict[str, object] = {}
+        if isinstance(node, ast.FunctionDef | ast.ClassDef):
+            found = {node.name: node.lineno}
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            inside = (one for one in ast.walk(node) if isinstance(one, ast.Name))
+            stored = (one for one in inside if isinstance(one.ctx, ast.Store))
+            found = {
+                one.id: node.lineno for one in stored if one.col_offset < node.value.col_offset
+            }
+        elif isinstance(node, ast.Import | ast.ImportFrom):
+            module = getattr(node, "module", "")
+            found = {one.asname or one.name: f"{module}.{one.name}" for one in node.names}
+        for each, origin in found.items():
+            origins.setdefault(each, set()).add(origin)
+    assert not {each: found for each, found in origins.items() if len(found) > 1}
+    assert not re.search(r"^from pgstead.* as ", (AGENT / name).read_text(), re.MULTILINE)
+
+
 def test_every_program_that_the_code_names_exists_and_none_is_unused() -> None:
     code = "".join(one.read_text() for one in AGENT.parent.rglob("*.py"))
     named = set(re.findall(r'"(\w+/[\w-]+\.(?:sh|py|pl|sh\.j2|lua\.j2))"', code))
     assert not [name for name in named if not (AGENT / name).exists()]
     scripts = "".join((AGENT / name).read_text() for name in names("*.sh*"))
+    named |= {f"{a}/{b}.py" for a, b in re.findall(r"from pgstead\.agent\.(\w+)\.(\w+) ", code)}
     unnamed = set(names("[!_]*.*")) - named
     assert not [name for name in unnamed if f"/{Path(name).name}" not in scripts]
 

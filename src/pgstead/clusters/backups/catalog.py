@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from pgstead.clusters.backups import etcd_snapshots
+from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.timelines import (
     Hole,
@@ -39,8 +39,7 @@ With a small `queue`, half of it."""
 LATE = 150
 """Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
 
-LONGEST = 7 * 24 * 3600.0
-"""Seconds for a copy of all data."""
+LONGEST = calls.LONGEST
 
 
 @dataclass(frozen=True, slots=True)

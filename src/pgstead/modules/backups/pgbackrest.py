@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from math import ceil
 from pathlib import Path
 
+from pgstead import agent
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, UNCONVERTED, pgoptions
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
@@ -26,7 +28,7 @@ from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups.bucket import address, curl_files
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.scripts import FOLDER, call, folders, script, word
+from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script, word
 from pgstead.render import render
 from pgstead.spec.backup import DAY, S3, Backup, Sftp, seconds
 from pgstead.spec.source import TreePath
@@ -36,6 +38,8 @@ __all__ = [
     "CONFIGURATION",
     "NEWER",
     "NOTES",
+    "PROGRAM",
+    "PROGRAM_SETTINGS",
     "SCRIPT",
     "SERVICE",
     "STATE",
@@ -46,6 +50,7 @@ __all__ = [
     "check_parameters",
     "copy_command",
     "passfile",
+    "program",
     "reading",
     "restore_command",
     "too_old",
@@ -54,11 +59,15 @@ __all__ = [
 SCRIPT = f"{FOLDER}/pgbackrest"
 """The script's name contains "pgbackrest", which `pgbackrest check` wants in `archive_command`."""
 
+PROGRAM = f"{FOLDER}/backups.py"
+"""Does all but what runs for each WAL segment. Root starts it, so nobody else may change it."""
+
 SERVICE = "backup"
 """Takes the backups that are due."""
 
 SETTINGS = "/etc/pgbackrest"
 CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
+PROGRAM_SETTINGS = f"{SETTINGS}/backups.json"
 PASSWORDS = f"{SETTINGS}/pgpass"
 AUTHORITY = f"{SETTINGS}/ca.crt"
 CURL = f"{SETTINGS}/curl"
@@ -113,6 +122,11 @@ def too_old(version: str) -> str:
     return f"pgBackRest {version} is too old for an SFTP repository, {WITH_SFTP} or newer is needed"
 
 
+def program() -> str:
+    """The text of the backup program."""
+    return agent.source("backups/main.py")
+
+
 def archive_command() -> str:
     """The command with which PostgreSQL archives a WAL file."""
     return f"/bin/sh {word(path(SCRIPT))} push %p"
@@ -150,7 +164,9 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
             *_configuration(context, server, settings),
             *(curl_files(s3, CURL, owner="postgres") if s3 else ()),
             *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
-            _script(server, context.backups, s3),
+            _program_settings(server, context.backups, s3),
+            File(PROGRAM, program(), mode=0o644, on_change=OnChange.RELOAD),
+            _script(context, server, context.backups, s3),
         ),
         setup=(check,) if sftp else (),
         services=(
@@ -235,11 +251,40 @@ def reading(s3: S3, folder: Path) -> str:
     return "\n".join(("[global]", *lines, *places, "io-timeout=20", *logs, ""))
 
 
-def _script(server: Server, backups: Backups, s3: S3 | None) -> File:
+def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
+    """The fields of `agent.backups.server.Server`."""
+    settings = backups.settings
+    values = {
+        "data": path(server.data),
+        "sockets": path(server.sockets),
+        "programs": directory_of("postgresql"),
+        "pgbackrest": binary("pgbackrest"),
+        "conf": path(CONFIGURATION),
+        "notes": path(NOTES),
+        "script": path(SCRIPT),
+        "role": server.superuser,
+        "pgpass": path(PASSWORDS),
+        "tls": path(server.tls),
+        "kind": "s3" if s3 else "sftp" if settings.sftp else "folder",
+        "place": backups.place,
+        "cluster": server.cluster,
+        "queue": settings.queue,
+        "full": seconds(settings.full),
+        "incremental": seconds(settings.incremental),
+        "verify": seconds(settings.verify) if settings.verify else 0,
+    }
+    text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"
+    return File(PROGRAM_SETTINGS, text, owner="postgres", on_change=OnChange.RELOAD)
+
+
+def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -> File:
     settings = backups.settings
     return script(
         "backups/pgbackrest.sh.j2",
         script=path(SCRIPT),
+        python=python(context.facts),
+        program=path(PROGRAM),
+        program_settings=path(PROGRAM_SETTINGS),
         conf=path(CONFIGURATION),
         pgpass=path(PASSWORDS),
         notes=path(NOTES),

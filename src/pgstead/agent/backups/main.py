@@ -1,0 +1,146 @@
+"""The backup program of a PostgreSQL machine: `backups.py SETTINGS VERB [REQUEST]`.
+
+The request is a JSON object with the verb's arguments. The last line of standard output is
+`{"answer": ...}`, or `{"error": ..., "hint": ..., "kind": ...}` with exit code 1.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pwd
+import re
+import shlex
+import signal
+import sys
+import time
+import zlib
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, fields, is_dataclass, replace
+from typing import Any, NoReturn
+
+from pgstead.agent.backups.repository import prepare_stanza
+from pgstead.agent.backups.server import Ended, Failure, Server, read_text
+
+OUTDATED = 78
+"""The exit code if pgstead asks for another version of this program."""
+
+
+def end_job(server: Server, *, of: str, seconds: float = 120) -> bool:
+    """Stop the work that reports as job `of`, and wait until it has cleaned up. Whether it ran."""
+    pid = json.loads(read_text(server.note(f"job-{of}")) or "{}").get("pid")
+    until = time.monotonic() + seconds
+
+    def runs() -> bool:
+        return pid is not None and of in (read_text(f"/proc/{pid}/cmdline") or "")
+
+    if not runs():
+        return False
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
+    while runs():
+        if time.monotonic() > until:
+            raise Failure(f"process {pid} did not end within {seconds:g} s")
+        time.sleep(0.1)
+    return True
+
+
+VERBS: dict[str, Callable[..., Any]] = {
+    "end": end_job,
+    "ready": prepare_stanza,
+    "stanza": Server.stanza,
+}
+
+
+def load_settings(file: str, script: str | None = None) -> Server:
+    """The settings in that file; without one, those in the shell `script` of an earlier release."""
+    text = read_text(file)
+    if text is not None:
+        known = {one.name for one in fields(Server)}
+        return Server(**{name: one for name, one in json.loads(text).items() if name in known})
+    old = read_text(script or file) or ""
+
+    def value(before: str) -> str:
+        found = re.search(rf"{before}((?:'[^']*'|\"[^\"]*\"|[^\s'\"])+)", old, re.MULTILINE)
+        return shlex.split(found[1])[0] if found else ""
+
+    if not value("^conf="):
+        raise Failure("backups are not set up on this machine", hint="run `pgstead up`")
+    names = ("data", "sockets", "programs", "conf", "notes", "role")
+    conf = read_text(value("^conf=")) or ""
+    repository = dict(re.findall(r"^repo1-(type|path)=(.*)$", conf, re.MULTILINE))
+    place, _, cluster = repository.get("path", "").rpartition("/")
+    settings: dict[str, Any] = {name: value(f"^{name}=") for name in names}
+    return Server(
+        **settings,
+        pgbackrest=value(r"^backrest\(\) \{ "),
+        script=script or "",
+        pgpass=value("^export PGPASSFILE="),
+        tls=os.path.dirname(value("ssl_cert_file=")),
+        kind=repository.get("type", "folder"),
+        place=place,
+        cluster=cluster,
+    )
+
+
+def _become_postgres() -> None:
+    if os.geteuid() == 0:
+        user = pwd.getpwnam("postgres")
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+        os.environ.update(HOME=user.pw_dir, USER=user.pw_name, LOGNAME=user.pw_name)
+        os.chdir("/")
+    os.umask(0o077)
+
+
+def _raise_ended(*_: object) -> NoReturn:
+    for sign in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(sign, lambda *_: None)  # cleaning up is not to be interrupted
+    raise Ended
+
+
+def _as_json(value: Any) -> Any:
+    return asdict(value) if is_dataclass(value) and not isinstance(value, type) else list(value)
+
+
+def _carry_out(settings: str, verb: str, request: dict[str, Any]) -> Any:
+    """`_server` in a request replaces settings, such as `conf` and `stanza_of`."""
+    server = load_settings(settings, request.pop("_script", None))
+    server = replace(server, **request.pop("_server", {}))
+    try:
+        server.report("")
+        return VERBS[verb](server, **request)
+    finally:
+        server.forget(f"job-{server.job}")
+
+
+def main(settings: str, verb: str, text: str = "{}") -> int:
+    """Carry out one verb, and print its answer."""
+    request = json.loads(text)
+    with open(__file__, "rb") as file:
+        own = zlib.crc32(file.read())
+    if request.pop("_version", own) != own:
+        return OUTDATED
+    _become_postgres()
+    for sign in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(sign, _raise_ended)
+    try:
+        print(json.dumps({"answer": _carry_out(settings, verb, request)}, default=_as_json))
+    except Failure as error:
+        failure = error
+    except OSError as error:
+        where = f"{error.filename}: " if error.filename else ""
+        failure = Failure(f"{where}{error.strerror or error}")
+    except Ended:
+        failure = Failure("it was told to stop", kind="ended")
+    else:
+        return 0
+    print(json.dumps({"error": failure.message, "hint": failure.hint, "kind": failure.kind}))
+    print(failure.message, file=sys.stderr)
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

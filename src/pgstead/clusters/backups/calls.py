@@ -1,0 +1,158 @@
+"""Requests to the backup program on a machine (`agent/backups/main.py`)."""
+
+from __future__ import annotations
+
+import json
+import os
+import threading
+import zlib
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, Protocol
+
+from pgstead.errors import NotReady, PgsteadError
+from pgstead.machine import File, path
+from pgstead.modules.backups.pgbackrest import NOTES, PROGRAM, PROGRAM_SETTINGS, SCRIPT, program
+from pgstead.modules.base import Facts
+from pgstead.modules.parts.scripts import python
+from pgstead.platforms.base import Platform
+from pgstead.reach.base import Finished
+from pgstead.waiting import pause, waiting_for
+
+LONGEST = 7 * 24 * 3600.0
+"""Seconds for a copy of all data."""
+
+SENT = PROGRAM.replace(".py", "-sent.py")
+"""Today's program on a machine that has another one installed, since `up` has not run yet."""
+
+_NOT_TODAYS = (2, 78)
+"""Python's exit code for a missing file, and the program's `OUTDATED`."""
+
+_PROGRESS_SECONDS = 2.0
+
+
+class Failed(NotReady):
+    """The program said that it cannot do something. `kind` is its word for the reason, if any."""
+
+    kind = ""
+
+
+class HasPlatform(Protocol):
+    """A session, or anything else that knows the platform."""
+
+    @property
+    def platform(self) -> Platform:
+        """Where the machines are."""
+
+
+def ask(
+    session: HasPlatform | Platform,
+    machine: str,
+    verb: str,
+    /,
+    *,
+    timeout: float = 120.0,
+    server: Mapping[str, str] | None = None,
+    **request: Any,
+) -> Any:
+    """The answer of a verb. Raises `Failed` with the machine's words.
+
+    `server` replaces settings for this request, such as `conf` and `stanza_of`. The request is
+    part of a command line, so it must hold no secret.
+    """
+    platform: Any = getattr(session, "platform", session)
+    reach = platform.reach(machine)
+    own = {"_version": zlib.crc32(program().encode()), "_script": path(SCRIPT)}
+    text = json.dumps({**request, **own, "_server": dict(server or {})})
+
+    def run(file: str) -> Finished:
+        start = (python(Facts(platform.kind, {})), "-IS", path(file), path(PROGRAM_SETTINGS))
+        done: Finished = reach.run((*start, verb, text), timeout=timeout)
+        return done
+
+    done = run(PROGRAM)
+    if done.code in _NOT_TODAYS and (done := run(SENT)).code in _NOT_TODAYS:
+        reach.push(File(SENT, program(), mode=0o644))
+        done = run(SENT)
+    return _answer(machine, done)
+
+
+def _answer(machine: str, done: Finished) -> Any:
+    try:
+        said = json.loads(done.stdout.splitlines()[-1])
+    except (ValueError, IndexError):
+        lines = done.stderr.strip().splitlines()
+        said = {"error": lines[-1] if lines else f"exit code {done.code}"}
+    if "error" not in said:
+        return said["answer"]
+    failed = Failed(f"{machine}: {said['error']}", hint=said.get("hint"))
+    failed.kind = said.get("kind", "")
+    raise failed
+
+
+def follow(
+    session: HasPlatform | Platform,
+    machine: str,
+    verb: str,
+    /,
+    *,
+    what: str,
+    goes_on: bool = False,
+    watch: Callable[[Mapping[str, Any]], None] = lambda _: None,
+    server: Mapping[str, str] | None = None,
+    **request: Any,
+) -> Any:
+    """The answer of a verb that takes long, whose progress is shown while waiting for `what`.
+
+    The verb itself gives up when there is no progress. `watch` gets each report. After Ctrl-C, or
+    an error of `watch`, the work is ended on the machine, unless it `goes_on`.
+    """
+    platform: Any = getattr(session, "platform", session)
+    job = os.urandom(8).hex()
+    answer: Future[Any] = Future()
+    answered = threading.Event()
+
+    def work() -> None:
+        own = {**(server or {}), "job": job}
+        try:
+            answer.set_result(ask(platform, machine, verb, timeout=LONGEST, server=own, **request))
+        except BaseException as error:  # noqa: BLE001 - raised again below
+            answer.set_exception(error)
+        answered.set()
+
+    threading.Thread(target=work, name=verb, daemon=True).start()
+    try:
+        with waiting_for(what, LONGEST) as shown:
+            while not _within(answered, _PROGRESS_SECONDS):
+                if report := _report(platform, machine, job):
+                    shown.reason = report["progress"]
+                    watch(report)
+    except BaseException:
+        if not goes_on:
+            _end(platform, machine, job, answered)
+        raise
+    return answer.result()
+
+
+def _within(event: threading.Event, seconds: float) -> bool:
+    """Whether the event is set within that time. Raises `Interrupted` on Ctrl-C."""
+    for _ in range(10):
+        if event.wait(seconds / 10):
+            return True
+        pause(0)
+    return False
+
+
+def _report(platform: Platform, machine: str, job: str) -> Mapping[str, Any]:
+    with suppress(PgsteadError, ValueError):
+        return dict(json.loads(platform.reach(machine).read(f"{NOTES}/job-{job}") or "{}"))
+    return {}
+
+
+def _end(platform: Platform, machine: str, job: str, answered: threading.Event) -> None:
+    """End a job, which may not have begun yet."""
+    with suppress(PgsteadError), waiting_for(f"the work on {machine} to stop", 150):
+        for _ in range(5):
+            if ask(platform, machine, "end", timeout=150, of=job) or answered.wait(1):
+                return

@@ -1,0 +1,184 @@
+"""One PostgreSQL with backups and without a stack: for quick tests of the machine's side."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from pgstead.clusters.backups import calls
+from pgstead.machine import File, replace_tokens
+from pgstead.modules.backups import pgbackrest
+from pgstead.modules.base import Backups, Context, Facts
+from pgstead.modules.fake import FakeMaterials
+from pgstead.reach.base import Finished
+from pgstead.spec.backup import Backup
+
+USER = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
+DATA = "/var/lib/postgresql/data"
+
+
+def installed_programs() -> Path:
+    """The folder of the distribution's PostgreSQL, which its pgBackRest knows."""
+    return max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
+
+
+@dataclass
+class BackupServer:
+    """A machine in a folder. It is its own platform and reach, for `clusters.backups.calls`."""
+
+    root: Path
+    repository: Path
+    programs: Path
+    kind = "local"
+
+    def place(self, name: str) -> Path:
+        """Where a path of the machine is."""
+        return self.root / name.lstrip("/")
+
+    @property
+    def data(self) -> Path:
+        return self.place(DATA)
+
+    @property
+    def notes(self) -> Path:
+        return self.place(pgbackrest.NOTES)
+
+    def uri(self, database: str = "postgres") -> str:
+        return make_conninfo(host=str(self.place("/run")), user="postgres", dbname=database)
+
+    def sql(self, text: str, database: str = "postgres") -> Any:
+        """The first value of a statement's result, if it has one."""
+        with psycopg.connect(self.uri(database), autocommit=True) as session:
+            cursor = session.execute(text.encode())
+            row = cursor.fetchone() if cursor.description else None
+            return row[0] if row else None
+
+    def folder(self, name: str) -> Path:
+        """A new folder of the machine that belongs to the server."""
+        return _own(self.place(name))
+
+    def ask(self, verb: str, **request: Any) -> Any:
+        """The answer of the backup program. Raises `calls.Failed`."""
+        return calls.ask(self, "server", verb, **request)
+
+    def install(self, **backup: Any) -> None:
+        """Write the machine's files; `backup` is that section of a stack file."""
+        settings = Backup.model_validate(backup)
+        place = f"{settings.repository.path}/stack" if backup.get("repository") else self.repository
+        context = Context(
+            Facts("local", {}), FakeMaterials(), backups=Backups(settings, str(place))
+        )
+        server = pgbackrest.Server("main", DATA, "/run", "postgres", "unused", "/etc/tls")
+        software = pgbackrest.backup_software(context, server, install=False)
+        for one in software.directories:
+            self.folder(one.path)
+        for file in software.files:
+            self.push(file)
+
+    def start(self) -> None:
+        self.pg("pg_ctl", "-D", self.data, "-l", self.place("/run/log"), "-w", "start")
+
+    def stop(self, mode: str = "fast") -> None:
+        self.pg("pg_ctl", "-D", self.data, "-m", mode, "stop")
+
+    def log(self) -> str:
+        return self.place("/run/log").read_text(errors="replace")
+
+    def pg(self, program: str, *words: object) -> str:
+        """Run one of PostgreSQL's programs as the server's user."""
+        done = self.as_server(str(self.programs / program), *map(str, words))
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def as_server(self, *words: str) -> subprocess.CompletedProcess[str]:
+        user = {"user": USER, "group": USER, "extra_groups": []} if os.geteuid() == 0 else {}
+        return subprocess.run(words, capture_output=True, text=True, check=False, cwd="/", **user)
+
+    def reach(self, machine: str) -> BackupServer:
+        return self
+
+    def push(self, file: File) -> None:
+        place = self.place(file.path)
+        place.write_text(self.resolved(file.content))
+        place.chmod(file.mode)
+        shutil.chown(place, USER)
+
+    def run(self, argv: Any, *, timeout: float = 60.0) -> Finished:
+        words = [self.resolved(one) for one in argv]
+        done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=timeout)
+        return Finished(done.returncode, done.stdout, done.stderr)
+
+    def read(self, path: str) -> str | None:
+        try:
+            return self.place(path).read_text()
+        except FileNotFoundError:
+            return None
+
+    def resolved(self, text: str) -> str:
+        """The text with this machine's paths in place of tokens."""
+
+        def place(kind: str, name: str) -> str:
+            if kind == "path":
+                return str(self.place(name))
+            if kind == "bin":
+                return shutil.which(name) or name
+            return str(self.programs) if name.startswith("postgresql") else "/usr/bin"
+
+        return replace_tokens(text, place)
+
+
+def _own(folder: Path) -> Path:
+    for one in reversed((folder, *folder.parents)):
+        if not one.exists():
+            one.mkdir(mode=0o700)
+            shutil.chown(one, USER)
+    return folder
+
+
+@contextmanager
+def backup_server(
+    folder: Path,
+    name: str = "server",
+    *,
+    parameters: Mapping[str, object] | None = None,
+    programs: Path | None = None,
+    **backup: Any,
+) -> Iterator[BackupServer]:
+    """A running server that archives. `folder` must be open to all users, as `open_folder` is.
+
+    Servers in one folder share a repository. `backup` is that section of a stack file.
+    """
+    server = BackupServer(
+        _own(folder / name), _own(folder / "repository"), programs or installed_programs()
+    )
+    server.install(**backup)
+    server.folder("/run")
+    server.pg("initdb", "-D", server.folder(DATA), "-U", "postgres", "-kN", "-Atrust", "-EUTF8")
+    settings = {
+        **pgbackrest.ARCHIVING,
+        "archive_command": server.resolved(pgbackrest.archive_command()),
+        "restore_command": server.resolved(pgbackrest.restore_command()),
+        "listen_addresses": "",
+        "unix_socket_directories": server.place("/run"),
+        "shared_buffers": "16MB",
+        "fsync": "off",
+        **(parameters or {}),
+    }
+    with (server.data / "postgresql.conf").open("a") as file:
+        for key, value in settings.items():
+            file.write(f"{key} = '" + str(value).replace("'", "''") + "'\n")
+    server.start()
+    try:
+        yield server
+    finally:
+        server.as_server(str(server.programs / "pg_ctl"), "-D", str(server.data), "-mi", "stop")
