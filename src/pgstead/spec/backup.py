@@ -216,12 +216,17 @@ class Backup(Model):
         "false for never.",
     )
     queue: Annotated[int, Field(ge=64, le=1 << 20)] = Field(
-        4096,
+        1 << 20,
         description=(
-            "MiB of WAL that may wait on each server while the repository is unavailable. Beyond"
-            " that, WAL is dropped so that the disk does not fill. This leaves a gap in the WAL"
-            " archive, and a full backup follows."
+            "MiB of WAL that may wait on each server while the repository is unavailable; never"
+            " more than the disk has free. Beyond that, WAL is dropped so that the disk does not"
+            " fill. This leaves a gap in the WAL archive, and a full backup follows."
         ),
+    )
+    processes: Annotated[int, Field(ge=1, le=64)] | None = Field(
+        None,
+        description="How many processes take a backup, archive a backlog of WAL, or restore. By"
+        " default it follows the machine's cores.",
     )
 
     @property

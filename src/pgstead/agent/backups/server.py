@@ -57,6 +57,7 @@ class Server:
     full: int = 0
     incremental: int = 0
     verify: int = 0
+    processes: int = 0
     stanza_of: str = ""
     job: str = ""
 
@@ -108,7 +109,18 @@ class Server:
 
     def backrest_words(self, *words: str) -> list[str]:
         """The command line of pgBackRest for this cluster."""
+        copies = {"backup", "restore"} & set(words)
+        if copies and not any(one.startswith("--process-max") for one in words):
+            words = (f"--process-max={self.workers(alone='restore' in copies)}", *words)
         return [self.pgbackrest, f"--config={self.conf}", f"--stanza={self.stanza()}", *words]
+
+    def workers(self, *, alone: bool) -> int:
+        """How many processes copy. Unless `alone`, half of a large machine is left to queries."""
+        cores = len(os.sched_getaffinity(0))
+        least = 2 if self.kind == "folder" else 4  # they also wait for the network
+        return self.processes or min(
+            32, max(least, cores if alone else max(cores // 2, min(cores, 4)))
+        )
 
     def backrest(self, *words: str, seconds: float | None = None, stdin: str = "") -> str:
         """What pgBackRest prints. Raises `Failure` with its words; `kind` is its exit code."""

@@ -235,7 +235,6 @@ def _sftp(sftp: Sftp) -> Iterator[tuple[str, str]]:
     yield "sftp-known-host", path(f"{SETTINGS}/{ssh.HOSTS}")
     yield "sftp-host-key-check-type", "strict"
     yield "sftp-host-key-hash-type", "sha256"
-    yield "bundle", "y"  # each file takes several round trips, and most of PostgreSQL's are small
 
 
 def reading(s3: S3, folder: Path) -> str:
@@ -269,6 +268,7 @@ def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
         "place": backups.place,
         "cluster": server.cluster,
         "queue": settings.queue,
+        "processes": settings.processes or 0,
         "full": seconds(settings.full),
         "incremental": seconds(settings.incremental),
         "verify": seconds(settings.verify) if settings.verify else 0,
@@ -304,6 +304,7 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         get=restore_command(),
         role=server.superuser,
         queue=settings.queue,
+        processes=settings.processes,
         full=seconds(settings.full),
         incremental=seconds(settings.incremental),
         verify=seconds(settings.verify) // 60 if settings.verify else 0,
