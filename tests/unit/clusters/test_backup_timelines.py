@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from pgstead.agent.backups.timelines import (
+    joined_rows,
+    read_details,
+    read_history,
+    read_info,
+    segment_at,
+    segment_begin,
+)
 from pgstead.clusters.backups.timelines import (
     Archived,
     Hole,
@@ -16,30 +25,77 @@ from pgstead.clusters.backups.timelines import (
     Timeline,
     choose,
     holes,
-    parse_backups,
-    parse_timelines,
+    timelines_of,
 )
-from pgstead.errors import NotReady, Refused
+from pgstead.errors import Refused
 
-HISTORIES = """\
-00000002.history 100
-1\t0/5000000\tno recovery target specified
-
-00000003.history 200
-1\t0/5000000\tno recovery target specified
-2\t0/7000000\tbefore 2026-12-18 12:00:00+00
-
-wal 1 16777216 67108864 90.5
-wal 3 117440512 134217728 0
-"""
+FAILED_OVER = "1\t0/5000000\tno recovery target specified\n\n"
 
 
 def test_histories_tell_what_a_recovery_left_behind() -> None:
-    first, second, third = parse_timelines(HISTORIES)
-    assert first == Timeline(1, 0.0, archived=(Archived(0x1000000, 0x4000000, 90.5),))
-    assert second == Timeline(2, 100.0, {1: 0x5000000})
-    left = {1: 0x5000000, 2: 0x7000000}
-    assert third == Timeline(3, 200.0, left, True, (Archived(0x7000000, 0x8000000),))
+    assert read_history(2, 100, FAILED_OVER) == Timeline(2, 100, {1: 0x5000000})
+    restored = read_history(3, 200, f"{FAILED_OVER}2\t0/7000000\tbefore 2026-12-18 12:00:00+00\n")
+    assert restored == Timeline(3, 200, {1: 0x5000000, 2: 0x7000000}, True)
+    early = read_history(3, 200, f"{FAILED_OVER}2\t0/4000000\tat restore point\n")
+    assert early.left == {1: 0x4000000, 2: 0x4000000}
+    sent = replace(restored, archived=(Archived(1, 2, 3.5),))
+    assert timelines_of(json.loads(json.dumps([asdict(sent)]))) == (sent,)
+
+
+@given(st.lists(st.tuples(st.integers(0, 40), st.integers(1, 5))))
+def test_rows_hold_the_same_segments_and_never_touch(pieces: list[tuple[int, int]]) -> None:
+    rows = joined_rows((begin, begin + length) for begin, length in pieces)
+    there = {at for begin, length in pieces for at in range(begin, begin + length)}
+    assert [at for row in rows for at in range(row.begin, row.end)] == sorted(there)
+    assert not [row for row in rows if row.end in there]
+
+
+def info(*backups: dict[str, Any], status: int = 0, message: str = "ok", **more: Any) -> str:
+    said = {"code": status, "message": message}
+    stanza = {
+        "name": "7",
+        "db": [{"id": 1, "system-id": 7, "version": "15"}],
+        "archive": [{"database": {"id": 1}, "id": "15-1"}],
+        "backup": backups,
+        "repo": [{"status": said}],
+        "status": said,
+    }
+    return json.dumps([stanza | more])
+
+
+def entry(label: str, at: int = 0x2000028, size: int = 2**24, **more: Any) -> dict[str, Any]:
+    lsn, segment = f"{at >> 32:X}/{at & 0xFFFFFFFF:X}", segment_at(3, at, size)
+    return {
+        "label": label,
+        "type": "full",
+        "database": {"id": 1},
+        "timestamp": {"start": 1, "stop": 2},
+        "info": {"size": 9, "repository": {"delta": 4}},
+        "archive": {"start": segment, "stop": segment},
+        "lsn": {"start": lsn, "stop": lsn},
+    } | more
+
+
+def test_a_backup_with_a_damaged_page_is_listed() -> None:
+    (found,) = read_info(info(entry("A", error=False), entry("B", error=True)))
+    assert [(one.label, one.damaged) for one in found.taken] == [("A", False), ("B", True)]
+    assert read_details(info(entry("B") | {"error-list": ["base/5/9"]})).damaged == ("base/5/9",)
+
+
+@given(st.integers(20, 30), st.integers(0, 500), st.integers(1, 3))
+def test_the_size_of_segments_follows_from_the_backups(power: int, high: int, low: int) -> None:
+    size = 2**power
+    at = (high << 32) + low * size + 40
+    assert segment_begin(segment_at(1, at, size), size) == at - 40
+    assert read_info(info(entry("A", at, size)))[0].segment_size == size
+
+
+def test_of_several_major_versions_in_a_stanza_the_last_counts() -> None:
+    db = [{"id": 1, "system-id": 6, "version": "15"}, {"id": 2, "system-id": 7, "version": "17"}]
+    text = info(entry("A"), entry("B", database={"id": 2}), db=db)
+    (found,) = read_info(text)
+    assert ([one.label for one in found.taken], found.archive, found.foreign) == (["B"], "17-2", "")
+    assert read_info(info(db=db[:1]))[0].foreign == "6"
 
 
 @dataclass
@@ -212,11 +268,10 @@ def test_a_backup_whose_own_wal_is_missing_brings_nothing_back() -> None:
 
 
 def test_a_repository_that_cannot_be_read_is_not_an_empty_one() -> None:
-    repository = {"status": {"code": 1, "message": "missing stanza path"}}
-    assert parse_backups(json.dumps([{"backup": [], "repo": [repository]}])) == ()
-    repository = {"status": {"code": 99, "message": "[13] Permission denied"}}
-    with pytest.raises(NotReady, match="Permission denied"):
-        parse_backups(json.dumps([{"backup": [], "repo": [repository]}]))
+    (empty,) = read_info(info(status=1, message="missing stanza path", db=[]))
+    assert (empty.taken, empty.unreadable) == ((), "")
+    (closed,) = read_info(info(status=99, message="[13] Permission denied", db=[]))
+    assert "Permission denied" in closed.unreadable
 
 
 def test_a_moment_before_the_first_backup_is_refused() -> None:

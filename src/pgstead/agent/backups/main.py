@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
+from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
 
@@ -47,9 +48,12 @@ def end_job(server: Server, *, of: str, seconds: float = 120) -> bool:
 
 
 VERBS: dict[str, Callable[..., Any]] = {
+    "closed": is_superseded,
     "end": end_job,
+    "info": read_stanza,
     "ready": prepare_stanza,
     "stanza": Server.stanza,
+    "timelines": list_timelines,
 }
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -13,17 +13,17 @@ from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.timelines import (
     Hole,
     TakenBackup,
+    Timeline,
     holes,
     in_words,
-    parse_backups,
-    parse_timelines,
     shown,
+    timelines_of,
     window,
 )
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
-from pgstead.errors import NotReady, PgsteadError, SpecError
+from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES, SCRIPT
 from pgstead.parallel import together
@@ -132,44 +132,43 @@ def failure(machine: str, done: Finished) -> NotReady:
     return NotReady(f"{machine}: {said}")
 
 
-def look(session: StackView, target: Servers) -> Backups:
-    """The backups of one target, as whichever of its machines answers tells of them."""
-    return _look(session, target, _holes)
+def taken_backups(
+    session: calls.HasPlatform, machine: str, server: Mapping[str, str] | None = None
+) -> tuple[TakenBackup, ...]:
+    """The backups that a machine sees, the oldest first. `server` is as for `calls.ask`.
+
+    Raises `NotReady` if it cannot read the repository, `Refused` if that is another cluster's.
+    """
+    try:
+        answer = calls.ask(session, machine, "info", server=server)
+    except calls.Failed as error:
+        if error.kind == "foreign":
+            raise Refused(error.message, hint=error.hint) from None
+        raise
+    return tuple(TakenBackup(**one) for one in answer["taken"])
+
+
+def archived_timelines(
+    session: calls.HasPlatform, machine: str, server: Mapping[str, str] | None = None
+) -> tuple[Timeline, ...]:
+    """The timelines in the archive that a machine sees. `server` is as for `calls.ask`."""
+    what = "the WAL archive to be listed"
+    return timelines_of(calls.follow(session, machine, "timelines", what=what, server=server))
 
 
 def glance(session: StackView, target: Servers) -> Backups:
     """A target's backups, with a listing of the WAL archive that may be some minutes old."""
-    return _look(session, target, _noted_holes)
+    return look(session, target)
 
 
-def _holes(session: StackView, machine: str, taken: Sequence[TakenBackup]) -> tuple[Hole, ...]:
-    return holes(taken, parse_timelines(call(session, machine, "timelines")))
-
-
-def _noted_holes(
-    session: StackView, machine: str, taken: Sequence[TakenBackup]
-) -> tuple[Hole, ...]:
-    """By the machine's last listing, unless they may only be due to its age.
-
-    A former leader's lacks the timelines since, so that no earlier backup seems to lead to them.
-    """
-    listed = parse_timelines(session.platform.reach(machine).read(f"{NOTES}/timelines") or "")
-    found = holes(taken, listed)
-    old = not {one.timeline for one in taken} <= {one.number for one in listed}
-    return _holes(session, machine, taken) if any(old or not one.end for one in found) else found
-
-
-def _look(
-    session: StackView,
-    target: Servers,
-    find_holes: Callable[[StackView, str, Sequence[TakenBackup]], tuple[Hole, ...]],
-) -> Backups:
+def look(session: StackView, target: Servers) -> Backups:
+    """The backups of one target, as whichever of its machines answers tells of them."""
     said: list[str] = []
 
     def ask(machine: str) -> Backups | None:
         try:
-            taken = parse_backups(call(session, machine, "info"))
-            missing = find_holes(session, machine, taken)
+            taken = taken_backups(session, machine)
+            missing = holes(taken, archived_timelines(session, machine))
             return replace(_noted(session, target, machine), taken=taken, holes=missing)
         except PgsteadError as error:
             said.append(error.message)

@@ -6,10 +6,12 @@ import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from pgstead.clusters.backups.catalog import LONGEST, call
-from pgstead.clusters.backups.timelines import choose, parse_backups, parse_timelines, shown
+from pgstead.clusters.backups.catalog import LONGEST, archived_timelines, call, taken_backups
+from pgstead.clusters.backups.timelines import choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
+from pgstead.machine import path
+from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups.take import only_target, points
 from pgstead.operations.session import Session
 from pgstead.platforms.base import stamp
@@ -90,7 +92,10 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     if wanted.moment is not None and wanted.moment > now:
         raise SpecError(f"{shown(wanted.moment)} is in the future")
     machine = before.machine if before else source(target)
-    taken = parse_backups(call(session, machine, "info"))
+    other = {"stanza_of": before.system} if before and before.system else {}
+    if other and session.platform.reach(machine).read(f"{NOTES}/source.conf"):
+        other["conf"] = path(f"{NOTES}/source.conf")
+    taken = taken_backups(session, machine, other)
     if not taken:
         raise Refused(f"{target.name} has no backup yet", hint="`pgstead backup` takes one")
     moment = now if wanted.moment is None else wanted.moment
@@ -100,7 +105,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         if known is None and before is None:
             known = _sought(session, target, machine, wanted)
         moment = taken[0].end if known is None else known  # it may be anywhere after that
-    choice = choose(taken, parse_timelines(call(session, machine, "timelines")), moment)
+    choice = choose(taken, archived_timelines(session, machine, other), moment)
     backup = choice.backup
     if before is None and not wanted.overwrite:
         _check_room(session, machine)

@@ -1,0 +1,287 @@
+"""Lists a cluster's backups and its WAL archive.
+
+S3 and SFTP take one request for each folder of the archive, and terabytes of WAL are thousands of
+folders. So what was listed is remembered, and only what may have changed is listed again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import tempfile
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timezone
+from math import inf
+from typing import Any
+
+from pgstead.agent.backups.repository import check_mounted
+from pgstead.agent.backups.server import Failure, Server, read_text, run_program, write_text
+from pgstead.agent.backups.timelines import (
+    Archived,
+    BackupDetails,
+    Stanza,
+    Timeline,
+    holes,
+    joined_rows,
+    read_details,
+    read_history,
+    read_info,
+    segment_at,
+    segment_begin,
+)
+
+_AT_ONCE = 8
+"""Folders that are listed at the same time."""
+
+
+@dataclass(frozen=True)
+class Effort:
+    """How thoroughly the archive is listed.
+
+    Folders that were listed more than `age` seconds ago are listed again, for `again` seconds at
+    most. Those that were never listed get `first` seconds.
+    """
+
+    age: float
+    again: float
+    first: float
+
+
+THOROUGH = Effort(age=0, again=20, first=inf)
+"""For a restore, and for `pgstead backups`."""
+
+ROUTINE = Effort(age=600, again=5, first=30)
+"""For the schedule, which so finds files that were removed."""
+
+GLANCE = Effort(age=inf, again=0, first=2)
+"""For `status`."""
+
+
+@dataclass(frozen=True)
+class Listing:
+    """The timelines with their WAL. `unlisted` folders (time was up) count as complete."""
+
+    timelines: tuple[Timeline, ...] = ()
+    unlisted: int = 0
+
+
+def read_stanza(server: Server, seconds: float = 10) -> Stanza:
+    """This cluster's backups. Raises `Failure` if they cannot be read, or are another cluster's."""
+    found = read_info(server.backrest("--output=json", "info", seconds=seconds))
+    check_mounted(server)
+    stanza = found[0] if found else Stanza(server.stanza())
+    if stanza.unreadable:
+        raise Failure(stanza.unreadable, kind="unreadable")
+    if stanza.foreign:
+        raise Failure(
+            f"the repository holds the backups of another cluster ({stanza.foreign})"
+            f" where those of this one ({stanza.name}) belong",
+            hint="move them away, or name another repository; they are never overwritten",
+            kind="foreign",
+        )
+    return stanza
+
+
+def backup_details(server: Server, label: str) -> BackupDetails:
+    """What the manifest of that backup tells."""
+    return read_details(server.backrest("--output=json", f"--set={label}", "info", seconds=60))
+
+
+def list_timelines(server: Server) -> tuple[Timeline, ...]:
+    """The timelines in the archive, with their WAL."""
+    return list_archive(server, read_stanza(server), THOROUGH).timelines
+
+
+def is_superseded(server: Server, *, segment: str) -> bool:
+    """Whether a backup began after that segment. Raises `Failure` if none did, for the shell."""
+    stanza = read_stanza(server)
+    ends = segment_begin(segment, stanza.segment_size) + stanza.segment_size
+    if not stanza.taken or stanza.taken[-1].first < ends:
+        raise Failure(f"no backup began after {segment}")
+    return True
+
+
+def place_of(server: Server) -> str:
+    """A word for this cluster in this repository: what is known of one holds for no other."""
+    keys = "type|path|s3-bucket|s3-endpoint|storage-port|sftp-host|sftp-host-port"
+    lines = re.findall(rf"^repo1-(?:{keys})=.*", read_text(server.conf) or "", re.MULTILINE)
+    return hashlib.sha256(repr((server.stanza(), sorted(lines))).encode()).hexdigest()[:16]
+
+
+def read_note(server: Server, name: str) -> dict[str, Any]:
+    """A note in JSON; empty if it is missing, or about another cluster or repository."""
+    with suppress(ValueError):
+        found = json.loads(read_text(server.note(name)) or "{}")
+        if isinstance(found, dict) and found.get("place") == place_of(server):
+            return found
+    return {}
+
+
+def write_note(server: Server, name: str, content: dict[str, Any]) -> None:
+    """Write a note in JSON, unless the disk is full."""
+    with suppress(OSError):
+        write_text(server.note(name), json.dumps({**content, "place": place_of(server)}))
+
+
+def waiting_files(server: Server) -> dict[str, float]:
+    """The files of WAL that are not archived yet, and since when each waits."""
+    found = {}
+    with suppress(OSError), os.scandir(f"{server.data}/pg_wal/archive_status") as entries:
+        for one in entries:
+            if one.name.endswith(".ready"):
+                with suppress(OSError):  # it was archived meanwhile
+                    found[one.name[: -len(".ready")]] = one.stat().st_mtime
+    return found
+
+
+def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
+    """The WAL in the archive."""
+    if not stanza.archive:
+        return Listing()
+    pending = _first_pending(server)
+    root = f"archive/{stanza.name}/{stanza.archive}"
+    entries = json.loads(server.backrest("--output=json", "repo-ls", root, seconds=20))
+    noted = {} if server.stanza_of else read_note(server, "archive.json")
+    if noted.get("root") != root:
+        noted = {"root": root, "folders": {}, "histories": {}, "commits": {}}
+    names = sorted(one for one in entries if re.fullmatch("[0-9A-F]{16}", one))
+    noted["folders"] = {name: one for name, one in noted["folders"].items() if name in entries}
+    try:
+        _list_folders(server, noted, names, pending, effort)
+        lines = _read_histories(server, noted, entries)
+        timelines = _with_rows(lines, noted["folders"], names, stanza.segment_size, pending)
+        if holes(stanza.taken, timelines):
+            timelines = _with_last_commits(server, noted, timelines, stanza.segment_size)
+    finally:
+        if not server.stanza_of:
+            write_note(server, "archive.json", noted)
+    return Listing(tuple(timelines), len(names) - len(noted["folders"]))
+
+
+def _first_pending(server: Server) -> str:
+    """The first segment that this machine's running leader has yet to archive, if there is one.
+
+    Segments are archived side by side, so a later one may be there first. That is no gap.
+    """
+    pid = (read_text(f"{server.data}/postmaster.pid") or "").partition("\n")[0]
+    runs = pid.isdigit() and os.path.exists(f"/proc/{pid}")
+    if server.stanza_of or not runs or os.path.exists(f"{server.data}/standby.signal"):
+        return ""
+    names = sorted(os.listdir(f"{server.data}/pg_wal/archive_status"))
+    ready = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.ready", one)]
+    done = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.done", one)]
+    if ready or not done:
+        return ready[0] if ready else ""
+    return f"{int(done[-1], 16) + 1:024X}"
+
+
+def _list_folders(
+    server: Server, noted: dict[str, Any], names: Sequence[str], pending: str, effort: Effort
+) -> None:
+    """Bring the noted folders up to date: for each, the numbers of its segments as ranges."""
+    folders = noted["folders"]
+    now = time.time()
+
+    def grows(name: str) -> bool:
+        return name in names[-2:] or (name[:8] == pending[:8] and name >= pending[:16])
+
+    def list_one(name: str) -> None:
+        said = server.backrest("repo-ls", f"{noted['root']}/{name}", seconds=20)
+        # A segment that is being written has another end.
+        whole = re.findall(r"^\w{16}(\w{8})-[0-9a-f]{40}(?:\.(?!tmp)\w+)?$", said, re.MULTILINE)
+        rows = joined_rows((int(one, 16), int(one, 16) + 1) for one in whole)
+        ranges = [(row.begin, row.end) for row in rows]
+        folders[name] = {"at": now, "grows": grows(name), "segments": ranges}
+
+    growing = [one for one in names if grows(one) or folders.get(one, {}).get("grows")]
+    others = [one for one in reversed(names) if one not in growing]
+    new = [one for one in others if one not in folders]
+    old = [one for one in others if one in folders and abs(now - folders[one]["at"]) >= effort.age]
+    old.sort(key=lambda one: folders[one]["at"])
+    with ThreadPoolExecutor(_AT_ONCE) as pool:
+        for some, seconds in ((growing, inf), (new, effort.first), (old, effort.again)):
+            until = time.monotonic() + seconds
+            for index in range(0, len(some), _AT_ONCE):
+                if time.monotonic() >= until:
+                    break
+                list(pool.map(list_one, some[index : index + _AT_ONCE]))
+
+
+def _read_histories(
+    server: Server, noted: dict[str, Any], entries: dict[str, Any]
+) -> dict[int, Timeline]:
+    known, noted["histories"] = noted["histories"], {}
+    found = {}
+    for name, entry in entries.items():
+        if re.fullmatch(r"[0-9A-F]{8}\.history", name):
+            since, text = known.get(name, (None, ""))
+            if since != entry["time"]:
+                text = server.backrest("repo-get", f"{noted['root']}/{name}", seconds=20)
+            noted["histories"][name] = (entry["time"], text)
+            found[int(name[:8], 16)] = read_history(int(name[:8], 16), entry["time"], text)
+    return found
+
+
+def _with_rows(
+    lines: dict[int, Timeline],
+    folders: dict[str, Any],
+    names: Sequence[str],
+    size: int,
+    pending: str,
+) -> list[Timeline]:
+    pieces: dict[int, list[tuple[int, int]]] = {}
+    for name in names:
+        base = segment_begin(f"{name}00000000", size)
+        ranges = folders[name]["segments"] if name in folders else [(0, 2**32 // size)]
+        own = pieces.setdefault(int(name[:8], 16), [])
+        own += [(base + first * size, base + end * size) for first, end in ranges]
+    found = dict(lines)
+    for number, own in pieces.items():
+        rows = joined_rows(own)
+        if pending and number == int(pending[:8], 16):
+            rows = tuple(row for row in rows if row.begin <= segment_begin(pending, size))
+        found[number] = replace(lines.get(number, Timeline(number, 0.0)), archived=rows)
+    return [found[number] for number in sorted(found)]
+
+
+def _with_last_commits(
+    server: Server, noted: dict[str, Any], timelines: list[Timeline], size: int
+) -> list[Timeline]:
+    """With the time of the last commit in each row but the newest: there a gap would begin."""
+    known, noted["commits"] = noted["commits"], {}
+
+    def with_commit(line: Timeline, row: Archived) -> Archived:
+        if line is timelines[-1] and row is line.archived[-1]:
+            return row
+        starts = range(row.end - size, max(row.begin, row.end - 3 * size) - 1, -size)
+        names = [segment_at(line.number, at, size) for at in starts]
+        if names[0] not in known:
+            with suppress(Failure):
+                known[names[0]] = _last_commit(server, names)
+        if names[0] in known:
+            noted["commits"][names[0]] = known[names[0]]
+        return replace(row, written=known.get(names[0], 0.0))
+
+    return [
+        replace(line, archived=tuple(with_commit(line, row) for row in line.archived))
+        for line in timelines
+    ]
+
+
+def _last_commit(server: Server, names: Sequence[str]) -> float:
+    for name in names:
+        with tempfile.TemporaryDirectory(dir=server.notes) as folder:
+            server.backrest(
+                "--no-archive-async", "archive-get", name, f"{folder}/{name}", seconds=60
+            )
+            words = [server.program("pg_waldump"), "--rmgr=Transaction", f"{folder}/{name}"]
+            said = run_program(words, {"TZ": "UTC"}).stdout
+        for one in re.findall(r"desc: (?:COMMIT|ABORT).* (\S+ \S+) UTC", said)[-1:]:
+            return datetime.fromisoformat(one).replace(tzinfo=timezone.utc).timestamp()
+    return 0.0
