@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg
 from psycopg.conninfo import make_conninfo
 
@@ -22,6 +23,7 @@ from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.fake import FakeMaterials
 from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup
+from pgstead.waiting import wait
 
 USER = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
 DATA = "/var/lib/postgresql/data"
@@ -90,6 +92,11 @@ class BackupServer:
 
     def stop(self, mode: str = "fast") -> None:
         self.pg("pg_ctl", "-D", self.data, "-m", mode, "stop")
+
+    def processes(self) -> list[str]:
+        """The command lines that name one of this machine's files."""
+        lines = (" ".join(one.info["cmdline"] or ()) for one in psutil.process_iter(["cmdline"]))
+        return [one for one in lines if f"{self.root}/" in one]
 
     def log(self) -> str:
         return self.place("/run/log").read_text(errors="replace")
@@ -182,3 +189,4 @@ def backup_server(
         yield server
     finally:
         server.as_server(str(server.programs / "pg_ctl"), "-D", str(server.data), "-mi", "stop")
+        wait(lambda: not server.processes(), deadline=60, what="the server's processes to end")

@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
+from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
@@ -51,6 +52,10 @@ VERBS: dict[str, Callable[..., Any]] = {
     "closed": is_superseded,
     "end": end_job,
     "info": read_stanza,
+    "flush": flush_archive,
+    "full": is_wal_full,
+    "unfill": free_wal,
+    "missed": archive_missed,
     "ready": prepare_stanza,
     "stanza": Server.stanza,
     "timelines": list_timelines,

@@ -11,15 +11,16 @@ from functools import partial
 
 from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
+from pgstead.clusters.backups.calls import Failed, ask, follow
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni.rebuild_steps import serves_well
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PgsteadError
-from pgstead.machine import Machine, path
+from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
-from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
+from pgstead.modules.backups.pgbackrest import SERVICE
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
@@ -60,7 +61,7 @@ def has_backups(machine: Machine) -> bool:
 def is_full(platform: Platform, machine: str) -> bool:
     """Whether PostgreSQL has no room there for another file of WAL."""
     with suppress(PgsteadError):
-        return platform.reach(machine).run(("/bin/sh", path(SCRIPT), "full")).code == 0
+        return bool(ask(platform, machine, "full"))
     return False
 
 
@@ -129,12 +130,11 @@ def _title(machine: str) -> str:
 
 def _make_room(platform: Platform, machine: str, mode: str) -> str:
     """Make room on a machine; gives what the next one is to do with its WAL."""
-    words = ("/bin/sh", path(SCRIPT), "unfill", mode)
-    done = platform.reach(machine).run(words, timeout=LONGEST)
-    if done.code != 0:
-        said = "; ".join(done.stderr.strip().splitlines()[-2:])
+    try:
+        what = f"room on the disk of {machine}"
+        return str(follow(platform, machine, "unfill", what=what, how=mode))
+    except Failed as error:
         raise NotReady(
-            f"{machine}: the disk stays full: {said}",
+            error.message.replace(": ", ": the disk stays full: ", 1),
             hint="make some room on the disk of pg_wal, and run `pgstead up` again",
-        )
-    return done.stdout.strip() or KEEP
+        ) from None

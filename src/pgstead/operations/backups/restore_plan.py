@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from pgstead.clusters.backups.calls import follow
 from pgstead.clusters.backups.catalog import LONGEST, archived_timelines, call, taken_backups
 from pgstead.clusters.backups.timelines import choose, shown
 from pgstead.clusters.servers import Servers, leading
@@ -178,8 +179,7 @@ def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> 
     except NotReady:  # nobody writes
         return False
     try:
-        with waiting_for("the last WAL to be archived", FLUSHED):
-            return bool(call(session, machine, "flush", seconds=FLUSHED).strip())
+        return bool(follow(session, machine, "flush", what="the last WAL to be archived"))
     except NotReady as error:
         if planned.moment is None and planned.point is None:
             raise NotReady(

@@ -1,0 +1,187 @@
+"""The WAL archive, apart from what the shell script does for each segment."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import struct
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+
+from pgstead.agent.backups.repository import archive_ids, check_answers
+from pgstead.agent.backups.server import Failure, Server, read_text
+
+FLUSH_PATIENCE = 170.0
+"""Seconds without an archived file. After failures, PostgreSQL tries again once a minute."""
+
+_SEGMENT_FILE = re.compile(r"[0-9A-F]{24}")
+
+_SLOT_ON_DISK = struct.Struct("=I76xI12xQ")
+"""Of ReplicationSlotOnDisk (slot.c), the same from 9.4 on: magic, database, restart_lsn."""
+
+_SLOT_MAGIC = 0x1051CA1
+
+
+def _segment_bytes(server: Server) -> int:
+    return int(server.control().get("Bytes per WAL segment", 0))
+
+
+def _segment_start(name: str, size: int) -> int:
+    return (int(name[8:16], 16) << 32) + int(name[16:], 16) * size
+
+
+def _lsn_bytes(text: str) -> int:
+    high, _, low = text.partition("/")
+    return (int(high, 16) << 32) + int(low, 16)
+
+
+def _local_segments(server: Server) -> list[str]:
+    return sorted(filter(_SEGMENT_FILE.fullmatch, os.listdir(f"{server.data}/pg_wal")))
+
+
+def _has_status(server: Server, name: str, status: str) -> bool:
+    return os.path.exists(f"{server.data}/pg_wal/archive_status/{name}.{status}")
+
+
+def _timeline_ends(server: Server) -> dict[int, int]:
+    """Where each earlier timeline ended, by the newest history in pg_wal."""
+    names = [one for one in os.listdir(f"{server.data}/pg_wal") if one.endswith(".history")]
+    text = read_text(f"{server.data}/pg_wal/{max(names)}") if names else ""
+    found = re.findall(r"^(\d+)\s+(\w+/\w+)", text or "", re.MULTILINE)
+    return {int(timeline): _lsn_bytes(at) for timeline, at in found}
+
+
+def _is_past_end(name: str, size: int, ends: dict[int, int]) -> bool:
+    """Whether its timeline ended in the segment, or before: `ended` in the shell script."""
+    end = ends.get(int(name[:8], 16))
+    return end is not None and _segment_start(name, size) + size > end
+
+
+def _push_segment(server: Server, name: str) -> None:
+    server.backrest("archive-push", f"{server.data}/pg_wal/{name}")
+
+
+def _is_archived(server: Server, name: str) -> bool:
+    whole = f"--filter=^{name}-[0-9a-f]{{40}}([.][a-z0-9]+)?$"
+    return any(
+        server.backrest(
+            "repo-ls", f"archive/{server.stanza()}/{one}/{name[:16]}", whole, seconds=60
+        )
+        for one in archive_ids(server)[-1:]
+    )
+
+
+def archive_missed(server: Server) -> None:
+    """Archive the segments of the former timeline that nobody has marked for the archive.
+
+    A standby whose leader dies at the very end of a segment has that one whole, but walreceiver
+    marks a segment only when it opens the next. Until a checkpoint, recoveries would end there.
+    """
+    size, ends = _segment_bytes(server), _timeline_ends(server)
+    for name in _local_segments(server):
+        marked = _has_status(server, name, "ready") or _has_status(server, name, "done")
+        former = int(name[:8], 16) == max(ends, default=0)
+        if former and not marked and not _is_past_end(name, size, ends):
+            _push_segment(server, name)
+
+
+def flush_archive(server: Server) -> bool:
+    """Wait until all that was written is in the archive. False if this server takes no writes.
+
+    The commit gives any moment until now a later one, without which a recovery could not tell that
+    it got there.
+    """
+    try:
+        last = server.sql(
+            "SET synchronous_commit = local;"
+            " SELECT pg_logical_emit_message(true, 'pgstead', '') AS at \\gset\n"
+            "SELECT pg_walfile_name(pg_switch_wal())"
+        )
+    except Failure:
+        return False
+    fewest, since = None, time.monotonic()
+    while waiting := _waiting_until(server, last):
+        if fewest is None or waiting < fewest:
+            fewest, since = waiting, time.monotonic()
+            server.report(f"{waiting} left")
+        elif time.monotonic() - since > FLUSH_PATIENCE:
+            check_answers(server)
+            said = (read_text(server.note("refusal")) or "").strip()
+            raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {said or 'it hangs'}")
+        time.sleep(0.05)
+    if not _is_archived(server, last):
+        raise Failure(f"the WAL segment {last} was dropped, and is not in the archive")
+    return True
+
+
+def _waiting_until(server: Server, last: str) -> int:
+    statuses = os.listdir(f"{server.data}/pg_wal/archive_status")
+    ready = {one for one in statuses if one.endswith(".ready") and one[:24] <= last}
+    if not _has_status(server, last, "done") and os.path.exists(f"{server.data}/pg_wal/{last}"):
+        ready.add(f"{last}.ready")
+    return len(ready)
+
+
+def is_wal_full(server: Server) -> bool:
+    """Whether PostgreSQL has no room for another segment."""
+    with suppress(OSError):
+        disk = os.statvfs(f"{server.data}/pg_wal")
+        return disk.f_bavail * disk.f_frsize < _segment_bytes(server)
+    return False
+
+
+def free_wal(server: Server, *, how: str) -> str:
+    """Remove the segments that recovery does not need, as the next checkpoint would.
+
+    They are archived first: by this server (`push`), or by the leader (`keep`). What the repository
+    does not take is dropped (`drop`). Gives how the next server is to do it.
+    """
+    control = server.control()
+    if "Latest checkpoint's REDO location" not in control:
+        raise Failure("pg_controldata does not tell which WAL is needed")
+    size, ends = _segment_bytes(server), _timeline_ends(server)
+    needed = min((_lsn_bytes(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
+    old = [one for one in _local_segments(server) if _segment_start(one, size) + size <= needed]
+    with open(server.note("delivering"), "w", encoding="utf-8") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        how = how if _has_archive(server) else "drop"
+        for number, name in enumerate(old):
+            server.report(f"{len(old) - number} segments left")
+            # Patroni removes all statuses before it has a server recover on its own.
+            if not _has_status(server, name, "done") and not _is_past_end(name, size, ends):
+                try:
+                    if how == "push":
+                        _push_segment(server, name)
+                    elif how == "keep" and not _is_archived(server, name):
+                        continue
+                except Failure:
+                    how = "drop"
+                if how == "drop":
+                    server.touch("hole")
+            for file in (name, f"archive_status/{name}.done", f"archive_status/{name}.ready"):
+                with suppress(FileNotFoundError):
+                    os.unlink(f"{server.data}/pg_wal/{file}")
+    if is_wal_full(server):
+        raise Failure("all of its WAL is needed")
+    return "keep" if how == "push" else how
+
+
+def _has_archive(server: Server) -> bool:
+    with suppress(Failure):
+        return bool(archive_ids(server))
+    return False
+
+
+def _slot_starts(server: Server) -> Iterator[int]:
+    """From where logical slots need WAL: without it, their subscribers would lose rows."""
+    for slot in os.listdir(f"{server.data}/pg_replslot"):
+        file = f"{server.data}/pg_replslot/{slot}/state"
+        with suppress(FileNotFoundError), open(file, "rb") as state:
+            head = state.read(_SLOT_ON_DISK.size).ljust(_SLOT_ON_DISK.size)
+            magic, database, start = _SLOT_ON_DISK.unpack(head)
+            if magic != _SLOT_MAGIC:
+                raise Failure(f"{file} is not the state of a replication slot")
+            if database and start:
+                yield start
