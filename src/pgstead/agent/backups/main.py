@@ -21,6 +21,7 @@ from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
 from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
+from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
@@ -56,6 +57,8 @@ VERBS: dict[str, Callable[..., Any]] = {
     "full": is_wal_full,
     "unfill": free_wal,
     "missed": archive_missed,
+    "moment": find_moment,
+    "point": find_point,
     "ready": prepare_stanza,
     "stanza": Server.stanza,
     "timelines": list_timelines,

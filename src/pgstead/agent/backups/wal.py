@@ -1,0 +1,251 @@
+"""Reads the archive's WAL: when transactions ended, and what acts before its transaction commits.
+
+pg_waldump neither prints a restore point's time, nor reads a record that goes on in another file.
+The formats are in PostgreSQL's xlog_internal.h, xlogrecord.h and xact.h; what is read of them here
+is the same in versions 13 to 18.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import struct
+import tempfile
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+from itertools import count
+from typing import NamedTuple
+
+from pgstead.agent.backups.server import (
+    Failure,
+    Server,
+    reason_of,
+    run_program,
+)
+from pgstead.agent.backups.timelines import segment_at, segment_begin
+
+ENDS, POINT, REMOVES, MARKS, DELETES = "ends", "point", "removes", "marks", "deletes"
+"""The kinds of `WalEvent`."""
+
+_Y2K = 946_684_800 * 10**6
+_RECORD_HEADER = struct.Struct("=II8xBB6x")
+_PAGE_HEADER = struct.Struct("=HH4xQI")
+_CONTINUES, _LONG_HEADER = 1, 2
+_MAGIC_OF_15 = 0xD110
+_XLOG, _XACT, _DATABASE, _TABLESPACE, _HEAP = 0, 1, 4, 5, 10
+_PREPARE, _SWITCH, _RESTORE_POINT, _DELETE, _INPLACE = 0x10, 0x40, 0x70, 0x10, 0x70
+_SHARED_CATALOG = struct.pack("=II", 1664, 0)
+
+
+class WalEvent(NamedTuple):
+    """A record that matters for where a recovery stops; `at` is in microseconds since 1970.
+
+    `ENDS` is a commit, an abort or a PREPARE TRANSACTION, and `POINT` a restore point of that
+    `name`. `REMOVES` deletes the files of a database or a tablespace. `MARKS` changes a row of a
+    shared catalog in place, and `DELETES` deletes one: `name` is its file and its ctid.
+    """
+
+    kind: str
+    position: int
+    xid: int
+    at: int = 0
+    name: str = ""
+
+
+class WalSegment:
+    """A segment's records, without the headers of its pages. `data` ends where its WAL ends."""
+
+    def __init__(self, file: bytes) -> None:
+        self.magic, _, self.begin, self.rest = _PAGE_HEADER.unpack_from(file)
+        (self.page,) = struct.unpack_from("=I", file, 36)
+        self.fresh: list[int] = []
+        """Where the pages begin in `data` that do not continue a record."""
+        parts, length = [], 0
+        for at in range(0, len(file), self.page or len(file)):
+            magic, flags, address, _ = _PAGE_HEADER.unpack_from(file, at)
+            if magic != self.magic or address != self.begin + at:
+                break
+            if not flags & _CONTINUES:
+                self.fresh.append(length)
+            parts.append(file[at + (40 if flags & _LONG_HEADER else 24) : at + self.page])
+            length += len(parts[-1])
+        self.data = b"".join(parts)
+
+    def position(self, offset: int) -> int:
+        """The WAL position of an offset in `data`."""
+        pages, within = divmod(offset + 16, self.page - 24)
+        return int(self.begin + pages * self.page + within + 24)
+
+    def events(self, following: Iterator[WalSegment]) -> Iterator[WalEvent]:
+        """Those of the records that begin here. The last one may need the `following` segments."""
+        data, fresh = self.data, [*self.fresh, 2**62]
+        at = min(fresh[0], (self.rest + 7) & ~7)
+        limit = 0
+        while at < len(data):
+            if at >= limit:
+                limit = fresh[bisect_right(fresh, at)]
+            whole = at + _RECORD_HEADER.size <= len(data)
+            header = data[at : at + 24] if whole else data[at:].ljust(24, b"\0")
+            length, _, info, manager = _RECORD_HEADER.unpack(header)
+            if length < _RECORD_HEADER.size:
+                return
+            if at + length > limit:  # a crash cut it short, and the next page begins anew
+                at = limit
+                continue
+            if manager == _XLOG and info & 0xF0 == _SWITCH:
+                return
+            if manager in (_XLOG, _XACT, _DATABASE, _TABLESPACE) or (
+                manager == _HEAP and info & 0x70 in (_DELETE, _INPLACE)
+            ):
+                record = _completed(data[at : at + length], length, following)
+                event = self._event(record, at) if record else None
+                if event is not None:
+                    yield event
+            at += (length + 7) & ~7
+
+    def _event(self, record: bytes, offset: int) -> WalEvent | None:
+        _, xid, info, manager = _RECORD_HEADER.unpack_from(record)
+        position, operation = self.position(offset), info & 0x70
+        # Commit, prepare, abort, commit prepared, abort prepared.
+        if manager == _XACT and operation < 0x50:  # noqa: PLR2004
+            _, main = self._parts(record)
+            (at,) = struct.unpack_from("=q", main, 16 if operation == _PREPARE else 0)
+            return WalEvent(ENDS, position, xid, at + _Y2K)
+        if manager == _XLOG and info & 0xF0 == _RESTORE_POINT:
+            _, main = self._parts(record)
+            name = main[8:].partition(b"\0")[0].decode(errors="replace")
+            return WalEvent(POINT, position, xid, struct.unpack_from("=q", main)[0] + _Y2K, name)
+        drop = 0x20 if manager == _DATABASE and self.magic >= _MAGIC_OF_15 else 0x10
+        if manager in (_DATABASE, _TABLESPACE) and operation == drop:
+            return WalEvent(REMOVES, position, xid)
+        if manager == _HEAP and operation in (_DELETE, _INPLACE) and _SHARED_CATALOG in record[:48]:
+            block, main = self._parts(record)
+            if block.startswith(_SHARED_CATALOG):
+                file, page = struct.unpack_from("=II", block, 8)
+                (row,) = struct.unpack_from("=H", main, 4 if operation == _DELETE else 0)
+                kind = DELETES if operation == _DELETE else MARKS
+                return WalEvent(kind, position, xid, name=f"{file} ({page},{row})")
+        return None
+
+    def _parts(self, record: bytes) -> tuple[bytes, bytes]:
+        """The address of a record's first block, and its main data."""
+        at, block = _RECORD_HEADER.size, b""
+        compressed = 0x1C if self.magic >= _MAGIC_OF_15 else 0x02
+        while record[at] < 254:  # noqa: PLR2004 - 254 and 255 announce the main data
+            if record[at] in (252, 253):  # the top transaction, the replication origin
+                at += 5 if record[at] == 252 else 3  # noqa: PLR2004
+                continue
+            flags = record[at + 1]
+            at += 4
+            if flags & 0x10:  # an image of the page, whose hole may have a length of its own
+                at += 7 if record[at + 4] & 0x01 and record[at + 4] & compressed else 5
+            block = block or record[at : at + 16]
+            at += 4 if flags & 0x80 else 16
+        (length,) = struct.unpack_from("=B" if record[at] & 1 else "=I", record, at + 1)
+        return block, record[-length:]
+
+
+def _completed(record: bytes, length: int, following: Iterator[WalSegment]) -> bytes | None:
+    """A record with its rest from the next segments; None if that was never written or archived."""
+    while len(record) < length:
+        then, missing = next(following, None), length - len(record)
+        if then is None or then.rest != missing or (then.fresh and then.fresh[0] < missing):
+            return None
+        record += then.data[:missing]
+    return record
+
+
+class WalArchive:
+    """The segments of an archive. `fetch` gives the content of one by name, or None."""
+
+    def __init__(self, fetch: Callable[[str], bytes | None], size: int) -> None:
+        self.fetch, self.size = fetch, size
+        self.segment = lru_cache(2)(self._segment)
+
+    def _segment(self, name: str) -> WalSegment | None:
+        file = self.fetch(name)
+        return WalSegment(file) if file else None
+
+    def events(self, name: str, later: Iterable[str] | None = None) -> list[WalEvent] | None:
+        """A segment's events; None if it is missing. `later` ones may be on another timeline."""
+        begins = count(segment_begin(name, self.size) + self.size, self.size)
+        same_timeline = (segment_at(int(name[:8], 16), one, self.size) for one in begins)
+
+        def following() -> Iterator[WalSegment]:
+            for one in same_timeline if later is None else later:
+                then = self.segment(one)
+                if then is None:
+                    return
+                yield then
+
+        try:
+            segment = self.segment(name)
+            return None if segment is None else list(segment.events(following()))
+        except (struct.error, IndexError):
+            raise Failure(f"the archived WAL segment {name} is damaged") from None
+
+
+@contextmanager
+def open_wal_archive(server: Server) -> Iterator[WalArchive]:
+    """The archive of the server's cluster, or of the one that `stanza_of` names."""
+    with tempfile.TemporaryDirectory(prefix="wal.", dir=server.notes) as folder:
+        _stand_in(server, folder)
+        size = int(server.control().get("Bytes per WAL segment", 2**24))
+
+        def fetch(name: str) -> bytes | None:
+            words = ("--no-archive-async", f"--pg1-path={folder}", "archive-get", name)
+            file = f"{folder}/{name}"
+            done = run_program(server.backrest_words(*words, file), server.environment(), 300)
+            if done.returncode == 1:
+                return None
+            if done.returncode != 0:
+                raise Failure(f"cannot read WAL segment {name}: {reason_of(done)}", kind="wal")
+            with open(file, "rb") as opened:
+                os.unlink(file)
+                return opened.read()
+
+        yield WalArchive(fetch, size)
+
+
+def _stand_in(server: Server, folder: str) -> None:
+    """Make a folder that pgBackRest takes for the cluster's data, which may not be here.
+
+    archive-get reads the version and the identifier from pg_control, and checks its CRC.
+    """
+    source = f"{server.data}/global/pg_control"
+    if not os.path.exists(source):  # a restore was interrupted
+        source = f"{folder}/new/global/pg_control"
+        done = run_program([server.program("initdb"), "-N", "--no-locale", f"{folder}/new"])
+        if done.returncode != 0:
+            raise Failure(reason_of(done))
+    with open(source, "rb") as file:
+        control = bytearray(file.read())
+    shutil.rmtree(f"{folder}/new", ignore_errors=True)
+    identifier = struct.pack("=Q", int(server.stanza() or 0))
+    if control[:8] != identifier:
+        end = (len(control.rstrip(b"\0")) - 1) // 4 * 4  # the CRC is the last field
+        control[:8] = identifier
+        control[end : end + 4] = struct.pack("=I", _crc32c(control[:end]))
+    os.mkdir(f"{folder}/global")
+    with open(f"{folder}/global/pg_control", "wb") as copy:
+        copy.write(control)
+
+
+def _crc32c(data: Iterable[int]) -> int:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = (crc >> 1) ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
+
+
+def written(server: Server, segments: Iterable[str]) -> float:
+    """When the last commit in the first of these segments that has one was written; else 0."""
+    with open_wal_archive(server) as archive:
+        for name in segments:
+            if times := [one.at for one in archive.events(name) or () if one.kind == ENDS]:
+                return max(times) / 1e6
+    return 0.0
