@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import archive
 import backup
 import cluster
 import domains
@@ -27,6 +28,7 @@ if __name__ == "__main__":
         looking,
         hosts,
         backup,
+        archive,
         pooler,
         upgrade,
         drill,
