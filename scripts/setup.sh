@@ -170,13 +170,17 @@ install_bindings() {
     pip_install "${wanted[@]}" || say "they could not be built: tests that need them are skipped"
 }
 
-# Another major version of PostgreSQL than Debian 12 has, to upgrade to.
+# Other major versions of PostgreSQL than Debian 12 has, to upgrade to.
 install_newer_postgresql() {
-    [[ ! -x $venv/postgresql-17/bin/postgres ]] && has_program micromamba || return 0
-    say "installing PostgreSQL 17"
-    micromamba create --yes --quiet --prefix "$venv/postgresql-17" --override-channels \
-        --channel conda-forge postgresql=17 </dev/null >&2 ||
-        say "it could not be installed: tests of major upgrades are skipped"
+    local version
+    has_program micromamba || return 0
+    for version in 17 18; do
+        [[ ! -x $venv/postgresql-$version/bin/postgres ]] || continue
+        say "installing PostgreSQL $version"
+        micromamba create --yes --quiet --prefix "$venv/postgresql-$version" --override-channels \
+            --channel conda-forge "postgresql=$version" </dev/null >&2 ||
+            say "it could not be installed: tests of major upgrades are skipped"
+    done
 }
 
 # An S3 server for backups. Debian has none; conda-forge has SeaweedFS.

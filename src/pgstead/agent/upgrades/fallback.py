@@ -17,7 +17,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -39,36 +39,73 @@ DATABASES = """
 SELECT json_object_agg('pgstead_way_back_' || left(md5(datname), 16), datname)
 FROM pg_database WHERE datallowconn AND NOT datistemplate"""
 
-KEYLESS = """
-FROM pg_class c WHERE relkind = 'r' AND pg_relation_is_publishable(c.oid)
-  AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"""
+# The tables that are published. `identity` is the index that tells a changed row, if the WAL has
+# less than the whole row; `key` is the one by which the follower finds it.
+PUBLISHED = """
+(SELECT c.oid, relreplident, identity, key,
+  EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '') AS generates,
+  EXISTS (SELECT FROM pg_attribute JOIN pg_index ON indexrelid = key
+    WHERE attrelid = c.oid AND attgenerated <> '' AND attnum = ANY (indkey)) AS generates_key
+FROM pg_class c, LATERAL (
+  SELECT max(indexrelid) FILTER (WHERE CASE relreplident
+      WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END) AS identity,
+    max(indexrelid) FILTER (WHERE indisprimary) AS primary_key
+  FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate) AS indexes,
+  coalesce(identity, primary_key) AS key
+WHERE relkind = 'r' AND relrewrite = 0 AND pg_relation_is_publishable(c.oid)) AS published"""
 
-TABLES = f"""
+# Event triggers of the user's or of an extension do not fire for what pgstead does. pgaudit's would
+# fail on the follower, which preloads no library.
+UNSEEN = "SET session_replication_role = replica;"
+
+TABLES = f"""{UNSEEN}
 CREATE FUNCTION pg_temp.comparable(one regclass) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
   EXECUTE format('EXPLAIN SELECT DISTINCT * FROM ONLY %s', one);
-  RETURN NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = one AND attgenerated <> '');
+  RETURN true;
 EXCEPTION WHEN undefined_function THEN RETURN false;
 END $$;
-SELECT json_build_object(
-  'keyless', ARRAY(SELECT oid::regclass::text {KEYLESS}),
-  'hopeless', ARRAY(SELECT name FROM (
-    SELECT oid::regclass::text AS name, pg_temp.comparable(oid) {KEYLESS} OFFSET 0) AS tried
-    WHERE NOT comparable),
-  'apart', ARRAY(SELECT oid::regclass::text FROM pg_class
-    WHERE relkind = 'm' OR (relkind = 'r' AND relpersistence = 'u')),
+SELECT coalesce(json_object_agg(kind, names), json_build_object()) FROM (
+  SELECT kind, array_agg(oid::regclass::text ORDER BY oid) AS names FROM (
+    SELECT oid, CASE
+      WHEN generates_key THEN 'generated_key'
+      WHEN key IS NULL AND generates THEN 'hopeless'
+      WHEN key IS NULL THEN CASE WHEN pg_temp.comparable(oid) THEN 'keyless' ELSE 'hopeless' END
+      WHEN identity IS NULL AND generates AND :new >= 18 THEN 'generated_identity'
+    END AS kind FROM {PUBLISHED}
+    UNION ALL SELECT oid, 'apart' FROM pg_class
+    WHERE relkind = 'm' OR (relkind = 'r' AND relpersistence = 'u')) AS tables
+  WHERE kind IS NOT NULL GROUP BY kind) AS kinds"""
+
+UNFOLLOWED = ("hopeless", "generated_key", "generated_identity")
+"""Kinds of tables whose updates the follower cannot apply, or PostgreSQL 18 refuses to publish."""
+
+OF_DATABASE = """
+SELECT json_build_object('large', EXISTS (SELECT FROM pg_largeobject_metadata),
   'timescale', EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb'))"""
 
-SCHEMA = """
-CREATE SCHEMA IF NOT EXISTS pgstead_way_back;
-CREATE TABLE IF NOT EXISTS pgstead_way_back.changes (command text);
-CREATE TABLE IF NOT EXISTS pgstead_way_back.keyless (id oid, identity "char");
-CREATE TABLE IF NOT EXISTS pgstead_way_back.overridden (name text);
+OF_SERVER = """
+SELECT json_build_object(
+  'tablespaces', ARRAY(SELECT spcname FROM pg_tablespace WHERE spcname !~ '^pg_'),
+  'templates', ARRAY(SELECT datname FROM pg_database
+    WHERE (datistemplate OR NOT datallowconn) AND datname NOT IN ('template0', 'template1')),
+  'slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'))"""
+
+# No tables: a user's publication FOR ALL TABLES would send their rows to a subscriber that lacks
+# them. A change of the schema is noted as one of the comments on this schema. COMMENT would wait
+# for concurrent changes, and an object made by an extension's script would become a part of it.
+SCHEMA = f"""
+CREATE SCHEMA pgstead_way_back;
+CREATE VIEW pgstead_way_back.changes AS SELECT description AS command FROM pg_description
+WHERE classoid = 'pg_namespace'::regclass AND objoid = to_regnamespace('pgstead_way_back');
+CREATE MATERIALIZED VIEW pgstead_way_back.keyless (id, identity) AS
+SELECT oid, relreplident FROM {PUBLISHED} WHERE identity IS NULL AND relreplident <> 'f';
 """
 
 # The source may become a standby, which refuses serializable transactions, and a subscription
 # cannot send options. A setting of the role in the database overrides that of the database.
 NOT_SERIALIZABLE = r"""
-INSERT INTO pgstead_way_back.overridden SELECT 'default_transaction_isolation'
+CREATE MATERIALIZED VIEW pgstead_way_back.overridden (name) AS
+SELECT 'default_transaction_isolation'
 FROM pg_db_role_setting, unnest(setconfig) AS setting,
   (SELECT oid AS here FROM pg_database WHERE datname = current_database()) AS database,
   (SELECT oid AS me FROM pg_roles WHERE rolname = current_user) AS role
@@ -80,29 +117,44 @@ SELECT format('ALTER ROLE CURRENT_USER IN DATABASE %I SET %I FROM CURRENT', curr
 """
 
 # A published table without a key refuses updates, so the publication goes with the first change of
-# the schema, which may make such a table. Of concurrent changes, one drops it, and all are noted.
-PUBLISH = rf"""{SCHEMA}{NOT_SERIALIZABLE}
-INSERT INTO pgstead_way_back.keyless SELECT oid, relreplident {KEYLESS};
+# the schema, which may make such a table. Of concurrent changes, all are noted and one drops it.
+# That one may be rolled back: another waits for it if it leaves a table that would refuse updates.
+PUBLISH = rf"""{UNSEEN}{SCHEMA}{NOT_SERIALIZABLE}
 SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY FULL', id::regclass)
 FROM pgstead_way_back.keyless \gexec
 CREATE PUBLICATION pgstead_way_back FOR ALL TABLES;
+CREATE FUNCTION pgstead_way_back.unpublish() RETURNS void LANGUAGE plpgsql
+SET session_replication_role = replica AS $$ BEGIN
+  PERFORM pg_advisory_xact_lock(hashtextextended('pgstead_way_back', 0));
+  DROP PUBLICATION IF EXISTS pgstead_way_back;
+END $$;
 CREATE FUNCTION pgstead_way_back.changed() RETURNS event_trigger LANGUAGE plpgsql
-SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ BEGIN
-  IF tg_tag IN ('REINDEX', 'REFRESH MATERIALIZED VIEW')
-    OR current_query() ~* '^\s*alter extension \S+ update\s*;?\s*$'
-    OR EXISTS (SELECT FROM pgstead_way_back.changes) THEN RETURN;
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ DECLARE
+  counted text := CASE WHEN current_query() ~* '^\s*alter extension \S+ update\s*;?\s*$'
+    THEN 'table%' ELSE '%' END;
+BEGIN
+  IF tg_tag IN ('REINDEX', 'REFRESH MATERIALIZED VIEW') THEN RETURN;
   ELSIF tg_event = 'sql_drop' THEN
-    PERFORM FROM pg_event_trigger_dropped_objects() WHERE original AND NOT is_temporary;
+    PERFORM FROM pg_event_trigger_dropped_objects()
+    WHERE original AND NOT is_temporary AND object_type LIKE counted;
   ELSE
-    PERFORM FROM pg_event_trigger_ddl_commands() WHERE schema_name IS DISTINCT FROM 'pg_temp';
+    PERFORM FROM pg_event_trigger_ddl_commands()
+    WHERE schema_name IS DISTINCT FROM 'pg_temp' AND coalesce(object_type, '') LIKE counted;
   END IF;
   IF NOT FOUND THEN RETURN; END IF;
-  INSERT INTO pgstead_way_back.changes VALUES (tg_tag);
-  RAISE WARNING 'this change of the schema ends the way back to the old version of PostgreSQL';
-  IF pg_try_advisory_xact_lock(hashtextextended('pgstead_way_back', 0)) THEN
-    DROP PUBLICATION IF EXISTS pgstead_way_back;
+  IF NOT EXISTS (SELECT FROM pgstead_way_back.changes) THEN
+    INSERT INTO pg_description VALUES
+      (to_regnamespace('pgstead_way_back'), 'pg_namespace'::regclass, pg_backend_pid(), tg_tag);
+    RAISE WARNING 'after this change of the schema, the upgrade cannot be rolled back any more';
   END IF;
+  IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'pgstead_way_back') THEN RETURN; END IF;
+  IF pg_try_advisory_xact_lock(hashtextextended('pgstead_way_back', 0)) OR EXISTS (
+    SELECT FROM {PUBLISHED}
+    WHERE generates_key OR (identity IS NULL AND (generates OR relreplident <> 'f')))
+  THEN PERFORM pgstead_way_back.unpublish(); END IF;
 END $$;
+GRANT USAGE ON SCHEMA pgstead_way_back TO PUBLIC;
+GRANT SELECT ON ALL TABLES IN SCHEMA pgstead_way_back TO PUBLIC;
 SELECT format('CREATE EVENT TRIGGER pgstead_way_back_%s ON %1$s'
     ' EXECUTE FUNCTION pgstead_way_back.changed()', event),
   format('ALTER EVENT TRIGGER pgstead_way_back_%s ENABLE ALWAYS', event)
@@ -110,26 +162,53 @@ FROM unnest(ARRAY['sql_drop', 'ddl_command_end']) AS event \gexec
 SELECT pg_create_logical_replication_slot(:'slot', 'pgoutput');
 """
 
-UNPUBLISH = rf"""
+# An earlier pgstead made no `overridden`.
+UNPUBLISH = rf"""{UNSEEN}
 SELECT to_regnamespace('pgstead_way_back') IS NOT NULL AS published \gset
 \if :published
 SET lock_timeout = '2s';
-INSERT INTO pgstead_way_back.changes VALUES ('pgstead upgrade --finish');
-DROP PUBLICATION IF EXISTS pgstead_way_back;
+BEGIN;
 DROP EVENT TRIGGER IF EXISTS pgstead_way_back_sql_drop, pgstead_way_back_ddl_command_end;
+DROP PUBLICATION IF EXISTS pgstead_way_back;
+COMMIT;
 SELECT format('ALTER TABLE ONLY %s REPLICA IDENTITY %s', id::regclass,
   CASE identity WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END)
 FROM pgstead_way_back.keyless JOIN pg_class ON oid = id WHERE relreplident = 'f' \gexec
-{SCHEMA}
+CREATE TABLE IF NOT EXISTS pgstead_way_back.overridden (name text);
 SELECT format('ALTER ROLE CURRENT_USER IN DATABASE %I RESET %I', current_database(), name)
 FROM pgstead_way_back.overridden \gexec
 DROP SCHEMA pgstead_way_back CASCADE;
 \endif
 """
 
+# The source has checked each row and run its triggers. A subscription's worker would do so again:
+# as the table's owner (since 16), later, and with an empty search path. So the follower's tables
+# lose their checks, triggers and limits on the owner until it takes over. That is done in the
+# catalog, since adding a check again would read the whole table while nobody can write. Functions,
+# which indexes, domains and generated columns still call, get a search path.
+RELAX = """
+CREATE SCHEMA pgstead_way_back;
+CREATE TABLE pgstead_way_back.relations AS
+SELECT oid AS id, relchecks, relhastriggers, relforcerowsecurity, relacl FROM pg_class
+WHERE relkind = 'r' AND pg_relation_is_publishable(oid)
+  AND (relchecks > 0 OR relhastriggers OR relforcerowsecurity OR relacl IS NOT NULL);
+UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl) = (0, 'f', 'f', NULL)
+WHERE oid IN (SELECT id FROM pgstead_way_back.relations);
+CREATE TABLE pgstead_way_back.functions AS
+SELECT p.oid AS id, proconfig FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal')
+  AND NOT EXISTS (SELECT FROM unnest(proconfig) AS one WHERE starts_with(one, 'search_path='));
+UPDATE pg_proc SET proconfig = proconfig || format('search_path=%s, %s', pronamespace::regnamespace,
+  (SELECT string_agg(name, ', ') FROM (SELECT quote_ident(nspname) AS name FROM pg_namespace
+    WHERE nspname !~ '^pg_' ORDER BY nspname <> 'public', oid LIMIT 100) AS schemas))
+WHERE oid IN (SELECT id FROM pgstead_way_back.functions);
+"""
+
 # A subscription's worker has no connection options. The settings of its owner, a role without a
 # password that only the follower has, override those of the database.
-SUBSCRIBE = rf"""{SCHEMA}
+SUBSCRIBE = rf"""{UNSEEN}
+BEGIN;
+{RELAX}
 SELECT 'CREATE ROLE pgstead_way_back SUPERUSER LOGIN'
 WHERE to_regrole('pgstead_way_back') IS NULL \gexec
 SELECT format('ALTER ROLE pgstead_way_back SET %I FROM CURRENT', name) FROM pg_settings
@@ -138,14 +217,24 @@ ALTER ROLE pgstead_way_back SET role = 'none';
 SET ROLE pgstead_way_back;
 CREATE SUBSCRIPTION :"slot" CONNECTION :'source' PUBLICATION pgstead_way_back
 WITH (create_slot = false, copy_data = false);
+COMMIT;
 """
 
-UNSUBSCRIBE = r"""
+UNSUBSCRIBE = rf"""{UNSEEN}
 SELECT format('ALTER SUBSCRIPTION %I DISABLE', subname),
   format('ALTER SUBSCRIPTION %I SET (slot_name = NONE)', subname),
   format('DROP SUBSCRIPTION %I', subname)
 FROM pg_subscription WHERE subname = :'slot' \gexec
+SELECT to_regclass('pgstead_way_back.relations') IS NOT NULL AS relaxed \gset
+BEGIN;
+\if :relaxed
+UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl)
+  = (was.relchecks, was.relhastriggers, was.relforcerowsecurity, was.relacl)
+FROM pgstead_way_back.relations AS was WHERE oid = id;
+UPDATE pg_proc SET proconfig = was.proconfig FROM pgstead_way_back.functions AS was WHERE oid = id;
+\endif
 DROP SCHEMA IF EXISTS pgstead_way_back CASCADE;
+COMMIT;
 """
 
 # Event triggers do not see what all databases share.
@@ -217,15 +306,28 @@ class WayBack(major.Upgrade):
     def survey(self) -> dict[str, Any]:
         """Whether the old version could follow this server, and what it would not get."""
         databases = json.loads(self._ask(DATABASES))
-        found = {one: json.loads(self._ask(TABLES, database=one)) for one in databases.values()}
-        tables = {
-            kind: [f"{name}: {table}" for name, one in found.items() for table in one[kind]]
-            for kind in ("keyless", "hopeless", "apart")
+        found = {
+            one: json.loads(self._ask(OF_DATABASE, database=one)) for one in databases.values()
         }
         problems = list(self._limits(len(databases)))
         if any(one["timescale"] for one in found.values()):
             problems.append("TimescaleDB makes tables by itself, which the old version would lack")
-        return {**tables, "problems": problems, "databases": databases}
+        return {
+            **self._tables(databases.values()),
+            **json.loads(self._ask(OF_SERVER)),
+            "large": [name for name, one in found.items() if one["large"]],
+            "problems": problems,
+            "databases": databases,
+        }
+
+    def _tables(self, databases: Iterable[str], port: str = "") -> dict[str, list[str]]:
+        """The tables that replication has trouble with, by the kind of trouble."""
+        found: dict[str, list[str]] = {kind: [] for kind in (*UNFOLLOWED, "keyless", "apart")}
+        for name in databases:
+            said = self._ask(TABLES, "-v", f"new={self.way['new']}", database=name, port=port)
+            for kind, tables in json.loads(said).items():
+                found[kind] += [f"{name}: {table}" for table in tables]
+        return found
 
     def _limits(self, databases: int) -> Iterator[str]:
         if self._ask("SELECT count(*) FROM pg_subscription") != "0":
@@ -237,13 +339,21 @@ class WayBack(major.Upgrade):
                 yield f"{databases} databases need {name} to be {needed} or more"
 
     def room(self) -> dict[str, Any]:
-        """Bytes that a second copy of the data needs here, and that are free."""
+        """Bytes that a second copy of the data needs here and that are free, and where WAL is."""
         size = int(self._ask("SELECT sum(pg_database_size(oid)) FROM pg_database"))
-        return {"needed": size + size // 10 + major.ROOM, "free": shutil.disk_usage(self.data).free}
+        wal = self.data / "pg_wal"
+        return {
+            "needed": size + size // 10 + major.ROOM,
+            "free": shutil.disk_usage(self.data).free,
+            "wal_apart": wal.is_symlink() or wal.is_mount(),
+        }
 
     def _before_clients(self) -> dict[str, Any]:
         if json.loads(self._ask(DATABASES, port=major.PORT)) != self.databases:
             raise major.Failed("databases were made or removed since the check")
+        tables = self._tables(self.databases.values(), major.PORT)
+        if unfit := [name for kind in UNFOLLOWED for name in tables[kind]]:
+            raise major.Failed(f"tables were changed since the check: {', '.join(unfit)}")
         for slot, name in self.databases.items():
             self._ask(PUBLISH, "-v", f"slot={slot}", database=name, port=major.PORT)
         return {**super()._before_clients(), "shared": self._ask(SHARED, port=major.PORT)}
@@ -376,6 +486,8 @@ class WayBack(major.Upgrade):
                 sslmode="verify-full",
                 sslrootcert=self.options["authority"],
                 connect_timeout="5",
+                # Before 15, a subscription does not ask for these by itself.
+                options="-c datestyle=ISO -c intervalstyle=postgres -c extra_float_digits=3",
             )
             given = ("-v", f"slot={slot}", "-v", f"source={source}")
             self._ask(SUBSCRIBE, *given, database=self.databases[slot], port=FOLLOWER)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -64,6 +64,40 @@ class Following:
             f"{title} is possible until {shown(self.way.until)}: it follows on {self.way.follower},"
             f" {in_words(self.behind)} behind"
         )
+
+
+_PROBLEMS = {
+    "hopeless": "tables with generated columns or types such as json need a primary key",
+    "generated_key": "the old version cannot follow tables whose key has a generated column",
+    "generated_identity": (
+        "PostgreSQL 18 would refuse updates of tables with generated columns, unless they get"
+        " REPLICA IDENTITY DEFAULT"
+    ),
+    "tablespaces": "one machine cannot keep two versions of a tablespace",
+    "wal_apart": "a rollback would not keep WAL on a disk of its own",
+}
+_NOTES = {
+    "keyless": "replication to it is slow for tables without a primary key",
+    "apart": "unlogged tables and materialized views are not replicated to it",
+    "templates": "templates and databases that take no connections are not replicated to it",
+    "large": "no rollback is possible once a large object changes",
+    "slots": "after a rollback, subscribers have to copy their tables again",
+}
+
+
+def findings(found: Mapping[str, Sequence[str]]) -> tuple[list[str], list[str]]:
+    """Why no rollback would work, and what one would lack, by the source's `survey`."""
+    problems, notes = (
+        [f"{words} ({some(found[kind])})" for kind, words in table.items() if found.get(kind)]
+        for table in (_PROBLEMS, _NOTES)
+    )
+    return [*found["problems"], *problems], notes
+
+
+def some(names: Sequence[str], most: int = 5) -> str:
+    """The first names, and how many more there are."""
+    more = f", and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
 
 
 def look(platform: Platform, members: Iterable[str]) -> Following | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
@@ -317,28 +317,18 @@ class Upgrade:
             return [f"needs {least} members, since one of them has to copy the data again"], []
         way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
         self.note = replace(note, way=way)
-        found, room = self._call(way.source, "survey"), self._call(way.follower, "room")
+        found, rooms = self._call(way.source, "survey"), self._call_all("room")
+        found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]
         self.note = replace(note, way=replace(way, databases=found["databases"]))
-        problems = found["problems"]
-        span = f"{leader.fallback / 3600:.3g} h"
-        notes = [
-            f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes"
-        ]
+        problems, notes = fallback.findings(found)
+        span, room = f"{leader.fallback / 3600:.3g} h", rooms[way.follower]
         if room["free"] < room["needed"]:
             sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
             problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
-        if found["hopeless"]:
-            words = "tables with generated columns or types such as json need a primary key"
-            problems.append(f"{words} ({_some(found['hopeless'])})")
-        if found["keyless"]:
-            notes.append(
-                "replication to it is slow for tables without a primary key"
-                f" ({_some(found['keyless'])})"
-            )
-        if found["apart"]:
-            words = "unlogged tables and materialized views are not replicated to it"
-            notes.append(f"{words} ({_some(found['apart'])})")
-        return problems, notes
+        return problems, [
+            f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes",
+            *notes,
+        ]
 
     def find_leader(self, purpose: str) -> None:
         """Find the leader. Raises `Refused` where a member is missing, or does not follow."""
@@ -363,7 +353,7 @@ class Upgrade:
 
     def _notes(self, found: Mapping[str, Any]) -> Iterator[str]:
         if found["subscriptions"] and int(self.note.old) < 17:  # noqa: PLR2004 - it keeps them
-            names = _some(found["subscriptions"])
+            names = fallback.some(found["subscriptions"])
             yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
             yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
@@ -860,8 +850,3 @@ def ignoring(config: Mapping[str, Any], names: Iterable[str]) -> list[Any]:
     there = config.get("ignore_slots") or ()
     others = (one for one in there if not str(one.get("name")).startswith(NAME))
     return [*others, *({"name": name} for name in names)]
-
-
-def _some(names: Sequence[str], most: int = 5) -> str:
-    more = f", and {len(names) - most} more" if len(names) > most else ""
-    return ", ".join(names[:most]) + more
