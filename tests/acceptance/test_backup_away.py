@@ -100,15 +100,12 @@ def test_a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None
     archived = sorted((stack.root / "backups").glob("*/archive/*/*/*/*.zst"))
     archived[-2].unlink()
     (hole,) = catalog(stack)["holes"]
-    assert hole["end"] is None
     assert before < hole["begin"] < time.time()
     words = ["restore", str(stack.file), "--yes", "--to"]
     with psycopg.connect(stack.dsn()) as session:
         said = stack.run(*words, shown(hole["begin"] + 0.001), code=1).stderr
         assert "can be restored: there is a gap in the WAL archive" in said
         assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
-    for one in stack.root.glob("machines/*/var/lib/pgbackrest/notes/searched"):
-        one.unlink()  # as ten minutes later
     wait(
         lambda: catalog(stack)["holes"][0]["end"],
         deadline=180,

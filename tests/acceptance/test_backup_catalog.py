@@ -2,17 +2,30 @@
 
 from __future__ import annotations
 
+import json
+import os
+import shlex
 import shutil
+import signal
+import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any, TypeVar
 
+import psutil
 import pytest
 
 from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.timelines import holes
+from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SCRIPT, restore_command
 from pgstead.waiting import wait
-from support.backup_server import BackupServer, backup_server
+from support import lived_in
+from support.backup_server import USER, BackupServer, backup_server
+from support.namespaces import holding
+
+T = TypeVar("T")
 
 pytestmark = [
     pytest.mark.real,
@@ -35,26 +48,250 @@ def archive(server: BackupServer) -> Path:
     return next(server.repository.glob(f"*/archive/*/*/*/{name}-*"))
 
 
-def test_a_gap_begins_with_the_last_commit_before_it(server: BackupServer) -> None:
+def seen(server: BackupServer, *, thorough: bool = False) -> catalog.Backups:
+    answer = server.ask("state", thorough=thorough)
+    assert not answer["error"]
+    return catalog.backups_of("main", answer, 4096)
+
+
+def soon(condition: Callable[[], T], what: str) -> T:
+    return wait(lambda: condition() or None, deadline=120, what=what, interval=(0.2, 1.0))
+
+
+def configure(server: BackupServer, **settings: Any) -> None:
+    file = server.place(PROGRAM_SETTINGS)
+    new = file.with_suffix(".new")
+    new.write_text(json.dumps(json.loads(file.read_text()) | settings))
+    new.replace(file)
+
+
+@contextmanager
+def schedule(server: BackupServer) -> Iterator[psutil.Process]:
+    """The service, which looks every second."""
+    configure(server, pause=1)
+    words = ["/bin/sh", str(server.place(SCRIPT)), "schedule"]
+    with subprocess.Popen(words, user=USER, cwd="/", start_new_session=True) as process:
+        try:
+            yield psutil.Process(process.pid)
+        finally:
+            assert process.poll() is None
+            os.killpg(process.pid, signal.SIGTERM)
+
+
+def idle_looks(server: BackupServer, service: psutil.Process) -> None:
+    """Wait until the schedule has looked twice more, and runs no backup."""
+    note = server.notes / "looked"
+    for _ in range(3):
+        last = note.stat().st_mtime
+        soon(lambda last=last: note.stat().st_mtime > last, "the next look")
+    soon(lambda: not jobs(service, "backup"), "the backup to end")
+
+
+def jobs(service: psutil.Process, verb: str) -> list[psutil.Process]:
+    try:
+        found = [(one, one.cmdline()) for one in service.children()]
+    except psutil.NoSuchProcess:
+        return jobs(service, verb) if service.is_running() else []
+    return [one for one, words in found if words[-2:-1] == [verb]]
+
+
+def as_another_member(server: BackupServer) -> None:
+    """Leave the machine with no more than the repository tells."""
+    for one in server.notes.glob("*.json"):
+        one.unlink()
+
+
+def test_a_gap_begins_with_the_last_commit_and_one_full_backup_ends_it(
+    server: BackupServer,
+) -> None:
     assert catalog.taken_backups(server, "server") == ()
     early = archive(server).name[:24]
-    assert (
-        server.run(
-            ("/bin/sh", str(server.place("/usr/local/lib/pgstead/pgbackrest")), "backup", "full")
-        ).code
-        == 0
-    )
+    server.ask("backup", kind="full")
     before = time.time()
     kept = archive(server)
     after = time.time()
     lost, _ = archive(server), archive(server)
-    taken = catalog.taken_backups(server, "server")
-    assert holes(taken, catalog.archived_timelines(server, "server")) == ()
+    assert "any moment" in catalog.restorable(seen(server))
     lost.unlink()
-    for other in (None, {"stanza_of": server.ask("stanza")}):
-        (hole,) = holes(taken, catalog.archived_timelines(server, "server", other))
-        assert before < hole.begin < after
-        assert hole.end is None
+    found = seen(server)
+    (hole,) = found.holes
+    assert before < hole.begin < after
+    assert hole.end is None
+    assert "any moment" not in catalog.restorable(found)
+    other = {"stanza_of": server.ask("stanza")}
+    assert holes(found.taken, catalog.archived_timelines(server, "server", other)) == (hole,)
     assert server.ask("closed", segment=early)
     with pytest.raises(calls.Failed, match="no backup began after"):
         server.ask("closed", segment=kept.name[:24])
+
+    as_another_member(server)
+    (server.notes / "hole").touch()
+    with schedule(server) as service:
+        soon(lambda: seen(server).holes[0].end, "a backup after the gap")
+        idle_looks(server, service)
+    found = seen(server)
+    assert [one.kind for one in found.taken] == ["full", "full"]
+    assert not found.hole
+
+
+def test_a_long_archive_is_listed_once_and_then_only_at_its_end(server: BackupServer) -> None:
+    newest = archive(server).parent
+    for high in range(1, 21):
+        folder = newest.with_name(f"00000001{high:08X}")
+        folder.mkdir()
+        for low in range(256):
+            (folder / f"{folder.name}{low:08X}-{'0' * 40}.zst").touch()
+    server.stop()
+
+    def rows(**request: bool) -> list[tuple[int, int]]:
+        (line,) = server.ask("state", **request)["listing"]["timelines"]
+        return [(one["begin"] >> 24, one["end"] >> 24) for one in line["archived"][1:]]
+
+    assert rows(thorough=True) == [(256, 21 * 256)]
+    next(newest.parent.glob("*/000000010000000500000007-*")).unlink()
+    last = next(newest.parent.glob("*/0000000100000014000000FF-*"))
+    last.rename(f"{last}.pgbackrest.tmp")
+    assert rows() == [(256, 21 * 256 - 1)]
+    assert rows(thorough=True) == [(256, 5 * 256 + 7), (5 * 256 + 8, 21 * 256 - 1)]
+
+
+def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> None:
+    odd = "dä mage=d"
+    server.sql(f'CREATE DATABASE "{odd}"')
+    server.sql(f"CREATE TABLESPACE fast LOCATION '{server.folder('/fast')}'")
+    server.sql(
+        """CREATE SCHEMA "Shop"; CREATE TABLE "Shop".orders (id int) TABLESPACE fast;
+        INSERT INTO "Shop".orders SELECT generate_series(1, 1000);
+        CREATE TABLE items (id int PRIMARY KEY, long text);
+        INSERT INTO items SELECT 1, string_agg(md5(n::text), '') FROM generate_series(1, 999) n""",
+        odd,
+    )
+    toast = "(SELECT reltoastrelid FROM pg_class WHERE relname = 'items')"
+    files = [
+        server.sql(f"SELECT pg_relation_filepath({one})", odd)
+        for one in ("'\"Shop\".orders'", "'items_pkey'", toast)
+    ]
+    server.stop()
+    for one in files:
+        with (server.data / one).open("r+b") as file:
+            file.seek(8000)
+            file.write(b"rust")
+    server.start()
+    named = {
+        (odd, '"Shop".orders', ""),
+        (odd, "public.items", "index items_pkey"),
+        (odd, "public.items", "TOAST data"),
+    }
+    with schedule(server) as service:
+        soon(lambda: seen(server).taken, "the first backup")
+        idle_looks(server, service)
+        assert [one.damaged for one in seen(server).taken] == [True]
+        server.ask("backup", kind="incr")
+        as_another_member(server)
+        found = seen(server)
+        assert {(one.database, one.table, one.part) for one in found.damaged} == named
+        assert f'table "Shop".orders of database {odd}' in catalog.warnings(found)["damaged"]
+        server.sql('DROP TABLE "Shop".orders; TRUNCATE items', odd)
+        soon(lambda: not catalog.warnings(seen(server)), "a backup without the damage")
+        idle_looks(server, service)
+    assert [one.damaged for one in seen(server).taken] == [True, True, False]
+
+
+def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) -> None:
+    old = server.notes / "verified"
+    old.write_text(f"0 {int(time.time()) - 60}\nof a former repository\n")
+    server.ask("backup", kind="full")
+    assert seen(server).verified is None
+    at = int(time.time())
+    old.write_text(f"1 {at}\nready after 4 s\ninvalid page = 7\n")
+    with schedule(server) as service:
+        soon(lambda: not old.exists(), "the old note to be taken over")
+        idle_looks(server, service)
+    unreadable = server.folder("/var/lib/postgresql/data/closed")
+    unreadable.chmod(0)
+    with pytest.raises(calls.Failed, match="Permission denied"):
+        server.ask("backup", kind="incr")
+    unreadable.rmdir()
+
+    as_another_member(server)
+    found = seen(server)
+    assert found.verified == catalog.Verified(at, False, "ready after 4 s\ninvalid page = 7")
+    assert "Permission denied" in found.failed
+    server.ask("backup", kind="incr")
+    assert not seen(server).failed
+    assert seen(server).verified == found.verified
+
+    server.stop()
+    moved = server.repository.rename(server.repository.with_name("moved"))
+    server.repository = moved
+    server.install(verify=False)
+    assert len(seen(server).taken) == 2
+    assert seen(server).verified is None
+
+
+def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
+    """Meanwhile the service takes new settings and a new program, and stays the same process."""
+    server.ask("backup", kind="full")
+    with schedule(server) as service:
+        configure(server, verify=3600)
+        (check,) = soon(lambda: jobs(service, "verify"), "a check")
+        check.suspend()
+        try:
+            program = server.place(PROGRAM)
+            program.write_text(program.read_text().replace('"looked"', '"looked-again"'))
+            soon((server.notes / "looked-again").exists, "the new program to run")
+            configure(server, incremental=1)
+            soon(lambda: len(seen(server).taken) > 1, "another backup")
+            configure(server, incremental=3600)
+            assert jobs(service, "verify") == [check]
+        finally:
+            check.resume()
+        soon(lambda: not check.is_running(), "the check to end")
+    as_another_member(server)
+    found = seen(server)
+    assert found.verified
+    assert found.verified.ok, found.verified.said
+    os.utime(server.notes / "looked", (time.time() - 300,) * 2)
+    assert "silent for 5 minutes" in catalog.warnings(seen(server))["schedule"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="the member needs a mount namespace of its own")
+def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
+    server: BackupServer, open_folder: Path
+) -> None:
+    disks = server.folder("/disks")
+    server.stop()
+    lived_in.move_wal(server.data, disks / "wal")
+    server.start()
+    lived_in.before_backup(server.uri(), tablespace=server.folder("/disks/early"), slot=False)
+    server.ask("backup", kind="full")
+    lived_in.after_backup(server.uri(), tablespace=server.folder("/disks/late"))
+    archive(server)
+
+    member = BackupServer(open_folder / "member", server.repository, server.programs)
+    member.install(verify=False)
+    leader = f"host='{server.place('/run')}' user=postgres"
+    copy = ("/bin/sh", str(member.place(SCRIPT)), "copy", "--scope=a", f"--connstring={leader}")
+    assert "the folder of a tablespace is not empty" in member.run(copy).stderr
+    assert not member.data.exists()
+
+    own_disks = f"mount -t tmpfs -o mode=777 tmpfs {disks} && echo there && exec sleep 1000"
+    with holding(["unshare", "--mount", "sh", "-c", own_disks]) as pid:
+        inside = ("nsenter", "--mount", f"--target={pid}", "runuser", "-u", USER, "--")
+        member.folder("/var/lib/postgresql")
+        done = member.run((*inside, *copy))
+        assert done.code == 0, done.stderr
+        assert (member.data / "pg_wal").readlink() == disks / "wal"
+        pg_ctl = (*inside, str(member.programs / "pg_ctl"), "-D", str(member.data))
+        fetch = shlex.quote(member.resolved(restore_command()))  # as Patroni sets it
+        options = f"-k {member.folder('/run')} -c archive_mode=off -c restore_command={fetch}"
+        log = str(member.place("/run/log"))
+        try:
+            assert member.run((*pg_ctl, "-t30", "-l", log, "-o", options, "start")).code == 0, (
+                member.log()
+            )
+            assert member.run((*pg_ctl, "promote")).code == 0, member.log()
+            contents = lived_in.contents(server.uri()), lived_in.contents(member.uri())
+            assert lived_in.differences(*contents, unlogged=False) == []
+        finally:
+            member.run((*pg_ctl, "-mi", "stop"))

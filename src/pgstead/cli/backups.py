@@ -84,7 +84,8 @@ def backup(
         taken = operation.backup(file, server, full=full, say=say, tell=stopping) if takes else ()
         tried = operation.verify(file, server, say=say, tell=stopping) if verify else ()
     _tell(tried or taken, form)
-    return 0 if all(one.verified and one.verified.ok for one in tried) else 1
+    checks = [one.verified for one in tried]
+    return 0 if all(one and one.ok and not one.damaged for one in checks) else 1
 
 
 def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
@@ -113,7 +114,8 @@ def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
 def _show(found: Backups, console: Console) -> None:
     from rich.table import Table  # noqa: PLC0415 - start-up time
 
-    from pgstead.clusters.backups.timelines import shown, window  # noqa: PLC0415
+    from pgstead.clusters.backups.catalog import restorable, warnings  # noqa: PLC0415
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
 
     console.print(f"{found.target}:", style="bold")
     if not found.taken:
@@ -126,10 +128,15 @@ def _show(found: Backups, console: Console) -> None:
             table.add_column(column, justify="right", no_wrap=True)
         for one in found.taken:
             sizes = (_size(one.size), _size(one.stored))
-            table.add_row(one.label, one.kind, shown(one.begin), shown(one.end), *sizes)
+            kind = f"{one.kind}*" if one.damaged else one.kind
+            table.add_row(one.label, kind, shown(one.begin), shown(one.end), *sizes)
         console.print(table)
-        style = "yellow" if found.holes else None
-        console.print(f"  {window(found.taken, found.holes)}", style=style)
+        if any(one.damaged for one in found.taken):
+            console.print("  * has a damaged page", style="dim")
+        style = "yellow" if found.holes or found.hole or found.behind else None
+        console.print(f"  {restorable(found)}", style=style)
+    for words in warnings(found).values():
+        console.print(f"  {words}", style="red", markup=False)
     if found.waiting > 1:
         console.print(f"  {found.waiting} WAL segments are not archived yet", style="yellow")
     if found.failed:

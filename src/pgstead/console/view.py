@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
 
+from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups
-from pgstead.clusters.backups.timelines import window
 from pgstead.clusters.condition import about, in_words
 from pgstead.console.curves import lag, latency
 from pgstead.console.facts import Facts
@@ -415,7 +415,12 @@ def prose(text: str) -> list[tuple[str, bool]]:
 
 def restorable(found: Backups) -> str:
     """Which moments can be restored."""
-    return _sentence(window(found.taken, found.holes))
+    return _sentence(catalog.restorable(found))
+
+
+def backup_warnings(found: Backups) -> list[str]:
+    """What is wrong with the backups, beside a failure."""
+    return [_sentence(redact(one)) for one in catalog.warnings(found).values()]
 
 
 def span(found: Backups, now: datetime) -> tuple[tuple[float, float, str], ...]:
@@ -424,7 +429,11 @@ def span(found: Backups, now: datetime) -> tuple[tuple[float, float, str], ...]:
     scale = 100 / (last - first)
     holes = [(one.begin, one.end or last) for one in found.holes]
     pieces = [((begin - first) * scale, (end - begin) * scale, "hole") for begin, end in holes]
-    return ((0.0, 100.0, "whole"), *((round(a, 2), round(b, 2), kind) for a, b, kind in pieces))
+    base = "doubted" if found.verified and not found.verified.ok else "whole"
+    if found.behind:
+        length = min(100.0, max(1.0, found.waiting_seconds * scale))
+        pieces.insert(0, (100 - length, length, "doubted"))
+    return ((0.0, 100.0, base), *((round(a, 2), round(b, 2), kind) for a, b, kind in pieces))
 
 
 def cause(outage: Outage) -> str:
@@ -453,6 +462,7 @@ def _environment() -> Environment:
         "prose": prose,
         "redact": redact,
         "restorable": restorable,
+        "backup_warnings": backup_warnings,
         "cause": cause,
     }
     made.globals |= {"span": span, "now": lambda: datetime.now(UTC)}

@@ -229,6 +229,26 @@ groups:
         annotations:
           summary: "A backup of {{ $labels.stack }} failed its restore test"
           description: "Run `pgstead backup --verify --full`, which takes a new one and checks it."
+      - alert: PageDamaged
+        expr: |
+          max by (stack) (
+            pgstead_backup_damaged_pages and on (stack, instance) pg_replication_is_replica == 0
+          ) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A backup of {{ $labels.stack }} found a damaged page in the database"
+          description: "`pgstead backups` names the table. Repair it before the backups from before the damage expire."
+      - alert: BackupsNotScheduled
+        expr: |
+          max by (stack) (
+            pgstead_backup_schedule_idle_seconds and on (stack, instance) pg_replication_is_replica == 0
+          ) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backups of {{ $labels.stack }} are being scheduled"
+          description: "The leader's service `backup` is down or stuck. `pgstead backup` takes one now."
       - alert: ArchiveLate
         expr: |
           max by (stack) (
@@ -247,5 +267,5 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "WAL of {{ $labels.stack }} was dropped to keep the disk from filling: there is a gap in the WAL archive"
+          summary: "WAL of {{ $labels.stack }} was dropped to keep the disk from filling, or removed: there is a gap in the WAL archive"
           description: "Moments in the gap cannot be restored. A full backup ends the gap; it starts by itself when the repository is available again."

@@ -12,6 +12,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from pgstead.clusters.backups.calls import ask
 from pgstead.clusters.backups.catalog import call, servers
 from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.secrets.vault import Vault
@@ -61,9 +62,7 @@ def store(session: Session) -> tuple[str, ...]:
 
 def system_of(session: Session, target: Servers) -> str:
     """The identifier of the target's data, under which its backups are."""
-    machine = leading(target)
-    call(session, machine, "state")  # which notes it
-    return (session.platform.reach(machine).read(f"{NOTES}/stanza") or "").strip()
+    return str(ask(session, leading(target), "stanza"))
 
 
 def _digest(session: Session) -> str:

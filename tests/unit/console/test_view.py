@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
+from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.condition import Problem
@@ -237,6 +238,21 @@ def test_backups_show_what_can_be_restored() -> None:
     assert pieces[1][:2] == pytest.approx((50, 25), abs=1)
     assert "none yet" in text(facts(archive=Archive((hole,))), "backups")
     assert "backup: {}" in text(facts(archive=Archive(configured=False)), "backups")
+
+
+def test_backups_with_a_damaged_page_or_a_failed_check_promise_nothing() -> None:
+    begin = NOW.timestamp() - 1000
+    found = Backups(
+        "shop",
+        (TakenBackup("a", "full", begin, begin, 10, 2**20, 1, 1, damaged=True),),
+        0,
+        verified=Verified(begin, False, "invalid page"),
+        damaged=(DamagedFile("base/5/9", "app", "public.orders"),),
+    )
+    shown = facts(archive=Archive((found,)))
+    assert "table public.orders of database app" in text(shown, "backups")
+    assert "any moment" not in view.parts(shown)["backups"].lower()
+    assert view.span(found, NOW) == ((0.0, 100.0, "doubted"),)
 
 
 def test_each_time_without_writes_is_told_with_its_cause() -> None:

@@ -75,14 +75,15 @@ def test_a_server_that_is_down_is_a_number_too(
 
 def test_backups_are_as_their_notes_say(settings: dict[str, Any], tmp_path: Path) -> None:
     assert "pgstead_backup_check_success" not in page(settings)
-    (tmp_path / "notes/verified").write_text("0 1798065897\nready after 4 s\n")
+    summary = tmp_path / "notes/summary.json"
+    summary.write_text('{"check": {"ok": true, "at": 1798065897.5}, "failed": false}')
     (tmp_path / "data/pg_wal/archive_status/0001.ready").touch()
     found = page(settings)
     assert found["pgstead_backup_check_success"] == 1
     assert found["pgstead_backup_check_timestamp_seconds"] == 1798065897
     assert found["pgstead_backup_wal_waiting_files"] == 1
     assert found["pgstead_backup_failed"] == 0
-    (tmp_path / "notes/failed").write_text("ERROR: no space")
+    summary.write_text('{"check": {}, "failed": true}')
     (tmp_path / "notes/hole").touch()
     found = page(settings)
     assert (found["pgstead_backup_failed"], found["pgstead_backup_wal_dropped"]) == (1, 1)

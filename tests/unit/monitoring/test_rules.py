@@ -277,6 +277,18 @@ CASES = [
         "A backup of shop failed its restore test",
     ),
     Case(
+        "PageDamaged",
+        {**LEADS, of("a", "pgstead_backup_damaged_pages"): "1x99"},
+        SHOP,
+        "A backup of shop found a damaged page in the database",
+    ),
+    Case(
+        "BackupsNotScheduled",
+        {**LEADS, of("a", "pgstead_backup_schedule_idle_seconds"): "900x99"},
+        SHOP,
+        "No backups of shop are being scheduled",
+    ),
+    Case(
         "ArchiveLate",
         {**LEADS, of("a", "pgstead_backup_wal_waiting_seconds"): "1200x99"},
         SHOP,
@@ -286,7 +298,8 @@ CASES = [
         "ArchiveHole",
         {**LEADS, of("a", "pgstead_backup_wal_dropped"): "1x999"},
         SHOP,
-        "WAL of shop was dropped to keep the disk from filling: there is a gap in the WAL archive",
+        "WAL of shop was dropped to keep the disk from filling, or removed: there is a gap in"
+        " the WAL archive",
         at="1h",
     ),
 ]

@@ -1,9 +1,14 @@
 """What `status` and alerts say of backups."""
 
 import time
+from dataclasses import replace
+from typing import Any
 
-from pgstead.clusters.backups.catalog import Backups, Verified, _wrong
-from pgstead.clusters.backups.timelines import TakenBackup
+import pytest
+
+from pgstead.agent.backups.damaged_pages import DamagedFile
+from pgstead.clusters.backups.catalog import Backups, Verified, _in_words, _wrong, restorable
+from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.spec.backup import Backup
 
 FAILED = """ERROR: [041]: unable to load info file
@@ -17,8 +22,10 @@ def taken(days_ago: float) -> TakenBackup:
 
 def test_each_problem_has_a_word_that_stays() -> None:
     """By it, an alert is known to have been sent."""
-    verified = Verified(1.0, ok=False, said="checksum verification failed in file 7")
-    found = dict(_wrong(Backups("db", (taken(3),), 12, True, FAILED, verified), Backup()))
+    verified = Verified(time.time(), ok=False, said="checksum verification failed in file 7")
+    found = dict(
+        _wrong(Backups("db", (taken(3),), 12, True, FAILED, verified, behind=True), Backup())
+    )
     assert found.keys() == {"failed", "archive", "hole", "check", "late"}
     assert "12 files of WAL wait for the repository" in found["archive"]
     assert found["check"].endswith("restored: checksum verification failed in file 7")
@@ -27,3 +34,43 @@ def test_each_problem_has_a_word_that_stays() -> None:
 
 def test_there_is_nothing_to_say_of_good_backups() -> None:
     assert list(_wrong(Backups("db", (taken(0),), 2), Backup())) == []
+
+
+@pytest.mark.parametrize(
+    "trouble",
+    [
+        {"verified": Verified(1.0, ok=False, said="a file is missing")},
+        {"holes": (Hole(1.0, None),)},
+        {"hole": True},
+        {"behind": True},
+        {"listed": False},
+        {"leader_error": "db-1: Permission denied"},
+    ],
+    ids=lambda one: next(iter(one)),
+)
+def test_any_moment_is_promised_only_without_trouble(trouble: dict[str, Any]) -> None:
+    good = Backups("db", (taken(0),), 0)
+    assert "any moment" in restorable(good)
+    assert "any moment" not in _in_words(replace(good, **trouble))
+
+
+def test_a_damaged_page_is_a_problem_that_names_its_table() -> None:
+    files = (
+        DamagedFile("base/5/1", "shop", "public.orders"),
+        DamagedFile("base/5/1.1", "shop", "public.orders"),
+        DamagedFile("base/5/2", "shop", "public.items", "index items_pkey"),
+        DamagedFile("base/5/3", "shop"),
+    )
+    found = Backups("db", (replace(taken(0), damaged=True),), 0, damaged=files)
+    assert (
+        "page in table public.orders of database shop, index items_pkey of table public.items of"
+        " database shop, file base/5/3 of database shop. It can be restored"
+    ) in dict(_wrong(found, Backup()))["damaged"]
+
+
+def test_what_stands_still_is_a_problem_long_before_a_backup_is_late() -> None:
+    found = Backups("db", (taken(0),), 0, schedule_idle_seconds=200, backup_idle_seconds=1000)
+    assert dict(_wrong(found, Backup())).keys() == {"schedule", "stalled"}
+    old = Backups("db", (taken(10), taken(0)), 0)
+    assert dict(_wrong(old, Backup())).keys() == {"unchecked"}
+    assert not dict(_wrong(old, Backup(verify=False)))

@@ -10,18 +10,16 @@ import hashlib
 import json
 import os
 import re
-import tempfile
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime, timezone
 from math import inf
 from typing import Any
 
 from pgstead.agent.backups.repository import check_mounted
-from pgstead.agent.backups.server import Failure, Server, read_text, run_program, write_text
+from pgstead.agent.backups.server import Failure, Server, read_text, write_text
 from pgstead.agent.backups.timelines import (
     Archived,
     BackupDetails,
@@ -35,6 +33,7 @@ from pgstead.agent.backups.timelines import (
     segment_at,
     segment_begin,
 )
+from pgstead.agent.backups.wal import written
 
 _AT_ONCE = 8
 """Folders that are listed at the same time."""
@@ -65,10 +64,14 @@ GLANCE = Effort(age=inf, again=0, first=2)
 
 @dataclass(frozen=True)
 class Listing:
-    """The timelines with their WAL. `unlisted` folders (time was up) count as complete."""
+    """The timelines with their WAL. `unlisted` folders (time was up) count as complete.
+
+    `caught_up` tells that the archive has the last segment that this leader takes for archived.
+    """
 
     timelines: tuple[Timeline, ...] = ()
     unlisted: int = 0
+    caught_up: bool = False
 
 
 def read_stanza(server: Server, seconds: float = 10) -> Stanza:
@@ -129,6 +132,13 @@ def write_note(server: Server, name: str, content: dict[str, Any]) -> None:
         write_text(server.note(name), json.dumps({**content, "place": place_of(server)}))
 
 
+def runs_as_leader(server: Server) -> bool:
+    """Whether PostgreSQL runs on this machine, and not as a standby."""
+    pid = (read_text(f"{server.data}/postmaster.pid") or "").partition("\n")[0]
+    runs = pid.isdigit() and os.path.exists(f"/proc/{pid}")
+    return runs and not os.path.exists(f"{server.data}/standby.signal")
+
+
 def waiting_files(server: Server) -> dict[str, float]:
     """The files of WAL that are not archived yet, and since when each waits."""
     found = {}
@@ -161,7 +171,13 @@ def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
     finally:
         if not server.stanza_of:
             write_note(server, "archive.json", noted)
-    return Listing(tuple(timelines), len(names) - len(noted["folders"]))
+    caught_up = not pending or any(
+        row.end >= segment_begin(pending, stanza.segment_size)
+        for one in timelines
+        if one.number == int(pending[:8], 16)
+        for row in one.archived
+    )
+    return Listing(tuple(timelines), len(names) - len(noted["folders"]), caught_up)
 
 
 def _first_pending(server: Server) -> str:
@@ -169,9 +185,7 @@ def _first_pending(server: Server) -> str:
 
     Segments are archived side by side, so a later one may be there first. That is no gap.
     """
-    pid = (read_text(f"{server.data}/postmaster.pid") or "").partition("\n")[0]
-    runs = pid.isdigit() and os.path.exists(f"/proc/{pid}")
-    if server.stanza_of or not runs or os.path.exists(f"{server.data}/standby.signal"):
+    if server.stanza_of or not runs_as_leader(server):
         return ""
     names = sorted(os.listdir(f"{server.data}/pg_wal/archive_status"))
     ready = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.ready", one)]
@@ -253,17 +267,21 @@ def _with_rows(
 def _with_last_commits(
     server: Server, noted: dict[str, Any], timelines: list[Timeline], size: int
 ) -> list[Timeline]:
-    """With the time of the last commit in each row but the newest: there a gap would begin."""
+    """With the time of the last commit in each row that a gap follows."""
     known, noted["commits"] = noted["commits"], {}
 
     def with_commit(line: Timeline, row: Archived) -> Archived:
-        if line is timelines[-1] and row is line.archived[-1]:
+        if row is line.archived[-1] and not any(
+            one.left.get(line.number, -1) >= row.end and one.archived[0].begin > row.end
+            for one in timelines
+            if one.archived
+        ):
             return row
         starts = range(row.end - size, max(row.begin, row.end - 3 * size) - 1, -size)
         names = [segment_at(line.number, at, size) for at in starts]
         if names[0] not in known:
             with suppress(Failure):
-                known[names[0]] = _last_commit(server, names)
+                known[names[0]] = written(server, names)
         if names[0] in known:
             noted["commits"][names[0]] = known[names[0]]
         return replace(row, written=known.get(names[0], 0.0))
@@ -272,16 +290,3 @@ def _with_last_commits(
         replace(line, archived=tuple(with_commit(line, row) for row in line.archived))
         for line in timelines
     ]
-
-
-def _last_commit(server: Server, names: Sequence[str]) -> float:
-    for name in names:
-        with tempfile.TemporaryDirectory(dir=server.notes) as folder:
-            server.backrest(
-                "--no-archive-async", "archive-get", name, f"{folder}/{name}", seconds=60
-            )
-            words = [server.program("pg_waldump"), "--rmgr=Transaction", f"{folder}/{name}"]
-            said = run_program(words, {"TZ": "UTC"}).stdout
-        for one in re.findall(r"desc: (?:COMMIT|ABORT).* (\S+ \S+) UTC", said)[-1:]:
-            return datetime.fromisoformat(one).replace(tzinfo=timezone.utc).timestamp()
-    return 0.0

@@ -23,8 +23,12 @@ from typing import Any, NoReturn
 from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
 from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
+from pgstead.agent.backups.member import copy_member
 from pgstead.agent.backups.repository import prepare_stanza
+from pgstead.agent.backups.schedule import run_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
+from pgstead.agent.backups.survey import backups_state
+from pgstead.agent.backups.take import take_backup, verify_backup
 
 OUTDATED = 78
 """The exit code if pgstead asks for another version of this program."""
@@ -50,7 +54,9 @@ def end_job(server: Server, *, of: str, seconds: float = 120) -> bool:
 
 
 VERBS: dict[str, Callable[..., Any]] = {
+    "backup": take_backup,
     "closed": is_superseded,
+    "copy": copy_member,
     "end": end_job,
     "info": read_stanza,
     "flush": flush_archive,
@@ -60,8 +66,11 @@ VERBS: dict[str, Callable[..., Any]] = {
     "moment": find_moment,
     "point": find_point,
     "ready": prepare_stanza,
+    "schedule": run_schedule,
     "stanza": Server.stanza,
+    "state": backups_state,
     "timelines": list_timelines,
+    "verify": verify_backup,
 }
 
 

@@ -266,6 +266,12 @@ def holes(taken: Sequence[TakenBackup], timelines: Iterable[Timeline]) -> tuple[
     return tuple(found)
 
 
+def is_cut_off(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], number: int) -> bool:
+    """Whether none of these backups leads to the end of that timeline, as far as it is archived."""
+    missing = holes(taken, (one for one in timelines if one.number <= number))
+    return bool(missing) and missing[-1].end is None
+
+
 def _add_hole(found: list[Hole], begin: float, end: float) -> None:
     if found and found[-1].end == begin:
         begin = found.pop().begin

@@ -166,10 +166,13 @@ HELP = {
     "pgstead_disk_size_bytes": "Size of a file system with PostgreSQL's data.",
     "pgstead_disk_free_bytes": "What PostgreSQL may still write there.",
     "pgstead_certificate_expiry_timestamp_seconds": "When a certificate of the machine ends.",
-    "pgstead_backup_check_success": "Whether the last backup that was restored here was good.",
+    "pgstead_backup_check_success": "Whether the last backup that was restored was good.",
     "pgstead_backup_check_timestamp_seconds": "When that backup was restored and checked.",
     "pgstead_backup_failed": "Whether the last backup failed.",
-    "pgstead_backup_wal_dropped": "Whether WAL was dropped that no backup covers yet.",
+    "pgstead_backup_last_timestamp_seconds": "When the newest backup ended.",
+    "pgstead_backup_damaged_pages": "Whether the newest backup found a damaged page.",
+    "pgstead_backup_schedule_idle_seconds": "How long the schedule of backups has been silent.",
+    "pgstead_backup_wal_dropped": "Whether WAL is missing that no backup covers yet.",
     "pgstead_backup_wal_waiting_files": "Files of WAL that wait for the repository.",
     "pgstead_backup_wal_waiting_seconds": "How long the oldest of them has waited.",
 }
@@ -283,14 +286,21 @@ def of_disks(data: str) -> Iterator[Sample]:
 
 
 def of_backups(notes: Path, data: Path) -> Iterator[Sample]:
-    """How the backups are, by what those who take them have noted on this machine."""
+    """How the backups are, as the leader's schedule last saw them in the repository."""
+    seen: dict[str, Any] = {}
     with suppress(OSError, ValueError):
-        status, moment = (notes / "verified").read_text(encoding="utf-8").split(maxsplit=2)[:2]
-        yield Sample("pgstead_backup_check_success", int(status) == 0)
-        yield Sample("pgstead_backup_check_timestamp_seconds", int(moment))
-    failed = notes / "failed"
-    yield Sample("pgstead_backup_failed", failed.exists() and failed.stat().st_size > 0)
-    yield Sample("pgstead_backup_wal_dropped", (notes / "hole").exists())
+        seen = json.loads((notes / "summary.json").read_text(encoding="utf-8"))
+    if seen.get("check"):
+        yield Sample("pgstead_backup_check_success", seen["check"]["ok"])
+        yield Sample("pgstead_backup_check_timestamp_seconds", int(seen["check"]["at"]))
+    if seen.get("newest"):
+        yield Sample("pgstead_backup_last_timestamp_seconds", seen["newest"])
+    yield Sample("pgstead_backup_failed", seen.get("failed", False))
+    yield Sample("pgstead_backup_damaged_pages", seen.get("damaged", False))
+    yield Sample("pgstead_backup_wal_dropped", seen.get("gap") or (notes / "hole").exists())
+    with suppress(OSError):
+        idle = time.time() - (notes / "looked").stat().st_mtime
+        yield Sample("pgstead_backup_schedule_idle_seconds", max(idle, 0))
     waiting = []
     for one in (data / "pg_wal/archive_status").glob("*.ready"):
         with suppress(OSError):  # it was archived meanwhile

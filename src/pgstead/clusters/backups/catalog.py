@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import TypeVar
+from dataclasses import dataclass, fields, replace
+from typing import Any, TypeVar
 
+from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.timelines import (
     Hole,
     TakenBackup,
     Timeline,
-    holes,
     in_words,
     shown,
     timelines_of,
@@ -25,10 +24,10 @@ from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import path
-from pgstead.modules.backups.pgbackrest import NOTES, SCRIPT
+from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
 from pgstead.parallel import together
 from pgstead.reach.base import Finished
-from pgstead.spec.backup import Backup, seconds
+from pgstead.spec.backup import DAY, Backup, seconds
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
@@ -39,15 +38,22 @@ With a small `queue`, half of it."""
 LATE = 150
 """Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
 
+SILENT = 180
+"""Seconds that the schedule may be silent. It looks twice a minute, and a look may take one."""
+
+STALLED = 900
+"""Seconds that a backup may go without progress."""
+
 LONGEST = calls.LONGEST
 
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """The last backup that was restored to try it: when, whether it was whole, what was seen.
+    """The last backup that was restored to try it: when, whether that worked, what was seen.
 
     The copy took writes after `recovery_seconds`. It then lacked `lost_commits` of the leader's,
-    those of the last `lost_seconds`. None is what was not measured.
+    those of the last `lost_seconds`. None is what was not measured. `damaged` names the tables and
+    indexes that were corrupt in it.
     """
 
     at: float
@@ -59,6 +65,8 @@ class Verified:
     databases: int | None = None
     tables: int | None = None
     rows: int | None = None
+    label: str = ""
+    damaged: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +76,10 @@ class Backups:
     `waiting` are files of WAL that are not archived yet, the oldest for so many `waiting_seconds`;
     `hole` tells that some were dropped, so that moments before the next full backup may be lost.
     `holes` are the moments that cannot be restored. `failed` says why the last backup failed, if it
-    did.
+    did. `behind` tells that too much WAL waits, or for too long. `damaged` are the files in which
+    the newest backup has a damaged page. Unless `listed`, the archive may have more holes.
+    The schedule, and a running backup, last gave a sign so many `idle_seconds` ago. `leader_error`
+    says why the leader cannot read the repository, if a standby can.
     """
 
     target: str
@@ -79,6 +90,12 @@ class Backups:
     verified: Verified | None = None
     waiting_seconds: int = 0
     holes: tuple[Hole, ...] = ()
+    behind: bool = False
+    damaged: tuple[DamagedFile, ...] = ()
+    listed: bool = True
+    schedule_idle_seconds: int = 0
+    backup_idle_seconds: int = 0
+    leader_error: str = ""
 
 
 def targets(session: StackView, name: str | None = None) -> tuple[Servers, ...]:
@@ -156,32 +173,78 @@ def archived_timelines(
     return timelines_of(calls.follow(session, machine, "timelines", what=what, server=server))
 
 
-def glance(session: StackView, target: Servers) -> Backups:
-    """A target's backups, with a listing of the WAL archive that may be some minutes old."""
-    return look(session, target)
-
-
 def look(session: StackView, target: Servers) -> Backups:
     """The backups of one target, as whichever of its machines answers tells of them."""
-    said: list[str] = []
+    return _listed(*_look(session, target, thorough=True))
 
-    def ask(machine: str) -> Backups | None:
+
+def glance(session: StackView, target: Servers) -> Backups:
+    """A target's backups, with a listing of the WAL archive that may be some minutes old."""
+    return _listed(*_look(session, target, thorough=False))
+
+
+def _listed(found: Backups, error: str) -> Backups:
+    if error:
+        raise NotReady(error)
+    return found
+
+
+def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backups, str]:
+    """The backups; or why they cannot be listed, with what the leader knows by itself."""
+    queue = (session.stack.backup or Backup()).queue
+
+    def ask(machine: str) -> tuple[Backups | None, str]:
+        seconds = LONGEST if thorough else 120  # each request to the repository has its own limit
         try:
-            taken = taken_backups(session, machine)
-            missing = holes(taken, archived_timelines(session, machine))
-            return replace(_noted(session, target, machine), taken=taken, holes=missing)
+            answer = calls.ask(session, machine, "state", thorough=thorough, timeout=seconds)
         except PgsteadError as error:
-            said.append(error.message)
-        return None
+            return None, error.message
+        why = f"{machine}: {answer['error']}" if answer["error"] else ""
+        return backups_of(target.name, answer, queue), why
 
     best, *others = _best_first(target)
-    found = ask(best)
-    if found is None:  # a repository that hangs does so for each of them: do not add that up
-        answers = together(ask, {one: one for one in others}).values()
-        found = next(filter(None, answers), None)
-    if found is None:
-        raise NotReady(f"the backups of {target.name} cannot be listed: {'; '.join(said)}")
-    return found
+    first, error = ask(best)
+    if first and not error:
+        return first, ""
+    # A repository that hangs does so for each of them: do not add that up.
+    answers = together(ask, {one: one for one in others}).values()
+    for found, why in answers:
+        if found and not why:
+            return replace(found, leader_error=error if first else ""), ""
+    said = "; ".join((error, *(why for _, why in answers)))
+    words = f"the backups of {target.name} cannot be listed: {said}"
+    return first or Backups(target.name, (), 0), words
+
+
+def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
+    """The answer of a machine's verb `state`. `queue` is the stack file's."""
+    check, waiting, waited = answer["check"], answer["waiting"], answer["waiting_seconds"]
+    known = {one.name: check[one.name] for one in fields(Verified) if one.name in check}
+    return Backups(
+        target,
+        tuple(TakenBackup(**one) for one in (answer["stanza"] or {}).get("taken", ())),
+        waiting,
+        hole=answer["dropped"],
+        failed=answer["failed"].get("said", ""),
+        verified=Verified(**known | {"damaged": tuple(check.get("damaged", ()))})
+        if check
+        else None,
+        waiting_seconds=waited,
+        holes=tuple(Hole(**one) for one in answer["holes"]),
+        behind=waiting > min(MANY, queue // 32) or waited > LATE,
+        damaged=tuple(DamagedFile(**one) for one in answer["damaged"]),
+        listed=not answer["listing"]["unlisted"],
+        schedule_idle_seconds=answer["schedule_idle"],
+        backup_idle_seconds=answer["backup_idle"],
+    )
+
+
+def _best_first(target: Servers) -> Sequence[str]:
+    try:
+        first = leading(target)
+    except PgsteadError:
+        return target.machines
+    return (first, *(one for one in target.machines if one != first))
 
 
 def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -191,15 +254,11 @@ def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     sentences: list[str] = []
     problems: list[str] = []
     for target in servers(session):
-        try:
-            found = glance(session, target)
+        found, error = _look(session, target, thorough=False)
+        if error:
+            problems.append(Problem(error, f"{target.name} backups"))
+        else:
             sentences.append(f"backups of {target.name}: {_in_words(found)}")
-        except PgsteadError as error:
-            problems.append(Problem(error.message, f"{target.name} backups"))
-            try:
-                found = _noted(session, target, _best_first(target)[0])
-            except PgsteadError:
-                continue
         problems += (
             Problem(f"backups of {target.name}: {words}", f"{target.name} backups {what}")
             for what, words in _wrong(found, settings)
@@ -208,23 +267,38 @@ def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return (*sentences, *etcd[0]), (*problems, *etcd[1])
 
 
+def restorable(found: Backups) -> str:
+    """Which moments can be restored, in words that promise no more than is known."""
+    since = shown(found.taken[0].end)
+    if found.verified and not found.verified.ok:
+        failed = shown(found.verified.at)
+        return f"there are backups since {since}, but a restore failed in the check of {failed}"
+    if found.holes and found.holes[-1].end is None:
+        return window(found.taken, found.holes)
+    limits = (
+        (found.hole, "up to the WAL that was dropped"),
+        (found.behind, "up to the WAL that waits for the repository"),
+        (found.leader_error, "as far as the leader has archived its WAL"),
+        (not found.listed, "as far as the archive has been listed"),
+    )
+    return window(found.taken, found.holes, next((words for holds, words in limits if holds), ""))
+
+
 def _in_words(found: Backups) -> str:
     if not found.taken:
         return "none yet"
-    since = window(found.taken, found.holes)
     tried = found.verified
-    if tried is None or not tried.ok:
-        return f"{since}; not verified, since none was restored as a test"
-    return f"{since}; one was restored and checked on {shown(tried.at)}"
+    if tried is None:
+        return f"{restorable(found)}; not verified, since none was restored as a test"
+    checked = f"; one was restored and checked on {shown(tried.at)}" if tried.ok else ""
+    return f"{restorable(found)}{checked}"
 
 
 def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
     """What is wrong: a word that stays the same, and a sentence."""
     if found.failed:
-        lines = found.failed.splitlines()
-        error = next((line for line in lines if line.startswith("ERROR")), lines[-1])
-        yield "failed", f"the last one failed: {error}"
-    if found.waiting > min(MANY, settings.queue // 32) or found.waiting_seconds > LATE:
+        yield "failed", f"the last one failed: {found.failed.splitlines()[0]}"
+    if found.behind:
         yield (
             "archive",
             (
@@ -250,53 +324,53 @@ def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
             ),
         )
     if found.verified and not found.verified.ok:
-        said = found.verified.said.splitlines()[-1]
+        said = found.verified.said.strip().rpartition("\n")[2]
         yield "check", f"the newest one could not be restored: {said}"
+    yield from _overdue(found, settings)
+    yield from warnings(found).items()
+
+
+def _overdue(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
+    if not found.taken:
+        return
     late = 2 * min(seconds(settings.incremental), seconds(settings.full))
-    if found.taken and time.time() - found.taken[-1].end > late:
+    if time.time() - found.taken[-1].end > late:
         yield "late", f"the last one was taken on {shown(found.taken[-1].end)}"
+    since = found.verified.at if found.verified else found.taken[0].end
+    if settings.verify and time.time() - since > seconds(settings.verify) + 2 * DAY:
+        yield "unchecked", f"none was restored as a test since {shown(since)}"
 
 
-def _best_first(target: Servers) -> Sequence[str]:
-    try:
-        first = leading(target)
-    except PgsteadError:
-        return target.machines
-    return (first, *(one for one in target.machines if one != first))
+def warnings(found: Backups) -> dict[str, str]:
+    """What `status`, `backups` and the console all say, each under a word that stays the same."""
+    said = {}
+    if found.taken and found.taken[-1].damaged:
+        places = ", ".join(dict.fromkeys(map(_place_of_damage, found.damaged))) or "the database"
+        said["damaged"] = (
+            f"the newest backup found a damaged page in {places}. It can be restored, with that"
+            " damage. Repair it (REINDEX an index; restore a table from an earlier backup with"
+            " `pgstead restore --preview`), then run `pgstead backup`"
+        )
+    if found.verified and found.verified.damaged:
+        said["corrupt"] = (
+            f"the check of {shown(found.verified.at)} found corruption in"
+            f" {', '.join(found.verified.damaged)}. After the repair, run `pgstead backup verify`"
+        )
+    if found.leader_error:
+        said["leader"] = f"only a standby can list them; {found.leader_error}"
+    if found.schedule_idle_seconds > SILENT:
+        said["schedule"] = (
+            f"no backup is being scheduled: the leader's service `{SERVICE}` has been silent for"
+            f" {found.schedule_idle_seconds // 60} minutes. `pgstead logs MACHINE {SERVICE}` may"
+            " say why, and `pgstead backup` takes one now"
+        )
+    if found.backup_idle_seconds > STALLED:
+        minutes = found.backup_idle_seconds // 60
+        said["stalled"] = f"the running backup has made no progress for {minutes} minutes"
+    return said
 
 
-def _noted(session: StackView, target: Servers, machine: str) -> Backups:
-    """What the machines know without the repository."""
-    head, _, failed = call(session, machine, "state").partition("\n")
-    waiting, since = [*(int(word) for word in head.split() if word.isdigit()), 0][:2]
-    found = [one for each in target.machines if (one := _verified(session, each))]
-    return Backups(
-        target.name,
-        (),
-        waiting,
-        "hole" in head,
-        failed.strip(),
-        max(found, key=lambda one: one.at, default=None),
-        since,
-    )
-
-
-def _verified(session: StackView, machine: str) -> Verified | None:
-    try:
-        text = session.platform.reach(machine).read(f"{NOTES}/verified")
-    except PgsteadError:
-        return None
-    head, _, said = (text or "").partition("\n")
-    words = head.split()
-    said = said.strip() or "it gave no reason"
-    figures = {"lost_commits": 0, "lost_seconds": 0} if "lacks no commit" in said else {}
-    for found in _FIGURES.finditer(said):
-        figures |= {name: int(value) for name, value in found.groupdict().items() if value}
-    return Verified(float(words[1]), words[0] == "0", said, **figures) if words else None
-
-
-_FIGURES = re.compile(
-    r"ready after (?P<recovery_seconds>\d+) s"
-    r"|lacks (?P<lost_commits>\d+) commits? of the last (?P<lost_seconds>\d+) s"
-    r"|has (?P<rows>\d+) rows? in (?P<tables>\d+) tables? of (?P<databases>\d+) database"
-)
+def _place_of_damage(one: DamagedFile) -> str:
+    what = f"table {one.table}" if one.table else f"file {one.file}"
+    part = f"{one.part} of " if one.part else ""
+    return f"{part}{what} of database {one.database}" if one.database else f"{part}{what}"

@@ -118,9 +118,11 @@ def in_words(hole: Hole) -> str:
     return f"from {shown(hole.begin)} to {shown(hole.end)}"
 
 
-def window(taken: Sequence[TakenBackup], missing: Sequence[Hole]) -> str:
-    """Which moments can be restored, in words."""
-    since = f"any moment since {shown(taken[0].end)} can be restored"
+def window(taken: Sequence[TakenBackup], missing: Sequence[Hole], limit: str = "") -> str:
+    """Which moments can be restored, in words. `limit` says why the latest ones may not be."""
+    reaches = not limit and not (missing and missing[-1].end is None)
+    which = "any moment" if reaches else "moments"
+    since = f"{which} since {shown(taken[0].end)} can be restored {limit}".rstrip()
     if not missing:
         return since
     return f"{since}, but none {', and none '.join(map(in_words, missing))}"

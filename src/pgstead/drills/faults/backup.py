@@ -5,12 +5,11 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass, replace
 
+from pgstead.clusters.backups import calls
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.damage import Struck, ending, strike
 from pgstead.errors import NotReady
-from pgstead.machine import path
-from pgstead.modules.backups.pgbackrest import SCRIPT
 
 LONGEST = 24 * 3600.0
 """Seconds for a copy of all data."""
@@ -33,12 +32,12 @@ class Restore:
         said: list[str] = []
 
         def verify() -> None:
-            words = ("/bin/sh", path(SCRIPT), "verify")
-            done = cluster.platform.reach(cluster.leader).run(words, timeout=LONGEST)
-            said.extend(line for line in done.stdout.splitlines()[1:] if line.strip())
-            if done.code != 0:
-                why = said[-1] if said else done.stderr.strip()
-                raise NotReady(f"the newest backup could not be restored: {why}")
+            found = calls.ask(cluster.platform, cluster.leader, "verify", timeout=LONGEST)
+            said.extend(line for line in found["said"].splitlines() if line.strip())
+            if not found["ok"]:
+                raise NotReady(f"the newest backup could not be restored: {''.join(said[-1:])}")
+            if found.get("damaged"):
+                raise NotReady(f"the newest backup has corruption in {', '.join(found['damaged'])}")
 
         struck = strike(cluster, f"restored a backup beside {cluster.leader}", ending(verify))
         return replace(struck, at=began, what="; ".join((struck.what, *said[:1])))

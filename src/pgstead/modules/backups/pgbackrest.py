@@ -73,7 +73,7 @@ AUTHORITY = f"{SETTINGS}/ca.crt"
 CURL = f"{SETTINGS}/curl"
 HOME = "/var/lib/pgbackrest"
 NOTES = f"{HOME}/notes"
-"""What the script leaves for pgstead: `failed`, `hole`, `verified`."""
+"""What the script and the backup program remember on one machine."""
 
 STATE = "state"
 """The stack's state, encrypted, in the stack's folder of the repository."""
@@ -85,9 +85,6 @@ WITH_SFTP = "2.48"
 """SFTP came with 2.46, and the check of a server's keys against a list with 2.48."""
 
 NEWER = "install pgbackrest from Debian 13 or PostgreSQL's apt repository, or use a folder or S3"
-
-PAUSE = 30
-"""Seconds between two looks at what is due."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,10 +302,7 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         role=server.superuser,
         queue=settings.queue,
         processes=settings.processes,
-        full=seconds(settings.full),
-        incremental=seconds(settings.incremental),
         verify=seconds(settings.verify) // 60 if settings.verify else 0,
-        pause=PAUSE,
         pgoptions=pgoptions(client_encoding=UNCONVERTED),
         pinned_since=PINNED_SINCE,
     )

@@ -10,12 +10,10 @@ from typing import TypeVar
 
 from pgstead.clients.postgres import connect
 from pgstead.clusters.backups import etcd_snapshots
+from pgstead.clusters.backups.calls import follow
 from pgstead.clusters.backups.catalog import (
-    LONGEST,
     Backups,
-    call,
     everything,
-    failure,
     look,
     targets,
 )
@@ -23,11 +21,8 @@ from pgstead.clusters.backups.etcd_snapshots import Snapshots
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import SpecError
-from pgstead.machine import path
-from pgstead.modules.backups.pgbackrest import SCRIPT
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
-from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
@@ -100,8 +95,7 @@ def _taken(
     machine = leading(target)
     kind = "full" if full else "incr"
     say(f"{target.name}: taking a backup on {machine}")
-    with waiting_for(f"the backup of {target.name}", LONGEST):
-        call(session, machine, "backup", kind, seconds=LONGEST)
+    follow(session, machine, "backup", what=f"the backup of {target.name}", goes_on=True, kind=kind)
     return look(session, target)
 
 
@@ -128,8 +122,8 @@ def verify(
         file,
         name,
         partial(_tried, say=say),
-        message="interrupted: a copy that is being checked is removed once that is done",
-        hint=f"`pgstead backups {file}` shows the result",
+        message="interrupted: the check was ended, and its copy removed",
+        hint=f"`pgstead backup verify {file}` begins it again",
         tell=tell,
         some=targets,
     )
@@ -138,11 +132,7 @@ def verify(
 def _tried(session: Session, target: Servers, *, say: Callable[[str], None]) -> Backups:
     machine = leading(target)
     say(f"{target.name}: restoring the newest backup beside the data of {machine}")
-    with waiting_for(f"the copy of {target.name} to be checked", LONGEST):
-        words = ("/bin/sh", path(SCRIPT), "verify")
-        done = session.platform.reach(machine).run(words, timeout=LONGEST)
-    if done.code != 0 and not done.stdout.strip():  # what is noted is an earlier check's result
-        raise failure(machine, done)
+    follow(session, machine, "verify", what=f"the copy of {target.name} to be checked")
     return look(session, target)
 
 

@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clusters import servers
-from pgstead.clusters.backups import catalog
+from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -262,7 +262,7 @@ class _Return(Upgrade):
         self.say(f"{self.target.name} is back; take a full backup")
         with waiting_for("a full backup", catalog.LONGEST):
             leader = servers.leading(self.target)
-            catalog.call(self.session, leader, "backup", "full", seconds=catalog.LONGEST)
+            calls.ask(self.session, leader, "backup", kind="full", timeout=calls.LONGEST)
 
     def serve_again(self) -> None:
         """Have the new version serve, as before the return began."""
