@@ -8,13 +8,12 @@ import shlex
 import shutil
 import sys
 import time
-from datetime import datetime
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from pgstead.cli.terminal import Format
+from pgstead.cli.terminal import Format, pick
 from pgstead.errors import SpecError
 
 DEFAULT_FILE = Path("pgstead.yaml")
@@ -133,37 +132,17 @@ def at_most(words: list[str], expected: str) -> list[str | None]:
 
 
 def moment_of(text: str) -> float:
-    """Seconds since 1970; a time without a zone is this machine's, also as pgstead prints it."""
-    plain = text.strip().removesuffix(f" {datetime.now().astimezone().tzname()}")
-    try:
-        return datetime.fromisoformat(re.sub(r" ?(UTC|GMT)$", "Z", plain)).astimezone().timestamp()
-    except ValueError:
-        raise SpecError(
-            f"{text!r} is not a valid time",
-            hint="write e.g. '2026-12-18 14:03:07' or '2026-12-18T13:03Z'",
-        ) from None
+    """Seconds since 1970 for a time (`cli.moments`); asks which is meant if it is ambiguous."""
+    from pgstead.cli.moments import readings  # noqa: PLC0415 - start-up time
 
-
-_CLOCK = re.compile(r"([01]?\d|2[0-3]):[0-5]\d(:[0-5]\d)?")
-_AGE = re.compile(r"(\d{1,6}) ?(s|min|m|h|d) ?")
-_SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
+    found = readings(text, time.time())
+    spellings = [one.isoformat(" ") for one in found]
+    return found[pick(f"{text!r} is ambiguous", spellings) if found[1:] else 0].timestamp()
 
 
 def moment_or_age(text: str) -> float:
-    """Seconds since 1970 for a date and time, a time of today, or an age: `10m`, `1h30m`.
-
-    Raises `SpecError` for a time in the future.
-    """
-    now, text = time.time(), text.strip()
-    if _CLOCK.fullmatch(text):
-        text = f"{datetime.now().astimezone().date()} {text:0>{5 if text.count(':') == 1 else 8}}"
-    if text and not _AGE.sub("", text):
-        return now - sum(int(count) * _SECONDS[unit] for count, unit in _AGE.findall(text))
-    try:
-        moment = moment_of(text)
-    except SpecError as error:
-        hint = "write how long ago, e.g. 10m or 2h, or a time, e.g. '2026-12-18 14:03:07'"
-        raise SpecError(error.message, hint=hint) from None
-    if moment > now:
+    """Seconds since 1970 for a time in the past, or for an age such as `10m` or `1h30m`."""
+    moment = moment_of(text)
+    if moment > time.time():
         raise SpecError(f"{text!r} is in the future", hint="name a time in the past")
     return moment

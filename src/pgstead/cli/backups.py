@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -164,12 +164,24 @@ def restore(
     *,
     to: Annotated[
         str | None,
-        typer.Option("--to", metavar="TIME", help="A moment, e.g. '2026-12-18 14:03:07'."),
+        typer.Option(
+            "--to",
+            metavar="TIME",
+            help="A moment, e.g. '2026-12-18 14:03:07', 'yesterday 14:00' or '10 minutes ago'.",
+        ),
     ] = None,
     point: Annotated[
         str | None, typer.Option("--to-point", metavar="NAME", help="A restore point.")
     ] = None,
     latest: Annotated[bool, typer.Option("--latest", help="Everything that was archived.")] = False,
+    label: Annotated[
+        str | None,
+        typer.Option(
+            "--backup",
+            metavar="LABEL",
+            help="Begin with this backup; `pgstead backups` lists them.",
+        ),
+    ] = None,
     preview: Annotated[
         bool, typer.Option("--preview", help="First open a copy for reading, then ask.")
     ] = False,
@@ -196,7 +208,7 @@ def restore(
     server: Server = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
-) -> None:
+) -> int:
     """Restore a cluster to an earlier point in time.
 
     PostgreSQL stops meanwhile. What was written after that moment is lost to the cluster, but stays
@@ -211,7 +223,12 @@ def restore(
     if sum((preview, copy is not None, lost is not None)) > 1:
         raise SpecError("give one of --preview, --as and --from")
     given = to is not None or point is not None or latest
-    wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite)
+    if label is not None and not given:
+        raise SpecError(
+            "--backup says where to begin; also say how far to go",
+            hint="add --to TIME, --to-point NAME or --latest",
+        )
+    wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite, label)
     with telling():
         if copy is not None:
             done = _copy(file, wanted, copy, given=given, yes=yes)
@@ -222,6 +239,7 @@ def restore(
         else:
             done = _in_place(file, wanted if given else None, yes=yes or preview)
     _show_restored(done, form)
+    return 1 if any(one.invalid for one in done) else 0
 
 
 def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored, ...]:
@@ -255,9 +273,29 @@ def _show_plan(planned: Restoring, *, keeps: bool) -> None:
         f"  timeline  {planned.timeline_number}{left}; up to {_size(planned.wal)} of archived WAL",
         f"  takes     about {_span(planned.seconds)}; PostgreSQL is stopped meanwhile",
         f"  lost      {lost}",
+        *(f"            {one}" for one in _not_restored(planned)),
         f"  old data  {'kept beside the new data' if keeps else 'deleted'}",
     ):
         err().print(line, markup=False, soft_wrap=True)
+
+
+def _not_restored(planned: Restoring) -> list[str]:
+    found = list(planned.notes)
+    if planned.unlogged is None:
+        found.append("the rows of all unlogged tables")
+    elif planned.unlogged:
+        found.append(f"the rows of unlogged tables: {_some(planned.unlogged)}")
+    if planned.slots:
+        found.append(
+            f"replication slots and their unread changes: {_some(planned.slots)}; their"
+            " subscribers must copy their data again"
+        )
+    return found
+
+
+def _some(names: Sequence[str], most: int = 20) -> str:
+    more = f", and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
 
 
 def _span(seconds: float) -> str:
@@ -304,6 +342,8 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
             " its machines are there.",
             markup=False,
         )
+        for one in _not_restored(replace(planned, slots=())):
+            err().print(f"Not copied: {one}", markup=False)
         return confirm(f"{planned.target} is not changed. Continue?", yes=yes)
 
     done = restore_elsewhere.copy(file, wanted, name, accept, _talk())
@@ -347,15 +387,32 @@ def _talk() -> Talk:
 
 
 def _show_restored(done: Sequence[Restored], form: Format) -> None:
+    for one in done:
+        _show_lacking(one)
     if form is Format.JSON:
         print_json(asdict(done[0]) if done else {})
         return
     if not done:
         out().print("Nothing was changed.")
     for one in done:
-        out().print(f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s", markup=False)
+        but = f", but without database {', '.join(one.invalid)}" if one.invalid else ""
+        words = f"{one.target} is back at {one.goal}, after {one.seconds:.1f} s{but}"
+        out().print(words, markup=False)
         if one.kept:
             out().print(f"Old data kept: {one.kept}; delete it when you no longer need it")
+
+
+def _show_lacking(done: Restored) -> None:
+    from pgstead.agent.patroni.lost_slots import BY_RESTORE  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.patroni.slots import lost_words  # noqa: PLC0415
+
+    empty = [f"unlogged tables are empty: {_some(done.unlogged)}"] if done.unlogged else []
+    warn([*done.notes, *empty, *(lost_words(name, BY_RESTORE) for name in done.lost_slots)])
+    for name in done.invalid:
+        say(
+            f"error: database {name} is invalid, since a DROP DATABASE had begun before"
+            f" {done.goal}\nhint: restore to an earlier moment to get it back, or drop it"
+        )
 
 
 def restore_point(

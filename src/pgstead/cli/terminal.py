@@ -108,3 +108,20 @@ def confirm(question: str, *, yes: bool, flag: str = "--yes") -> bool:
     except EOFError:  # Ctrl-D
         err().print()
         return False
+
+
+def pick(problem: str, spellings: list[str]) -> int:
+    """Ask which of these is meant; gives its index. Raises `SpecError` without an answer."""
+    numbers = [str(number) for number, _ in enumerate(spellings, 1)]
+    if sys.stdin.isatty():
+        say(f"{problem}:")
+        for number, one in zip(numbers, spellings, strict=True):
+            say(f"  {number}  {one}")
+        err().print("[bold]Which do you mean?[/] Type its number: ", end="")
+        try:
+            _await_line()
+            if (answer := input().strip()) in numbers:
+                return numbers.index(answer)
+        except EOFError:  # Ctrl-D
+            err().print()
+    raise SpecError(problem, hint=f"write one of {', '.join(map(repr, spellings))}")

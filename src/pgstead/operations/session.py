@@ -15,7 +15,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead import redaction, spec
+from pgstead.agent.patroni.lost_slots import BY_RESTORE
 from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters.postgres import spared
+from pgstead.clusters.postgres.spared import Spared
 from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.secrets.materials import StoredMaterials
 from pgstead.engine.secrets.vault import Vault
@@ -212,11 +215,11 @@ class Session:
     @cached_property
     def machines(self) -> tuple[Machine, ...]:
         """All machines in the order of the stack file, then those that watch them."""
-        planned = self.blueprint.machines
+        planned, noted = self.blueprint.machines, self.spared
+        found = [spared.sparing(one, noted) for one in planned]
         if self.stack.platform.kind != "local":
-            return planned
+            return tuple(found)
         platform, place = self.local_platform, (self.stack.name, self.state.stack_id)
-        found = list(planned)
         if self.stack.sentinel.enabled:
             found += service.machines(platform, planned, *place)
         if self.stack.alerts is not None:
@@ -226,6 +229,29 @@ class Session:
             location = service.StackLocation.of(platform, *place)
             found.append(alerts.machine(self.stack, about, location, str(platform.python)))
         return tuple(found)
+
+    @property
+    def spared(self) -> Mapping[str, Spared]:
+        """What a restore has brought back and the stack file must not remove, by its server."""
+        return spared.read(self.journal(spared.ENTRY).read())
+
+    def spare(self, noted: Mapping[str, Spared]) -> None:
+        """Record what is `spared` from now on."""
+        self.journal(spared.ENTRY).write(spared.as_json(noted))
+
+    @property
+    def lost_slots(self) -> tuple[str, ...]:
+        """The slots that standalone servers lost in a restore, in words."""
+        from pgstead.clusters.patroni.slots import lost_words  # noqa: PLC0415 - start-up time
+
+        names = (name for one in self.spared.values() for name in one.slots)
+        return tuple(lost_words(name, BY_RESTORE) for name in names)
+
+    def _spared_warnings(self) -> Iterator[str]:
+        if noted := self.spared:
+            for name, access in spared.accesses(self.blueprint.machines).items():
+                yield from noted.get(name, Spared()).still_removed(access).warnings()
+            yield from self.lost_slots
 
     @property
     def local_platform(self) -> LocalPlatform:
@@ -247,6 +273,7 @@ class Session:
             *mended,
             *(unfinished if self.held is None else ()),
             *self.of_another,
+            *self._spared_warnings(),
             *former_names.warnings(self.stack, self.file, self.client_folder.parent),
             *self.stack.warnings,
             *self.blueprint.warnings,

@@ -355,7 +355,7 @@ def _settings(session: Session, groups: Groups) -> tuple[str, ...]:
         lambda one: postgres_problems.look(one, previous), targets
     ).items():
         found += (*_shut_out(session, address, seen.shut_out), *seen.others)
-    return tuple(found)
+    return (*found, *session.lost_slots)
 
 
 def _refused_logins(session: Session, groups: Groups) -> Iterable[str]:

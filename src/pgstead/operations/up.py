@@ -81,6 +81,10 @@ def up(
         done = _carried_out(session, made, asking, began)
         if session.materials.goes_on():
             done = _with_internal_authority(session, made, asking, began, done)
+        if session.spared:
+            from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
+
+            review(session)
         return replace(done, left_to_do=(*done.left_to_do, *store(session)), uses=uses)
 
 

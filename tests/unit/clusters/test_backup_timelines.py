@@ -27,7 +27,7 @@ from pgstead.clusters.backups.timelines import (
     holes,
     timelines_of,
 )
-from pgstead.errors import Refused
+from pgstead.errors import Refused, SpecError
 
 FAILED_OVER = "1\t0/5000000\tno recovery target specified\n\n"
 
@@ -290,3 +290,27 @@ def test_the_time_of_a_restore_grows_with_the_backups_and_the_wal_that_it_needs(
     early, late = choose(taken, lines, 200), choose(taken, lines, 600)
     assert (early.number, early.wal, early.seconds) == (1, gib, 100 + 32 + 15)
     assert (late.number, late.wal, late.seconds) == (1, 2 * gib, 110 + 64 + 15)
+
+
+def test_older_backups_count_as_far_as_their_wal_is_unbroken() -> None:
+    a, b, c, d = taken = [
+        TakenBackup(
+            f"2026121{n}-100000F", "full", n * 10, n * 10 + 1, 1, 1, 1, n * 100 + 5, n * 100
+        )
+        for n in range(1, 5)
+    ]
+    lines = [Timeline(1, 0, archived=(Archived(100, 150, 15), Archived(200, 500)))]
+    assert (choose(taken, lines, 45).backup, choose(taken, lines, 45).older) == (d, (c, b))
+    assert choose(taken, lines, 41, limit=402).backup == c
+    named = choose(taken, lines, 45, b.label)
+    assert (named.backup, named.older) == (b, ())
+    with pytest.raises(Refused, match="there is a gap in the WAL archive after it"):
+        choose(taken, lines, 45, a.label)
+    with pytest.raises(Refused, match="it ended later"):
+        choose(taken, lines, 35, d.label)
+    with pytest.raises(SpecError, match=f"did you mean {c.label}") as raised:
+        choose(taken, lines, 45, "20261213-100000")
+    assert a.label in str(raised.value.hint)
+    left = [*lines, Timeline(2, 50, {1: 350}, True, (Archived(300, 600),))]
+    with pytest.raises(Refused, match="it is from timeline 1"):
+        choose(taken, left, 60, d.label)

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot
 from pgstead.clusters.patroni import settings, slots
 from pgstead.membership import PostgresAccess, Slot
@@ -45,3 +46,16 @@ def test_what_failover_slots_need_stays_while_there_can_be_any() -> None:
     there = settings.with_parameters({}, {"wal_level": "logical", **slots.SYNCING})
     assert slots.without_syncing(there, wanted) == wanted
     assert slots.without_syncing(there, {}) == there
+
+
+def test_a_lost_slot_is_neither_listed_for_patroni_nor_drift() -> None:
+    logical = {"type": "logical", "database": "shop", "plugin": "pgoutput"}
+    wanted = {"slots": {"cdc": logical}}
+    ignored = [{"name": "cdc"}, {"name": "pgstead_way_back_1"}]
+    config = {"slots": {"cdc": logical, "standby": {"type": "physical"}}, "ignore_slots": ignored}
+    assert (slots.unguarded(wanted), slots.unguarded(config)) == (["cdc"], [])
+    after = lost_slots.given_up(config, ["unlisted"], "a restore")
+    assert (list(after["slots"]), after["ignore_slots"]) == (["standby"], ignored[1:])
+    assert lost_slots.noted(after) == {"cdc": "a restore", "unlisted": "a restore"}
+    assert settings.difference(slots.with_lost(after, wanted), wanted) == {}
+    assert lost_slots.given_up({"ttl": 20}, [], "a restore") == {"ttl": 20}

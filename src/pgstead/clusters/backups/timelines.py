@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from math import inf
 from typing import Any
@@ -19,7 +19,8 @@ from pgstead.agent.backups.timelines import (
     position,
     timeline_at,
 )
-from pgstead.errors import Refused
+from pgstead.errors import Refused, SpecError
+from pgstead.spec.nearest import did_you_mean
 
 __all__ = [
     "Archived",
@@ -27,6 +28,7 @@ __all__ = [
     "Hole",
     "TakenBackup",
     "Timeline",
+    "check_label",
     "choose",
     "holes",
     "in_words",
@@ -42,6 +44,9 @@ REPLAYED = 32 * 2**20
 RESTARTS = 15.0
 """Seconds to stop the servers and to start them again."""
 
+LISTED = 10
+"""So many labels of backups are named in an error."""
+
 WHAT_CAN = "`pgstead backups` shows what can be restored"
 
 
@@ -50,6 +55,8 @@ class Choice:
     """What to restore, and the timeline to follow from there, as PostgreSQL takes it.
 
     `number` is that timeline's. At most `wal` bytes are replayed, and all takes about `seconds`.
+    `older` are the other backups that lead there, the newest first. `left` is where the timeline
+    left each of its ancestors.
     """
 
     backup: TakenBackup
@@ -57,29 +64,43 @@ class Choice:
     number: int
     wal: int
     seconds: float
+    older: tuple[TakenBackup, ...] = ()
+    left: Mapping[int, int] = field(default_factory=dict)
 
 
-def choose(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], moment: float) -> Choice:
-    """The newest backup before that moment, on the timeline that was written to then.
+def choose(
+    taken: Sequence[TakenBackup],
+    timelines: Iterable[Timeline],
+    moment: float,
+    label: str | None = None,
+    limit: float = inf,
+) -> Choice:
+    """The newest backup before that moment, or the one of that `label`, and its timeline.
 
+    That is the one that was written to then. The backup must end at or before the position `limit`.
     After a recovery, the time between its target and itself exists twice: what was confirmed to
     clients then is on the timeline that it left. Raises `Refused` where no backup is old enough, or
     WAL is missing.
     """
     known = known_timelines(taken, timelines)
     line = timeline_at(known, moment)
-    usable = [one for one in taken if leads_to(one, line) and one.end <= moment]
+    usable = [
+        one for one in taken if leads_to(one, line) and one.end <= moment and one.position <= limit
+    ]
     if not usable:
         raise Refused(
             f"there is no backup from before {shown(moment)} that leads there", hint=WHAT_CAN
         )
     for hole in holes(taken, known):
-        if hole.begin <= moment < (hole.end or inf):
+        if _is_in(hole, moment):
             raise Refused(
                 f"nothing {in_words(hole)} can be restored: there is a gap in the WAL archive",
                 hint=WHAT_CAN,
             )
-    best = max(usable, key=lambda one: one.end)
+    best, *others = sorted(usable, key=lambda one: (one.end, one.position), reverse=True)
+    older = [one for one in others if not any(_is_in(hole, moment) for hole in holes([one], known))]
+    if label is not None:
+        best, older = _named(label, taken, [best, *older], line, moment), []
     # PostgreSQL finds a timeline by its history file, and the backup's own may have none.
     name = "current" if line.number == best.timeline else str(line.number)
     archived = (*line.left.values(), *(row.end for row in line.archived), best.position)
@@ -89,7 +110,46 @@ def choose(taken: Sequence[TakenBackup], timelines: Iterable[Timeline], moment: 
     full = max((one.end for one in taken if one.kind == "full" and one.end <= best.end), default=0)
     copying = sum(one.end - one.begin for one in taken if full <= one.end <= best.end)
     seconds = copying + wal / REPLAYED + RESTARTS
-    return Choice(best, "latest" if line is known[-1] else name, line.number, wal, seconds)
+    timeline = "latest" if line is known[-1] else name
+    return Choice(best, timeline, line.number, wal, seconds, tuple(older), line.left)
+
+
+def _is_in(hole: Hole, moment: float) -> bool:
+    return hole.begin <= moment < (hole.end or inf)
+
+
+def check_label(label: str, taken: Sequence[TakenBackup]) -> None:
+    """Raise `SpecError` unless a backup has that label."""
+    labels = [one.label for one in taken]
+    if label not in labels:
+        more = f"{len(labels) - LISTED} older ones, " if len(labels) > LISTED else ""
+        raise SpecError(
+            f"there is no backup {label!r}{did_you_mean(label, labels)}",
+            hint=f"there are {more}{', '.join(labels[-LISTED:])}; see `pgstead backups`",
+        )
+
+
+def _named(
+    label: str,
+    taken: Sequence[TakenBackup],
+    usable: Sequence[TakenBackup],
+    line: Timeline,
+    moment: float,
+) -> TakenBackup:
+    check_label(label, taken)
+    named = next(one for one in taken if one.label == label)
+    if named in usable:
+        return named
+    if not leads_to(named, line):
+        why = f"it is from timeline {named.timeline}, after timeline {line.number} had left that"
+    elif named.end > usable[0].end or named.position > usable[0].position:
+        why = f"it ended later, at {shown(named.end)}"
+    else:
+        why = "there is a gap in the WAL archive after it"
+    raise Refused(
+        f"backup {label} does not lead to {shown(moment)}: {why}",
+        hint=f"these do: {', '.join(one.label for one in usable[:LISTED])}",
+    )
 
 
 def timelines_of(answer: Iterable[Mapping[str, Any]]) -> tuple[Timeline, ...]:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.backups import full_wal
@@ -112,7 +113,11 @@ class PatroniProvider(ClusterProvider):
             found = slots.look(scope, config)
             state[UNKEPT] = ", ".join(found.unsafe) or NONE
             state.update(slots.dropped(scope.access, found.has))
-        return Present({**values, **state}, (*notes, *left))
+        if unguarded := slots.unguarded(config):
+            state[slots.UNGUARDED] = ", ".join(unguarded)
+        lost = (slots.lost_words(*one) for one in lost_slots.noted(config).items())
+        labels = {slots.UNGUARDED: "replication slots that Patroni would recreate with a gap"}
+        return Present({**values, **state}, (*notes, *left, *lost), labels)
 
     def _recorded(self, address: str) -> frozenset[str]:
         """The names of the settings that the state records."""
@@ -178,6 +183,7 @@ class PatroniProvider(ClusterProvider):
                 yield Step(_title(part), partial(self._patch, scope, part, kept))
                 yield from patroni_steps.roll(self.platform, scope, joining)
         yield from patroni_steps.roll(self.platform, scope, joining)
+        yield from slots.guard(scope)
         yield from self._check_in_effect(scope)
 
     def _check_in_effect(self, scope: PatroniScope) -> Steps:
@@ -206,6 +212,7 @@ class PatroniProvider(ClusterProvider):
         A server knows each parameter's type and unit; it is asked only where texts differ.
         """
         config = slots.without_syncing(config, scope.first.settings)
+        config = slots.with_lost(config, scope.first.settings)
         there, wanted = settings.parameters(config), settings.parameters(scope.first.settings)
         others = [name for name in wanted if name in there and there[name] != wanted[name]]
         if not others:

@@ -2,7 +2,8 @@
 
 Patroni drops a slot that is not in its `slots`, copies those that are to the standbys, and makes
 them again if they are dropped. It leaves PostgreSQL 17's failover slots alone, which the standbys
-copy by themselves (patroni/postgresql/slots.py of Patroni 4.1).
+copy by themselves (patroni/postgresql/slots.py of Patroni 4.1). A slot that is made again
+skips changes without an error: `agent/patroni/lost_slots.py` says how that is prevented.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
 from pgstead.clusters.groups import PatroniScope, patch_config
 from pgstead.clusters.patroni import settings
@@ -28,6 +30,9 @@ from pgstead.waiting import wait
 
 REFUSED = "slots_in_the_way"
 """Observed only where the stack file cannot be applied to the slots that exist; it says why."""
+
+UNGUARDED = "unguarded_slots"
+"""Observed only where Patroni would still recreate a slot that is lost."""
 
 SYNCING = {"sync_replication_slots": "on", "hot_standby_feedback": "on"}
 """What standbys need to copy failover slots."""
@@ -73,6 +78,15 @@ def of_subscribers(server: PostgresClient) -> tuple[LogicalSlot, ...]:
 def how_to_drop(name: str) -> str:
     """Words for a message."""
     return f"`{name}: {{drop: true}}` in `slots` removes it"
+
+
+def lost_words(name: str, reason: str) -> str:
+    """What `status` says of a slot until the user has seen to its subscriber."""
+    return (
+        f"replication slot {name} was lost in {reason}, so its subscriber has missed changes: copy"
+        " its data again with a new slot of that name, and run `pgstead up`; or"
+        f" {how_to_drop(name)}"
+    )
 
 
 def refusals(
@@ -130,6 +144,26 @@ def without_syncing(config: dict[str, Any], wanted: Mapping[str, Any]) -> dict[s
     return settings.with_parameters(config, rest)
 
 
+def with_lost(config: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:
+    """Patroni's settings as if they still had the lost slots: `up` must not bring those back."""
+    lost = {n: one for n, one in wanted.get("slots", {}).items() if n in lost_slots.noted(config)}
+    return {**config, "slots": {**lost, **(config.get("slots") or {})}} if lost else config
+
+
+def unguarded(config: Mapping[str, Any]) -> list[str]:
+    """The slots that Patroni would recreate."""
+    return sorted(lost_slots.listed(config).keys() - lost_slots.guarded(config))
+
+
+def guard(scope: PatroniScope) -> Steps:
+    """The step after which a slot that gets lost stays so, and its subscriber gets an error."""
+    config = patroni_view.config(scope) or {}
+    if names := unguarded(config):
+        ignored = [*(config.get("ignore_slots") or ()), *({"name": name} for name in names)]
+        title = f"keep Patroni from recreating replication slot {', '.join(names)}"
+        yield Step(title, partial(patch_config, scope, {"ignore_slots": ignored}))
+
+
 @dataclass(frozen=True, slots=True)
 class Found:
     """The slots of a cluster's primary and, by machine, of the standbys that answer."""
@@ -175,9 +209,15 @@ class Found:
         ]
 
     @property
+    def replaced(self) -> list[str]:
+        """Those that were lost, and that somebody has made again."""
+        return [one.name for one in self.wanted if one.name in lost_slots.noted(self.config)]
+
+    @property
     def unsafe(self) -> list[str]:
         """The names of all that `keep` has to put right."""
-        return sorted({one.name for one in self.unkept} | {name for _, name in self.stale})
+        stale = (name for _, name in self.stale)
+        return sorted({*(one.name for one in self.unkept), *stale, *self.replaced})
 
     def lacking(self, machines: Collection[str], *, usable: bool) -> list[str]:
         """The copies that these standbys do not have yet, in words.
@@ -195,9 +235,9 @@ class Found:
         ]
 
     def has(self, name: str) -> bool:
-        """Whether a server has that slot, or Patroni would make it."""
+        """Whether a server has that slot, Patroni would make it, or it is noted as lost."""
         servers = (self.primary, *self.standbys.values())
-        listed = name in (self.config.get("slots") or {})
+        listed = name in {*(self.config.get("slots") or ()), *lost_slots.noted(self.config)}
         return listed or any(slot.name == name for slots in servers for slot in slots)
 
 
@@ -235,6 +275,8 @@ def _keep(found: Found) -> None:
     patch: dict[str, Any] = {"slots": listed} if listed else {}
     if any(slot.failover for slot in found.unkept):
         patch = settings.with_parameters(patch, SYNCING)
+    if found.replaced:
+        patch[lost_slots.LOST] = dict.fromkeys(found.replaced)
     for machine, name in found.stale:
         with as_superuser(scope, scope.members[machine]) as server:
             server.drop_slot(name)
@@ -243,6 +285,8 @@ def _keep(found: Found) -> None:
     wait(lambda: not look(scope).unsafe, deadline=COPY_SECONDS, what="Patroni to keep the slots")
     if not listed:
         return
+    for step in guard(scope):
+        step.run()
     _wait_copies(
         scope, [node.name for node in nodes if node.serving and node.eligible and not node.leader]
     )
@@ -311,7 +355,10 @@ def after_switchover(scope: PatroniScope, former: str) -> None:
 
 def drop(scope: PatroniScope, name: str) -> None:
     """Remove a slot from Patroni's list, and then from all servers."""
-    patch_config(scope, {"slots": {name: None}})
+    config = patroni_view.config(scope) or {}
+    ignored = lost_slots.unguarded(config, [name]).get("ignore_slots") or None
+    noted = {lost_slots.LOST: {name: None}} if name in lost_slots.noted(config) else {}
+    patch_config(scope, {"slots": {name: None}, "ignore_slots": ignored, **noted})
 
     def gone() -> bool:
         for member in scope.members.values():

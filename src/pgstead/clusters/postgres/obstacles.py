@@ -55,11 +55,13 @@ def lasting(
             continue
         if there is not None and not there.has_database:
             yield f"role {role.name} may connect to no database: GRANT CONNECT on one to it"
-    for database in wanted:
-        if database.name in databases and databases[database.name].invalid:
+    declared = {one.name: one for one in access.databases}
+    for name, held in databases.items():
+        if held.invalid and not (name in declared and declared[name].drop):
+            then = ", and `pgstead up` creates an empty one" if name in declared else ""
             yield (
-                f"database {database.name} is invalid, since a DROP DATABASE was interrupted:"
-                " drop it again, and `pgstead up` creates an empty one"
+                f"database {name} is invalid, since a DROP DATABASE was interrupted:"
+                f" drop it again{then}"
             )
 
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.patroni import slots
@@ -95,9 +96,14 @@ def _not_in_effect(
 
 
 def unread(machine: str, server: PostgresClient) -> Iterator[str]:
-    """Slots that fill a primary's disk since nobody reads them. Raises `ClientError`."""
+    """Slots that nobody can read, or that fill a primary's disk. Raises `ClientError`."""
     for slot in server.logical_slots():
-        if not slot.active and slot.retained >= UNREAD:
+        if slot.lost and slots.is_subscribers(slot.name):
+            yield (
+                f"replication slot {slot.name} is invalid, so its subscriber has missed changes:"
+                f" {slots.how_to_drop(slot.name)}; then copy the subscriber's data again"
+            )
+        elif not slot.active and slot.retained >= UNREAD:
             how = "" if slot.name.startswith(OWN_SLOTS) else f" ({slots.how_to_drop(slot.name)})"
             yield (
                 f"replication slot {slot.name} is inactive, and {machine} keeps"
@@ -107,10 +113,16 @@ def unread(machine: str, server: PostgresClient) -> Iterator[str]:
 
 
 def _unsafe(target: Target, previous: Previous) -> list[str]:
-    """Slots that a failover would lose."""
+    """Slots that a failover would lose, and those that are lost."""
     if target.scope is None or not target.logical:
         return []
+    found = slots.look(replace(target.scope, previous=previous))
+    lost = lost_slots.noted(found.config)
     return [
-        f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
-        for name in slots.look(replace(target.scope, previous=previous)).unsafe
+        *(slots.lost_words(name, reason) for name, reason in lost.items()),
+        *(
+            f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
+            for name in found.unsafe
+            if name not in lost
+        ),
     ]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 
+from pgstead import agent
 from pgstead.errors import MissingSoftware
 from pgstead.machine import (
     Command,
@@ -48,7 +50,8 @@ from pgstead.modules.parts.locales import (
 )
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
-from pgstead.modules.parts.scripts import DONE, call, folders, script, step
+from pgstead.modules.parts.scripts import DONE, call, folders, python, script, step
+from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
@@ -73,6 +76,7 @@ HOME = "/var/lib/postgresql"
 
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
+SLOT_CHECK = f"{SCRIPTS}/lost_slots.py"
 STATE = "/var/lib/patroni"
 PORT = 5432
 OLDEST = (4, 0)
@@ -122,6 +126,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _orphans(context),
+        _slot_check(variables),
         lost_clients_software(server_timings(variables.postgres), context.facts, address),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(context, _server(variables), install=variables.install_dependencies),
@@ -245,6 +250,21 @@ def _program(variables: PatroniServer, context: Context) -> str:
     return binary("patroni")
 
 
+def _slot_check(variables: PatroniServer) -> Software:
+    if not is_logical(variables.postgres):
+        return Software()
+    text = agent.source("patroni/lost_slots.py")
+    program = File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD)
+    return Software(directories=folders(), files=(program,))
+
+
+def _before_promotion(context: Context, address: str, tls: Credentials) -> str:
+    """The command that notes which subscribers' slots a new leader lacks."""
+    program = (python(context.facts), "-IS", path(SLOT_CHECK))
+    client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
+    return shlex.join((*program, path(DATA), f"https://{address}:{API_PORT}", *client))
+
+
 def _directories(context: Context) -> tuple[Directory, ...]:
     home = Directory(HOME, mode=0o755, owner="postgres")
     return (
@@ -310,6 +330,9 @@ def _local_values(
         "archive_command": archive_command() if context.backups else None,
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
+        "pre_promote": (
+            _before_promotion(context, address, tls) if is_logical(variables.postgres) else None
+        ),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
         "watchdog": _has_watchdog(variables, context),

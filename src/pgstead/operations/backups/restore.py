@@ -25,7 +25,6 @@ from pgstead.clusters.groups import PatroniScope, api, group, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
-from pgstead.clusters.postgres.content import converge
 from pgstead.clusters.postgres.lost_password import literal
 from pgstead.clusters.servers import Servers
 from pgstead.engine.resource import Step
@@ -33,6 +32,7 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES
+from pgstead.operations.backups.restore_outcome import give_up_slots, outcome, settle
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.history import run_steps
@@ -56,12 +56,20 @@ FOLLOWS = 180.0
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was restored, where its former data is, and how many seconds it took."""
+    """What was restored, where its former data is, and how many seconds it took.
+
+    What did not come back: `lost_slots`, the rows of `unlogged` tables, and `invalid` databases.
+    `notes` are sentences for the user.
+    """
 
     target: str
     goal: str
     kept: str | None
     seconds: float
+    lost_slots: tuple[str, ...] = ()
+    unlogged: tuple[str, ...] = ()
+    invalid: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
 
 
 def restore(
@@ -102,18 +110,20 @@ def carry_out(
 ) -> Restored:
     """Do what is planned, or what is left of it. Seconds are counted from `began`."""
     target = only_target(session, planned.target)
+    notes: list[str] = []
     run_steps(
         session,
         RESTORE,
         f"postgres.{target.name}",
-        _steps(session, target, planned),
+        _steps(session, target, planned, notes),
         say=say,
         message=f"interrupted: {target.name} is not restored yet, and does not serve",
         hint=f"`pgstead restore {session.file}` continues from here",
         tell=tell,
     )
     kept = f"{planned.machine}: {_kept(session, planned)}" if planned.keep else None
-    return Restored(target.name, planned.goal, kept, time.monotonic() - began)
+    lacks = asdict(outcome(session, target, planned, notes))
+    return Restored(target.name, planned.goal, kept, time.monotonic() - began, **lacks)
 
 
 def unfinished(session: Session) -> Restoring | None:
@@ -128,7 +138,9 @@ def note(session: Session, planned: Restoring) -> None:
     session.restoring.write(asdict(planned))
 
 
-def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[Step]:
+def _steps(
+    session: Session, target: Servers, planned: Restoring, notes: list[str]
+) -> Iterator[Step]:
     first = planned.machine
     others = [one for one in target.machines if one != first]
     if not planned.recovered:
@@ -150,7 +162,7 @@ def _steps(session: Session, target: Servers, planned: Restoring) -> Iterator[St
     if others:
         yield Step("have the others follow", partial(follow, session, target, others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
-    yield Step("set roles as the stack file says", partial(_set_roles, session, target))
+    yield Step("set roles as the stack file says", partial(settle, session, target, planned, notes))
     yield Step("note that it is done", session.restoring.clear)
 
 
@@ -283,13 +295,6 @@ def postgres_of(session: Session, target: Servers) -> postgres.Target:
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 
-def _set_roles(session: Session, target: Servers) -> None:
-    found = postgres_of(session, target)
-    machine = postgres.wait_primary(found)
-    with postgres.connected(found, machine, session.materials.server_passwords) as server:
-        converge(server, found.access)
-
-
 class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
     """Where the data cannot be restored, have all serve again as before, and say why.
 
@@ -335,6 +340,7 @@ def _forget(session: Session, target: Servers, planned: Restoring) -> None:
             hint=f"delete {', '.join(FORGOTTEN)} there, and run `pgstead restore` again",
         )
     forget(client, scope.prefix)
+    give_up_slots(client, scope.prefix, planned)
     if planned.system is not None:  # the identity of the data that came
         client.put(f"{scope.prefix}initialize", planned.system)
 

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
 from datetime import UTC, datetime
+from functools import partial
+from typing import Any
 
 from pgstead.clusters.backups.calls import follow
-from pgstead.clusters.backups.catalog import LONGEST, archived_timelines, call, taken_backups
-from pgstead.clusters.backups.timelines import choose, shown
+from pgstead.clusters.backups.catalog import archived_timelines, call, taken_backups
+from pgstead.clusters.backups.timelines import Choice, check_label, choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES
+from pgstead.operations.backups.restore_outcome import survey
 from pgstead.operations.backups.take import only_target, points
 from pgstead.operations.session import Session
 from pgstead.platforms.base import stamp
 from pgstead.spec.nearest import suggestion
-from pgstead.waiting import waiting_for
 
 FLUSHED = 200.0
 """Seconds for the last WAL to be archived; after failures PostgreSQL tries again once a minute.
@@ -33,6 +36,8 @@ class Wanted:
     target: str | None = None
     overwrite: bool = False
     """Whether the data that is there may go: then no room is needed for another copy."""
+    backup: str | None = None
+    """The label of the backup to begin with; by default the newest one that leads there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +52,12 @@ class Restoring:
     found, if they have to be brought here first. For the user: `timeline_number`, the most `wal`
     to replay, about how many `seconds` it takes, and `point_made`, the time of the restore point.
 
-    `lsn` is the position of the last WAL record to replay, where that is known beforehand. `older`
-    are the labels of older backups that also lead to the goal with unbroken WAL, the newest first.
+    `lsn` is the WAL position before which it stops, where that is known beforehand. `older` are
+    the labels of older backups that also lead to the goal with unbroken WAL, the newest first.
+    `dropping` are the rows of pg_database that a running DROP DATABASE had marked by then.
+
+    What cannot come back: the unread changes of `slots`, and the rows of `unlogged` tables, which
+    is None where no server could tell. `notes` are sentences for the user.
     """
 
     target: str
@@ -70,10 +79,16 @@ class Restoring:
     point_made: float | None = None
     lsn: str | None = None
     older: tuple[str, ...] = ()
+    dropping: tuple[str, ...] = ()
+    slots: tuple[str, ...] = ()
+    unlogged: tuple[str, ...] | None = None
+    notes: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         """Turn the lists of a plan that was read from JSON into tuples."""
-        object.__setattr__(self, "older", tuple(self.older))
+        for one in fields(self):
+            if isinstance(value := getattr(self, one.name), list):
+                object.__setattr__(self, one.name, tuple(value))
 
     @property
     def goal(self) -> str:
@@ -96,17 +111,9 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     other = {"stanza_of": before.system} if before and before.system else {}
     if other and session.platform.reach(machine).read(f"{NOTES}/source.conf"):
         other["conf"] = path(f"{NOTES}/source.conf")
-    taken = taken_backups(session, machine, other)
-    if not taken:
-        raise Refused(f"{target.name} has no backup yet", hint="`pgstead backup` takes one")
-    moment = now if wanted.moment is None else wanted.moment
-    known = None
-    if wanted.point is not None:
-        known = points(session).get(f"{target.name}/{wanted.point}")
-        if known is None and before is None:
-            known = _sought(session, target, machine, wanted)
-        moment = taken[0].end if known is None else known  # it may be anywhere after that
-    choice = choose(taken, archived_timelines(session, machine, other), moment)
+    search = _Search(session, target, machine, other, wanted, running=before is None)
+    choice, stop = search.goal(now)
+    slots, unlogged = (before.slots, before.unlogged) if before else survey(session, target)
     backup = choice.backup
     if before is None and not wanted.overwrite:
         _check_room(session, machine)
@@ -125,25 +132,120 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         timeline_number=choice.number,
         wal=choice.wal,
         seconds=choice.seconds,
-        point_made=known,
+        point_made=stop.point_made,
+        lsn=None if stop.position is None else _lsn(max(stop.position, backup.position)),
+        older=tuple(one.label for one in choice.older),
+        dropping=stop.dropping,
+        slots=slots,
+        unlogged=unlogged,
+        notes=stop.notes,
     )
 
 
-def _sought(session: Session, target: Servers, machine: str, wanted: Wanted) -> float:
-    """When a restore point was made that is not noted here. Raises `Refused` if there is none."""
-    own = (name for name in points(session) if name.startswith(f"{target.name}/"))
-    like = suggestion(wanted.point or "", (name.partition("/")[2] for name in own))
-    flush(session, target, wanted)
-    what = f"the restore point {wanted.point} to be found in the archive"
-    with waiting_for(what, LONGEST) as shown:
-        shown.reason = f"it was not made by pgstead here{like}"
-        found = call(session, machine, "seek", wanted.point or "", seconds=LONGEST).strip()
-    if not found:
-        raise Refused(
-            f"{target.name} has no restore point {wanted.point}{like}",
-            hint="nothing was stopped; --to TIME goes back to any moment",
+def _lsn(position: int) -> str:
+    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Stop:
+    """Where a recovery stops; without a `position`, PostgreSQL finds the end or the point."""
+
+    position: int | None = None
+    point_made: float | None = None
+    dropping: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Search:
+    """Finds what is wanted in a repository; `other` are the settings for another cluster's.
+
+    While the servers are `running`, they can archive their last writes for that.
+    """
+
+    session: Session
+    target: Servers
+    machine: str
+    other: Mapping[str, str]
+    wanted: Wanted
+    running: bool
+
+    def goal(self, now: float) -> tuple[Choice, _Stop]:
+        """Raises `SpecError` and `Refused` where it cannot be reached."""
+        taken = taken_backups(self.session, self.machine, self.other)
+        if not taken:
+            name = self.target.name
+            raise Refused(f"{name} has no backup yet", hint="`pgstead backup` takes one")
+        if self.wanted.backup is not None:
+            check_label(self.wanted.backup, taken)
+        timelines = archived_timelines(self.session, self.machine, self.other)
+        chosen = partial(choose, taken, timelines, label=self.wanted.backup)
+        if self.wanted.point is not None:
+            made, position = self._point(self.wanted.point)
+            if position is None:
+                return chosen(made), _Stop(point_made=made)
+            return chosen(made, limit=position), _Stop(position + 1, made)
+        if self.wanted.moment is None:
+            return chosen(now), _Stop()
+        moment = self.wanted.moment
+        chosen(moment)  # refuses a backup that does not lead there, before any WAL is read
+        found = self._moment(moment, choose(taken, timelines, moment))
+        early = (
+            f"a DROP DATABASE or DROP TABLESPACE was deleting files at {shown(moment)}: the restore"
+            " stops just before it, without the commits since"
         )
-    return float(found)
+        notes = (early,) if found["early"] else ()
+        stop = _Stop(found["position"], None, tuple(found["dropping"]), notes)
+        return chosen(moment, limit=found["limit"]), stop
+
+    def _moment(self, moment: float, newest: Choice) -> Mapping[str, Any]:
+        """Only a later commit shows that the archive has all commits until the moment."""
+        find = partial(
+            follow,
+            self.session,
+            self.machine,
+            "moment",
+            what=f"{shown(moment)} to be found in the archive",
+            server=self.other,
+            moment=moment,
+            since=newest.backup.first,
+            timeline=newest.number,
+            left=newest.left,
+        )
+        found: Mapping[str, Any] = find()
+        if not found["reached"] and newest.timeline == "latest" and self._flush():
+            found = find()
+        if not found["reached"]:
+            last = found["last"] or newest.backup.end
+            raise Refused(
+                f"{shown(moment)} is after the last archived commit of timeline {newest.number},"
+                f" which is from {'' if found['last'] else 'before '}{shown(last)}",
+                hint="nothing was stopped; give an earlier time, or --latest",
+            )
+        return found
+
+    def _point(self, name: str) -> tuple[float, int | None]:
+        """When a restore point was made, and its position if it had to be searched for."""
+        prefix = f"{self.target.name}/"
+        noted = points(self.session).items()
+        own = {key.removeprefix(prefix): at for key, at in noted if key.startswith(prefix)}
+        if name in own:
+            return own[name], None
+        self._flush()
+        like = suggestion(name, own)
+        what = (
+            f"the restore point {name} to be found in the archive (pgstead did not make it{like})"
+        )
+        found = follow(self.session, self.machine, "point", what=what, server=self.other, name=name)
+        if found is None:
+            raise Refused(
+                f"{self.target.name} has no restore point {name}{like}",
+                hint="nothing was stopped; --to TIME goes back to any moment",
+            )
+        return found["time"], found["position"]
+
+    def _flush(self) -> bool:
+        return self.running and _flushed(self.session, self.target, self.wanted)
 
 
 def _check_room(session: Session, machine: str) -> None:
@@ -166,11 +268,9 @@ def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> Non
     """As far as a server still takes writes: the last minutes may be what is wanted.
 
     Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
-    lack rows without a word. Raises `Refused` for a moment that the archive does not reach.
+    lack rows without a word.
     """
-    flushed = _flushed(session, target, planned)
-    if isinstance(planned, Restoring) and not (flushed and planned.timeline == "latest"):
-        _check_reached(session, planned)
+    _flushed(session, target, planned)
 
 
 def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> bool:
@@ -189,30 +289,19 @@ def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> 
     return False
 
 
-def _check_reached(session: Session, planned: Restoring) -> None:
-    """PostgreSQL knows that it has reached a moment only by a commit that comes after it."""
-    if planned.moment is None or session.restoring.exists():  # the servers are stopped already
-        return
-    try:
-        last = float(call(session, planned.machine, "committed", str(planned.timeline_number)))
-    except (NotReady, ValueError):  # the recovery will tell
-        return
-    if 0 < last <= planned.moment:
-        raise Refused(
-            f"{planned.goal} is after the last archived commit of timeline"
-            f" {planned.timeline_number}, which is from {shown(last)}",
-            hint="nothing was stopped; give an earlier time, or --latest",
-        )
-
-
 def options(planned: Restoring) -> tuple[str, ...]:
     """What pgBackRest's restore is told: with which backup to begin, and where to stop."""
     goal = ["--type=default"]
     if planned.lsn is not None:
-        goal = ["--type=lsn", f"--target={planned.lsn}", "--target-action=promote"]
+        goal = [
+            "--type=lsn",
+            f"--target={planned.lsn}",
+            "--target-exclusive",
+            "--target-action=promote",
+        ]
     elif planned.point is not None:
         goal = ["--type=name", f"--target={planned.point}", "--target-action=promote"]
-    elif planned.moment is not None:
+    elif planned.moment is not None:  # planned by an earlier release
         at = datetime.fromtimestamp(planned.moment, UTC).strftime("%Y-%m-%d %H:%M:%S.%f+00")
         goal = ["--type=time", f"--target={at}", "--target-action=promote"]
     return (f"--set={planned.backup}", f"--target-timeline={planned.timeline}", *goal)

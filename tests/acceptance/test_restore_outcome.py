@@ -1,0 +1,172 @@
+"""A restore gives what was asked for, names what it cannot give, and no subscriber misses it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.backups import backed_up, catalog
+from support.members import eventually, kill, members
+from support.stack import SMALL, Stack, stack_in
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
+
+CDC = {"cdc": {"database": "postgres", "plugin": "test_decoding"}}
+SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"
+READ = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)"
+
+
+def ask(stack: Stack, statement: str, database: str = "postgres") -> list[Any]:
+    with psycopg.connect(stack.dsn("--admin"), dbname=database, autocommit=True) as session:
+        cursor = session.execute(statement.encode())
+        return [row[0] for row in cursor] if cursor.description else []
+
+
+def now(stack: Stack) -> str:
+    return str(ask(stack, "SELECT clock_timestamp()::text")[0])
+
+
+def during_drop(stack: Stack, database: str) -> str:
+    """Drop it; gives a moment at which it is marked invalid, and its files are still there."""
+    (pid,) = ask(stack, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+    dropping = threading.Thread(target=ask, args=[stack, f"DROP DATABASE {database}"])
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        dropping.start()
+        waits = "SELECT pid FROM pg_stat_activity WHERE query ^@ 'DROP' AND wait_event ^@ 'Checkp'"
+        eventually(lambda: bool(ask(stack, waits)), 30)
+        ask(stack, "CREATE TABLE meanwhile ()")
+        return now(stack)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        dropping.join()
+
+
+def write_file(stack: Stack, kind: str, **content: Any) -> None:
+    content = {"slots": CDC, **content}
+    if kind == "cluster":
+        postgres = {"members": 1, "synchronous": False, **content}
+        cluster = {**SMALL, "load_balancer": {"members": 0}, "postgres": postgres}
+        stack.write(cluster, backup={"verify": False})
+    else:
+        server = {"source": "postgres-server", "name": "db", "ca": "own", **content}
+        modules = {"db": {**server, "key_length": None}}
+        authorities: dict[str, Any] = {"own": {}}
+        stack.write(certificate_authorities=authorities, modules=modules, backup={"verify": False})
+
+
+@pytest.mark.parametrize("kind", ["cluster", pytest.param("server", marks=pytest.mark.exhaustive)])
+def test_what_was_dropped_comes_back_and_stays(own_folder: Path, kind: str) -> None:
+    with stack_in(own_folder, f"t-outcome-{kind}") as stack:
+        file = str(stack.file)
+
+        write = partial(write_file, stack, kind)
+        reader = {"member_of": ["pg_read_all_data"]}
+        write(databases={"shop": {}}, roles={"reader": reader, "gone": {}})
+        stack.up()
+        backed_up(stack)
+        first = catalog(stack)["taken"][0]["label"]
+        ask(stack, "CREATE TABLE precious AS SELECT 42 AS n", "shop")
+        ask(stack, "CREATE DATABASE busy")
+        stack.run("backup", file)
+        ask(stack, "CREATE TABLE precious AS SELECT 43 AS n", "busy")
+        ask(stack, "CREATE UNLOGGED TABLE staging AS SELECT 1; CREATE UNLOGGED TABLE empty ()")
+        moment = during_drop(stack, "busy")
+        roles = {"reader": {"member_of": []}, "gone": {"drop": True}}
+        write(databases={"shop": {"drop": True}, "later": {}}, roles=roles)
+        stack.up()
+
+        said = stack.run("restore", file, "--latest", "--backup", first[:-1], code=2).stderr
+        assert f"did you mean {first}" in said
+        words = ("--to", moment, "--backup", first, "--yes", "--format", "json")
+        done = stack.run("restore", file, *words)
+        question = done.stderr.partition("old data")[0]
+        assert first in question
+        assert "unlogged tables: postgres.public.staging\n" in question
+        assert "their unread changes: cdc" in question
+        assert '"cdc"' in done.stdout
+        assert "database later did not exist" in done.stdout
+
+        assert "`drop: true` is ignored" in stack.run("up", file, "--yes").stderr
+        assert stack.plan() == {}
+        assert ask(stack, "SELECT n FROM precious", "shop") == [42]
+        assert ask(stack, "SELECT n FROM precious", "busy") == [43]
+        ask(stack, "TABLE meanwhile")
+        assert ask(stack, "SELECT pg_has_role('reader', 'pg_read_all_data', 'member')") == [True]
+        assert ask(stack, "SELECT 'gone'::regrole::text") == ["gone"]
+        with pytest.raises(psycopg.errors.UndefinedObject):
+            ask(stack, READ)
+        assert "slot cdc was lost in a restore" in str(stack.status(code=1)["problems"])
+
+        # The user has seen to the subscriber, and then drops the database on purpose.
+        ask(stack, "SELECT 1 FROM pg_create_logical_replication_slot('cdc', 'test_decoding')")
+        write(roles={"reader": reader})
+        stack.up()
+        assert not stack.status()["problems"]
+        write(databases={"shop": {"drop": True}})
+        stack.up()
+        assert ask(stack, "SELECT 1 FROM pg_database WHERE datname = 'shop'") == []
+
+
+@pytest.mark.exhaustive
+def test_a_database_that_is_invalid_after_a_restore_is_an_error(own_folder: Path) -> None:
+    with stack_in(own_folder, "t-invalid") as stack:
+        server = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+        backup = {"verify": False}
+        stack.write(certificate_authorities={"own": {}}, modules={"db": server}, backup=backup)
+        stack.up()
+        backed_up(stack)
+        ask(stack, "CREATE DATABASE shop")
+        stack.run("backup", str(stack.file))
+        moment = now(stack)  # nothing is committed between the backup and DROP DATABASE
+        ask(stack, "DROP DATABASE shop")
+        stack.run("restore", str(stack.file), "--to", moment, "--yes")
+        ask(stack, "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'shop'", "shop")
+        ask(stack, "SELECT 1 FROM pg_create_restore_point('marked')")
+        said = stack.run("restore", str(stack.file), "--to-point", "marked", "--yes", code=1)
+        assert "error: database shop is invalid" in said.stderr
+        assert "database shop is invalid" in str(stack.status(code=1))
+
+
+@pytest.mark.exhaustive
+def test_a_slot_that_is_invalid_or_not_on_the_new_leader_is_not_replaced(own_folder: Path) -> None:
+    with stack_in(own_folder, "t-lost-slot") as stack:
+
+        def up(slots: dict[str, Any]) -> None:
+            parameters = {"max_slot_wal_keep_size": "16MB", "wal_keep_size": "16MB"}
+            postgres = {"members": 2, "slots": slots, "parameters": parameters}
+            stack.write({**SMALL, "postgres": postgres})
+            stack.up()
+
+        up(CDC)
+        servers, first = members(stack), stack.leader()
+        (second,) = set(servers.postgres) - {first}
+        for _ in range(5):
+            ask(stack, "SELECT txid_current(), pg_switch_wal()")
+            ask(stack, "CHECKPOINT")
+        assert "slot cdc is invalid" in str(stack.status(code=1))
+        stack.run("switchover", str(stack.file), "--yes")
+        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
+            ask(stack, READ)
+        up({"cdc": {"drop": True}})
+        up(CDC)
+        eventually(lambda: servers.one(first, f"SELECT count(*) FROM ({SLOTS}) AS s") == 1, 60)
+        stack.becomes_whole(120)
+
+        # As a standby that was rebuilt a moment ago: Patroni copies a slot only from a leader.
+        kill(stack, second)
+        servers.execute(first, "SELECT pg_drop_replication_slot('cdc')")
+        eventually(servers.api(first).leads, 120)
+        eventually(lambda: servers.one(first, "SELECT pg_is_in_recovery()") is False, 60)
+        stack.run("up", str(stack.file), "--yes")
+        assert ask(stack, SLOTS) == []
+        assert "slot cdc was lost in a failover" in str(stack.status(code=1))
+        up({"cdc": {"drop": True}})
+        stack.becomes_whole(120)
