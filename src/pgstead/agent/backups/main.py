@@ -21,9 +21,21 @@ from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
 from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
+from pgstead.agent.backups.check import check
 from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.member import copy_member
+from pgstead.agent.backups.preview import open_preview
+from pgstead.agent.backups.replacement import (
+    clean_up_restore,
+    clear_data,
+    confirm_restore,
+    recover_copy,
+    replace_data,
+    restore_copy,
+    restore_room,
+    take_back,
+)
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.schedule import run_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
@@ -54,22 +66,32 @@ def end_job(server: Server, *, of: str, seconds: float = 120) -> bool:
 
 
 VERBS: dict[str, Callable[..., Any]] = {
+    "back": take_back,
     "backup": take_backup,
+    "check": check,
+    "clean": clean_up_restore,
+    "clear": clear_data,
     "closed": is_superseded,
+    "confirm": confirm_restore,
     "copy": copy_member,
     "end": end_job,
-    "info": read_stanza,
     "flush": flush_archive,
     "full": is_wal_full,
-    "unfill": free_wal,
+    "info": read_stanza,
     "missed": archive_missed,
     "moment": find_moment,
     "point": find_point,
+    "preview": open_preview,
     "ready": prepare_stanza,
+    "recover": recover_copy,
+    "replace": replace_data,
+    "restore": restore_copy,
+    "room": restore_room,
     "schedule": run_schedule,
     "stanza": Server.stanza,
     "state": backups_state,
     "timelines": list_timelines,
+    "unfill": free_wal,
     "verify": verify_backup,
 }
 

@@ -62,6 +62,8 @@ class Server:
     pause: float = 30
     stanza_of: str = ""
     job: str = ""
+    patience: float = 600.0
+    """Seconds without progress after which a restore or a recovery is given up."""
 
     def program(self, name: str) -> str:
         """The path of one of PostgreSQL's programs."""

@@ -1,0 +1,345 @@
+"""A copy of the data that is restored from a backup, in folders of its own.
+
+Every restore begins as one, beside the running server: a preview, a check, and also the data that
+is to take the server's place.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import re
+import signal
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+
+from pgstead.agent.backups.disks import (
+    PG_WAL,
+    aside,
+    bytes_in,
+    check_free_space,
+    link_path,
+    links_of,
+    names_in,
+    remember_disks,
+    remove_path,
+    set_link,
+    sync_path,
+)
+from pgstead.agent.backups.repository import check_answers
+from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, write_text
+from pgstead.agent.backups.watch import RESERVE, Watch
+
+DATA_KEY = "data"
+"""Stands for the data folder itself, beside the keys of its links."""
+
+_REPLAYED_WAL = 1 << 30
+"""Bytes of WAL that a recovery keeps at most: PostgreSQL's default for max_wal_size."""
+
+
+@dataclass(frozen=True)
+class Manifest:
+    """What a backup holds: the location of each tablespace, and the bytes by key."""
+
+    label: str
+    locations: dict[str, str]
+    sizes: dict[str, int]
+
+
+def read_manifest(server: Server, label: str) -> Manifest:
+    """Raises `Failure`; its kind is `damaged` if the repository answers, but not with this."""
+    file = f"backup/{server.stanza()}/{label}/backup.manifest"
+    for name in (file, f"{file}.copy"):
+        try:
+            return parse_manifest(label, server.backrest("repo-get", name, seconds=server.patience))
+        except Failure as error:
+            reason = error.message
+        except ValueError:
+            reason = "it is not a manifest"
+    check_answers(server)
+    raise Failure(f"{file} cannot be read: {reason}", kind="damaged")
+
+
+def parse_manifest(label: str, text: str) -> Manifest:
+    """Read pgBackRest's backup.manifest: sections of lines `NAME=JSON`. Raises `ValueError`."""
+    sections = dict(re.findall(r"^\[(\S+)\]\n((?:.+\n)*)", text, re.MULTILINE))
+    if "target:file" not in sections or "backrest-checksum=" not in text:
+        raise ValueError(label)
+    targets = re.findall(r"^pg_tblspc/(\d+)=(.*)$", sections.get("backup:target", ""), re.MULTILINE)
+    sizes = dict.fromkeys([DATA_KEY, *dict(targets)], 0)
+    files = r'^(?:pg_tblspc/(\d+)/)?.*"size":(\d+)'
+    for found in re.finditer(files, sections["target:file"], re.MULTILINE):
+        sizes[found[1] or DATA_KEY] += int(found[2])
+    return Manifest(label, {oid: json.loads(one)["path"] for oid, one in targets}, sizes)
+
+
+def expected_sizes(server: Server, manifest: Manifest, wal: int) -> dict[str, int]:
+    """Bytes by key once that much WAL is replayed: each part grows up to its present size."""
+    now = {**remember_disks(server), DATA_KEY: server.data}
+    now.pop(PG_WAL, None)
+    sizes = dict.fromkeys(now, 0) | manifest.sizes
+    for key, folder in now.items():
+        inside = bytes_in(f"{folder}/base") if key == DATA_KEY else bytes_in(folder, "PG_")
+        sizes[key] = max(sizes[key], min(inside, sizes[key] + wal))
+    sizes = {key: size + size // 10 for key, size in sizes.items()}
+    sizes[DATA_KEY] += RESERVE
+    return {**sizes, PG_WAL: min(wal, _REPLAYED_WAL) + RESERVE}
+
+
+@dataclass
+class Copy:
+    """A copy's folders and what is known of it. It is stored in `root`, for the next command.
+
+    `elsewhere` has folders on other disks, by key; all else is below `root`. `locations` says where
+    the original had each tablespace. `no_ops` has the WAL that was changed for replay: the former
+    bytes, by segment (without timeline) and offset.
+    """
+
+    root: str
+    elsewhere: dict[str, str] = field(default_factory=dict)
+    label: str = ""
+    locations: dict[str, str] = field(default_factory=dict)
+    no_ops: dict[str, dict[str, str]] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, server: Server, suffix: str) -> Copy:
+        """The copy whose folder ends so, as it was stored; a new one if there is none."""
+        root = aside(os.path.realpath(server.data), suffix)
+        return cls(**{**json.loads(read_text(f"{root}/copy.json") or "{}"), "root": root})
+
+    @property
+    def data(self) -> str:
+        return f"{self.root}/data"
+
+    @property
+    def folders(self) -> list[str]:
+        """All in which it may write."""
+        return [self.root, *self.elsewhere.values()]
+
+    def folder(self, key: str) -> str:
+        """Where it has the files of that key."""
+        usual = {DATA_KEY: self.data, PG_WAL: f"{self.data}/{PG_WAL}"}
+        return self.elsewhere.get(key) or usual.get(key) or f"{self.root}/tablespaces/{key}"
+
+    def save(self) -> None:
+        store_json(f"{self.root}/copy.json", asdict(self))
+
+    def remove(self) -> None:
+        stop_leftover(self.data)
+        for folder in reversed(self.folders):
+            remove_path(folder)
+
+    def check_room(self, sizes: Mapping[str, int], freed: Mapping[str, int] | None = None) -> None:
+        """Raise `Failure` unless these bytes fit; what is there already or is `freed` counts."""
+        needs = {self.folder(key): size - bytes_in(self.folder(key)) for key, size in sizes.items()}
+        check_free_space(needs | {folder: -size for folder, size in (freed or {}).items()})
+
+    def environment(self, server: Server) -> dict[str, str]:
+        """For pgBackRest, whose restore would empty the spool of the running server."""
+        own = {"PGBACKREST_SPOOL_PATH": f"{self.root}/spool", "PGBACKREST_PG1_PATH": self.data}
+        return {**server.environment(), **own, "PGBACKREST_LOCK_PATH": f"{self.root}/locks"}
+
+    def add_tablespace(self, oid: str, location: str, version: str) -> None:
+        """Link a tablespace that the WAL is about to create; `version` is its inner folder."""
+        os.makedirs(f"{self.folder(oid)}/{version}", 0o700, exist_ok=True)
+        if not os.path.islink(link_path(self.data, oid)):
+            os.chmod(f"{self.data}/pg_tblspc", 0o700)
+            set_link(self.data, oid, self.folder(oid))
+            os.chmod(f"{self.data}/pg_tblspc", 0o500)
+        self.locations.setdefault(oid, location)
+
+    def keep_tablespaces(self, oids: Sequence[str]) -> None:
+        """Unlink all others: they were dropped, or the WAL creates them after the target."""
+        os.chmod(f"{self.data}/pg_tblspc", 0o700)
+        for oid in links_of(self.data).keys() - {PG_WAL, *oids}:
+            os.unlink(link_path(self.data, oid))
+        os.chmod(f"{self.data}/pg_tblspc", 0o500)
+
+    def check_links(self) -> None:
+        """Raise `Failure` if any link in it leads outside."""
+        inside = tuple(f"{os.path.realpath(one)}/" for one in self.folders)
+        waiting = list(self.folders)
+        for folder in waiting:
+            with os.scandir(folder) as entries:
+                for entry in entries:
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(entry.path)
+                    elif entry.is_symlink():
+                        target = os.path.realpath(entry.path)
+                        if not f"{target}/".startswith(inside):
+                            raise Failure(f"{entry.path} leads outside the copy, to {target}")
+
+
+def store_json(path: str, value: object) -> None:
+    """Write a file whole or not at all, for good even if the power fails."""
+    os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
+    write_text(f"{path}.new", json.dumps(value))
+    sync_path(f"{path}.new")
+    os.replace(f"{path}.new", path)
+    sync_path(os.path.dirname(path))
+
+
+def with_source(server: Server) -> Server:
+    """The server as it reads another cluster's or stack's backups, while notes name those."""
+    if os.path.exists(server.note("source.conf")):
+        server = replace(server, conf=server.note("source.conf"))
+    named = (read_text(server.note("source")) or "").strip()
+    return replace(server, stanza_of=named or server.stanza_of)
+
+
+def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str) -> None:
+    """Fill a copy from a backup. Files that it has already are compared, not fetched again.
+
+    Raises `Failure`; its kind is `damaged` if the repository answers, but not with these files.
+    """
+    stop_leftover(copy.data)
+    again = any(os.path.exists(f"{copy.data}/{one}") for one in ("PG_VERSION", "backup.manifest"))
+    for key in {PG_WAL, *copy.elsewhere, *names_in(f"{copy.root}/tablespaces")}:
+        if not again or key not in manifest.locations:
+            remove_path(copy.folder(key))
+    for name in ("pg_tblspc", PG_WAL, "postmaster.pid") if again else ("",):
+        with suppress(OSError):
+            os.chmod(f"{copy.data}/pg_tblspc", 0o700)
+        remove_path(f"{copy.data}/{name}")
+    copy.label, copy.locations, copy.no_ops = manifest.label, dict(manifest.locations), {}
+    copy.save()
+    for folder in (*copy.folders, copy.data, *map(copy.folder, manifest.locations)):
+        os.makedirs(folder, 0o700, exist_ok=True)
+    words = server.backrest_words(
+        f"--set={manifest.label}",
+        "--type=default",
+        f"--target-timeline={timeline}",
+        f"--tablespace-map-all={copy.root}/tablespaces",
+        *(f"--tablespace-map={oid}={copy.folder(oid)}" for oid in manifest.locations),
+        *(["--delta"] if again else []),
+        "restore",
+    )
+    watch, total = Watch(server, copy.folders), sum(manifest.sizes.values())
+
+    def progress() -> str:
+        done = min(watch.written, total)
+        return f"restoring {manifest.label}, {done >> 20} of {total >> 20} MiB"
+
+    done = watch.run(words, copy.environment(server), progress)
+    if done.returncode != 0:
+        check_answers(server)
+        full = "No space left on device" in done.stderr
+        raise Failure(reason_of(done), kind="no room" if full else "damaged")
+    if PG_WAL in copy.elsewhere:
+        remove_path(f"{copy.data}/{PG_WAL}")
+        os.makedirs(f"{copy.folder(PG_WAL)}/archive_status", 0o700, exist_ok=True)
+        set_link(copy.data, PG_WAL, copy.folder(PG_WAL))
+    _hold_settings(copy)
+
+
+_RECOVERY_SETTING = re.compile(
+    r"\s*(recovery_target\w*|restore_command|archive_mode)\b|# .* pgBackRest restore on ",
+    re.IGNORECASE,
+)
+
+
+def _hold_settings(copy: Copy) -> None:
+    """Take postgresql.auto.conf out of the data: no option keeps PostgreSQL from reading it."""
+    file = f"{copy.data}/postgresql.auto.conf"
+    with open(file, encoding="utf-8", errors="surrogateescape") as lines:
+        kept = "".join(line for line in lines if not _RECOVERY_SETTING.match(line))
+    write_text(f"{copy.root}/postgresql.auto.conf", kept)
+    write_text(file, "")
+
+
+def passing_copy(server: Server, suffix: str, manifest: Manifest, wal: int) -> Copy:
+    """A new copy that is to be removed again: in one folder, or if need be in one on each disk."""
+    Copy.of(server, suffix).remove()
+    copy, sizes = Copy.of(server, suffix), expected_sizes(server, manifest, wal)
+    try:
+        copy.check_room(sizes)
+    except Failure:
+        copy.elsewhere = {key: aside(one, suffix) for key, one in links_of(server.data).items()}
+        copy.check_room(sizes)
+    return copy
+
+
+@contextmanager
+def throwaway_copy(
+    server: Server, suffix: str, labels: Sequence[str], timeline: str, wal: int
+) -> Iterator[tuple[Copy, list[str]]]:
+    """A copy from the first of these backups that is whole, and why the others were not used."""
+    skipped: list[str] = []
+    try:
+        for label in labels:
+            with skipping_damaged(label, labels, skipped):
+                manifest = read_manifest(server, label)
+                copy = passing_copy(server, suffix, manifest, wal)
+                restore_files(server, copy, manifest, timeline)
+                break
+        yield copy, skipped
+    finally:
+        Copy.of(server, suffix).remove()
+
+
+@contextmanager
+def skipping_damaged(label: str, labels: Sequence[str], skipped: list[str]) -> Iterator[None]:
+    """Note that a backup is damaged. Raises `Failure` if it is the last of these."""
+    try:
+        yield
+    except Failure as error:
+        if error.kind != "damaged":
+            raise
+        skipped.append(f"the backup {label} is damaged: {error.message}")
+        if label == labels[-1]:
+            raise Failure("; ".join(skipped), kind="damaged") from None
+
+
+def postmaster_of(folder: str) -> int | None:
+    """The process of the server that runs in a data folder, if one does."""
+    pid = (read_text(f"{folder}/postmaster.pid") or "").partition("\n")[0].lstrip("-")
+    with suppress(OSError, ValueError):
+        try:
+            return int(pid) if os.path.samefile(f"/proc/{int(pid)}/cwd", folder) else None
+        except PermissionError:
+            os.kill(int(pid), 0)
+            return int(pid)
+    return None
+
+
+def stop_leftover(folder: str, seconds: float = 60) -> None:
+    """End the server of a copy, which a killed command may have left."""
+    until = time.monotonic() + seconds
+    while (pid := postmaster_of(folder)) is not None:
+        if time.monotonic() > until:
+            raise Failure(f"PostgreSQL in {folder} did not end within {seconds:g} s")
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGQUIT)
+        time.sleep(0.1)
+
+
+@contextmanager
+def alone(server: Server, name: str, *, patient: bool = False) -> Iterator[None]:
+    """Be the only one who works on a copy.
+
+    A pgstead that was killed leaves its work running here. That is ended, unless one is `patient`.
+    """
+    with open(server.note(name), "a+", encoding="utf-8") as lock:
+        until = time.monotonic() + server.patience
+        while True:
+            with suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            holder = (read_text(lock.name) or "").strip()
+            server.report(f"waiting for process {holder}, which does the same")
+            if not patient and holder:
+                with suppress(ProcessLookupError):
+                    os.kill(int(holder), signal.SIGTERM)
+                if time.monotonic() > until:
+                    raise Failure(f"process {holder} still works on a restore, and does not end")
+            time.sleep(0.2)
+        lock.truncate(0)
+        with suppress(OSError):  # a full disk is a reason to restore
+            os.write(lock.fileno(), b"%d" % os.getpid())
+        try:
+            yield
+        finally:
+            lock.truncate(0)

@@ -1,0 +1,39 @@
+"""A copy of the data at an earlier moment that is open for reading, beside the server."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pgstead.agent.backups.copies import alone, throwaway_copy, with_source
+from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
+from pgstead.agent.backups.replacement import RestoreRequest
+from pgstead.agent.backups.server import Server
+
+_FORSAKEN = 60
+"""Seconds after the last touch of its note when a preview ends: pgstead is gone."""
+
+
+def open_preview(server: Server, *, address: str, port: int, **wanted: Any) -> None:
+    """Open what a restore would bring, report that, and remove it when told to stop."""
+    request, server = RestoreRequest(**wanted), with_source(server)
+    made = throwaway_copy(server, ".preview", request.labels, request.timeline, request.wal)
+    with alone(server, "previewing"), made as (copy, skipped):
+        settings = settings_for(server, copy) | {
+            "listen_addresses": address,
+            "port": str(port),
+            "ssl": "on",
+            "ssl_cert_file": f"{server.tls}/server.crt",
+            "ssl_key_file": f"{server.tls}/server.key",
+            "default_transaction_read_only": "on",
+            "fsync": "off",
+        }
+        with HandStarted(server, copy, settings) as postgres:
+            Replay(postgres, request.wal).run(request.timeline, request.target)
+            postgres.set_passwords()
+            try:
+                server.touch("preview")
+                server.report("it is open", open=True, remarks=skipped)
+                while postgres.runs(0.5) and (server.age("preview") or 0) < _FORSAKEN:
+                    pass
+            finally:
+                server.forget("preview")

@@ -1,0 +1,587 @@
+"""A restore in place: a recovered copy takes the place of the server's files, on each disk.
+
+The server goes on serving until then, if there is room. Each verb can be run again after a kill,
+and `take_back` undoes all that was done before `confirm_restore`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from pgstead.agent.backups.copies import (
+    DATA_KEY,
+    Copy,
+    Manifest,
+    alone,
+    expected_sizes,
+    postmaster_of,
+    read_manifest,
+    restore_files,
+    skipping_damaged,
+    stop_leftover,
+    store_json,
+    with_source,
+)
+from pgstead.agent.backups.disks import (
+    PG_WAL,
+    aside,
+    bytes_in,
+    is_usable,
+    links_of,
+    move_files,
+    names_in,
+    own_tablespace,
+    remember_disks,
+    remove_path,
+    server_files,
+    set_link,
+    sync_path,
+    tablespace_home,
+)
+from pgstead.agent.backups.recovery import (
+    HandStarted,
+    Replay,
+    archiving_settings,
+    fetch_wal,
+    limits_of,
+    put_back_records,
+    settings_for,
+)
+from pgstead.agent.backups.server import (
+    Failure,
+    Server,
+    read_text,
+    reason_of,
+    run_program,
+    write_text,
+)
+from pgstead.agent.backups.watch import Watch
+
+_RESTORING, _DISCARDED = ".restoring", ".replaced"
+
+# How far a restore is. From _KEEPING on, the server's own folders have changed.
+_BEGUN, _RESTORED, _PAUSED, _RECOVERED, _KEEPING, _FILLING, _PLACED, _CONFIRMED = range(8)
+
+_SILENCE_JOBS = """
+SELECT format('ALTER SUBSCRIPTION %I DISABLE', subname) FROM pg_subscription
+WHERE subenabled AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())
+\\gexec
+SELECT format('UPDATE %s SET %s', name, change) FROM (VALUES
+  ('cron.job', 'active = false'),
+  ('pgagent.pga_job', 'jobenabled = false'),
+  ('_timescaledb_config.bgw_job', 'scheduled = false'),
+  ('_timescaledb_catalog.bgw_job', 'scheduled = false')
+) AS jobs (name, change) WHERE to_regclass(name) IS NOT NULL \\gexec
+"""
+
+_REACHES_OUT = re.compile(
+    r"\s*(\S*_(command|library|conninfo|slot_name|file|dir|directory|directories|filename)"
+    r"|listen_addresses|port)\s*=",
+    re.IGNORECASE,
+)
+"""Settings of ALTER SYSTEM with which a second stack would use the original's files or servers."""
+
+
+@dataclass(frozen=True)
+class RestoreRequest:
+    """What to restore.
+
+    `labels` are backups to try in turn, `target` has PostgreSQL's settings for where to stop, and
+    `wal` is about how many bytes are replayed. `keep` ends the names of the folders that keep the
+    former files; without it they are deleted. `apart` is for data whose original lives on.
+    """
+
+    labels: list[str]
+    timeline: str
+    target: dict[str, str]
+    keep: str = ""
+    wal: int = 0
+    apart: bool = False
+
+    def leads_to(self) -> list[Any]:
+        """What decides the result."""
+        return [self.labels[0], self.timeline, self.target, self.keep, self.apart]
+
+
+@dataclass
+class RestoreJournal:
+    """How far a restore is. It is stored with its copy.
+
+    `former` and `homes` say where the server's links led before, and will lead. `overwritten` tells
+    that the former files are gone. `checkpoint` is that of the former data when replay had ended.
+    """
+
+    file: str
+    leads_to: list[Any] = field(default_factory=list)
+    phase: int = _BEGUN
+    keep: str = _DISCARDED
+    former: dict[str, str] = field(default_factory=dict)
+    homes: dict[str, str] = field(default_factory=dict)
+    same_cluster: bool = False
+    overwritten: bool = False
+    checkpoint: str = ""
+    major: str = ""
+    limits: dict[str, str] = field(default_factory=dict)
+    settings: dict[str, str] = field(default_factory=dict)
+    remarks: list[str] = field(default_factory=list)
+
+    @classmethod
+    def of(cls, copy: Copy) -> RestoreJournal:
+        file = f"{copy.root}/restore.json"
+        return cls(**{**json.loads(read_text(file) or "{}"), "file": file})
+
+    def reach(self, phase: int) -> None:
+        self.phase = phase
+        store_json(self.file, asdict(self))
+
+
+# -- the verbs, in the order of a restore
+
+
+def restore_room(server: Server, **wanted: Any) -> dict[str, Any]:
+    """Raise `Failure` if the data cannot be restored here; changes nothing.
+
+    Answers whether the server has to stop first, and the sizes and folders that its standbys need.
+    """
+    request, server = RestoreRequest(**wanted), with_source(server)
+    copy = Copy.of(server, _RESTORING)
+    journal = RestoreJournal.of(copy)
+    if journal.phase != _CONFIRMED and (journal.phase >= _KEEPING or journal.overwritten):
+        return {"stop_first": True, "sizes": {}, "homes": {}}
+    journal, skipped = _new_journal(server, copy, request), list[str]()
+    for label in request.labels:
+        with skipping_damaged(label, request.labels, skipped):
+            manifest = read_manifest(server, label)
+            break
+    homes = _lay_out(server, copy, journal, request, manifest)
+    sizes = expected_sizes(server, manifest, request.wal)
+    beside = _fits_beside(server, copy, journal, request, sizes)
+    return {"stop_first": not beside, "sizes": sizes, "homes": homes}
+
+
+def restore_copy(server: Server, **wanted: Any) -> None:
+    """Restore the files of the first backup that is whole."""
+    with alone(server, "restoring"):
+        request, server = RestoreRequest(**wanted), with_source(server)
+        journal = RestoreJournal.of(Copy.of(server, _RESTORING))
+        if journal.leads_to != request.leads_to() or journal.phase in (_BEGUN, _CONFIRMED):
+            _restore_anew(server, request)
+
+
+def recover_copy(server: Server, **wanted: Any) -> None:
+    """Replay the WAL. While the server runs, the end of the archive is still to come."""
+    with alone(server, "restoring"):
+        request, server = RestoreRequest(**wanted), with_source(server)
+        copy = Copy.of(server, _RESTORING)
+        journal = RestoreJournal.of(copy)
+        if journal.phase == _RESTORED:
+            grows = not request.target and journal.same_cluster and postmaster_of(server.data)
+            _recover(server, copy, journal, request, promote=not grows)
+
+
+def replace_data(server: Server, **wanted: Any) -> None:
+    """Finish the recovery, keep the files of the stopped server, and move the copy there."""
+    with alone(server, "restoring"):
+        request, server = RestoreRequest(**wanted), with_source(server)
+        _check_stopped(server)
+        copy = Copy.of(server, _RESTORING)
+        journal = RestoreJournal.of(copy)
+        if journal.phase < _PAUSED or _is_outdated(server, copy, journal, request):
+            copy, journal = _restore_anew(server, request)
+        if journal.phase < _RECOVERED:
+            if not request.target and journal.same_cluster:
+                _archive_rest(server)
+            _recover(server, copy, journal, request, promote=True)
+        if journal.phase < _PLACED:
+            _swap(server, copy, journal)
+        _archive_timeline(server, copy, journal)
+
+
+def take_back(server: Server, *, keep: str = "") -> bool:
+    """Undo a restore, and remove its copy. Whether the server has its former files."""
+    with alone(server, "restoring"):
+        copy = Copy.of(server, _RESTORING)
+        journal = RestoreJournal.of(copy)
+        if journal.overwritten:
+            return False
+        _unswap(server, journal, keep)
+        copy.remove()
+        return True
+
+
+def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
+    """From now on the restored data is the server's.
+
+    Answers where the former files are, where the tablespaces are, and what the user should know.
+    """
+    with alone(server, "restoring"):
+        journal = RestoreJournal.of(Copy.of(server, _RESTORING))
+        if journal.phase == _PLACED:
+            journal.reach(_CONFIRMED)
+        server.forget("source", "source.conf")
+        kept = [aside(folder, keep) for folder, _ in _server_folders(server, journal)]
+        return {
+            "kept": [one for one in kept if keep and os.path.isdir(one)],
+            "homes": remember_disks(server),
+            "remarks": journal.remarks,
+        }
+
+
+def clean_up_restore(server: Server) -> None:
+    """Remove what a confirmed restore has left, and the former files unless they are kept."""
+    with alone(server, "restoring"):
+        _clean_up(server)
+
+
+def clear_data(server: Server, *, keep: str = "") -> None:
+    """Take the stopped server's files away, so that it is copied again. `keep` as in a restore."""
+    _check_stopped(server)
+    journal = RestoreJournal("", former=remember_disks(server), keep=keep, major=_major(server))
+    if keep and not os.path.exists(aside(os.path.realpath(server.data), keep)):
+        _keep_files(server, journal)
+    for folder, prefix in _server_folders(server, journal):
+        for name in server_files(folder, prefix):
+            remove_path(f"{folder}/{name}")
+
+
+# -- restoring and recovering the copy
+
+
+def _check_stopped(server: Server) -> None:
+    if postmaster_of(server.data):
+        raise Failure(f"PostgreSQL runs in {server.data}")
+
+
+def _new_journal(server: Server, copy: Copy, request: RestoreRequest) -> RestoreJournal:
+    system = server.control().get("Database system identifier") or read_text(server.note("stanza"))
+    return RestoreJournal(
+        RestoreJournal.of(copy).file,
+        request.leads_to(),
+        keep=request.keep or _DISCARDED,
+        former=remember_disks(server),
+        same_cluster=server.stanza() == (system or "").strip() and not request.apart,
+        major=_major(server),
+        limits=limits_of(server, server.data),
+    )
+
+
+def _major(server: Server) -> str:
+    """That of the programs, since the data may be lost."""
+    said = run_program([server.program("postgres"), "--version"], seconds=60).stdout
+    return "".join(re.findall(r"\d+", said)[:1])
+
+
+def _home(server: Server, journal: RestoreJournal, oid: str, location: str, *, apart: bool) -> str:
+    """Where a tablespace is now, or else where it was."""
+    if apart:
+        return own_tablespace(server, oid)
+    now = journal.former.get(oid) if journal.same_cluster else None
+    return tablespace_home(server, oid, now or location, journal.former.values())
+
+
+def _lay_out(
+    server: Server, copy: Copy, journal: RestoreJournal, request: RestoreRequest, manifest: Manifest
+) -> dict[str, str]:
+    """Give the copy a folder on each disk that it is to use. Answers where each part belongs."""
+    locations = {**(journal.former if journal.same_cluster else {}), **manifest.locations}
+    locations.pop(PG_WAL, None)
+    homes = {
+        oid: _home(server, journal, oid, location, apart=request.apart)
+        for oid, location in locations.items()
+    }
+    if PG_WAL in journal.former:
+        homes[PG_WAL] = journal.former[PG_WAL]
+    for folder in (os.path.realpath(server.data), *homes.values()):
+        if not is_usable(folder):
+            hint = "create that folder for the user who runs PostgreSQL, or mount its disk"
+            raise Failure(f"{folder} cannot be written", hint=hint)
+    copy.elsewhere = {key: aside(home, f"{_RESTORING}-{key}") for key, home in homes.items()}
+    return homes
+
+
+def _fits_beside(
+    server: Server,
+    copy: Copy,
+    journal: RestoreJournal,
+    request: RestoreRequest,
+    sizes: Mapping[str, int],
+) -> bool:
+    """Whether there is room beside the former files. Raises `Failure` if they are in the way."""
+    try:
+        copy.check_room(sizes)
+    except Failure:
+        if request.keep:
+            raise
+        folders = _server_folders(server, journal)
+        copy.check_room(sizes, {folder: bytes_in(folder, prefix) for folder, prefix in folders})
+        return False
+    return True
+
+
+def _restore_anew(server: Server, request: RestoreRequest) -> tuple[Copy, RestoreJournal]:
+    if RestoreJournal.of(Copy.of(server, _RESTORING)).phase == _CONFIRMED:
+        _clean_up(server)
+    copy = Copy.of(server, _RESTORING)
+    before = RestoreJournal.of(copy)
+    stop_leftover(copy.data)
+    if not before.overwritten:
+        _unswap(server, before, request.keep)
+    journal = _new_journal(server, copy, request)
+    if before.overwritten:
+        journal.overwritten, journal.former = True, {**before.former, **journal.former}
+        journal.limits = before.limits
+    journal.reach(_BEGUN)
+    for label in request.labels:
+        with skipping_damaged(label, request.labels, journal.remarks):
+            manifest, folders = read_manifest(server, label), copy.folders
+            _lay_out(server, copy, journal, request, manifest)
+            for folder in set(folders) - set(copy.folders):
+                remove_path(folder)
+            copy.save()
+            sizes = expected_sizes(server, manifest, request.wal)
+            if journal.overwritten or not _fits_beside(server, copy, journal, request, sizes):
+                _overwrite(server, copy, journal)
+            restore_files(server, copy, manifest, request.timeline)
+            break
+    if journal.remarks:
+        journal.remarks.append(f"the backup {copy.label} was restored instead, with the WAL since")
+    journal.reach(_RESTORED)
+    return copy, journal
+
+
+def _overwrite(server: Server, copy: Copy, journal: RestoreJournal) -> None:
+    """Make the server's files the copy's: those that are the same in the backup are not fetched."""
+    _check_stopped(server)
+    journal.overwritten = True
+    journal.reach(_BEGUN)
+    data = os.path.realpath(server.data)
+    keys = {folder: key for key, folder in journal.former.items() if key in copy.elsewhere}
+    for folder, prefix in _server_folders(server, journal):
+        target = copy.data if folder == data else copy.elsewhere.get(keys.get(folder, ""))
+        for name in server_files(folder, prefix):
+            if target and not os.path.lexists(f"{target}/{name}"):
+                with suppress(OSError):  # it is on another disk
+                    move_files(folder, target, [name])
+            remove_path(f"{folder}/{name}")
+
+
+def _recover(
+    server: Server, copy: Copy, journal: RestoreJournal, request: RestoreRequest, *, promote: bool
+) -> None:
+    journal.reach(_BEGUN)  # whether an interrupted replay can go on is not known
+    if not journal.overwritten:  # it may have got another tablespace while it served
+        journal.former = remember_disks(server)
+    if journal.same_cluster and request.timeline != "latest":
+        # The new timeline needs a number that this server has not used, in whichever repository.
+        for name in names_in(f"{server.data}/{PG_WAL}"):
+            if name.endswith(".history"):
+                shutil.copy(f"{server.data}/{PG_WAL}/{name}", copy.folder(PG_WAL))
+    # Without a command, its WAL waits to be archived until it has taken the server's place.
+    settings = {**settings_for(server, copy), **journal.limits, "archive_mode": "on"}
+    with HandStarted(server, copy, settings) as postgres:
+        Replay(postgres, request.wal).run(request.timeline, request.target, promote=promote)
+        if not promote:
+            journal.reach(_PAUSED)
+            return
+        _check_prepared(postgres, int(settings["max_prepared_transactions"]))
+        postgres.set_passwords()
+        for database in postgres.databases() if request.apart else ():
+            postgres.sql(_SILENCE_JOBS, database)
+        tablespaces = dict(postgres.column("SELECT ARRAY[oid::text, spcname] FROM pg_tablespace"))
+        postgres.stop()
+        journal.settings = postgres.settings | {
+            "max_prepared_transactions": settings["max_prepared_transactions"]
+        }
+    put_back_records(copy)
+    _settle_tablespaces(server, copy, journal, tablespaces, apart=request.apart)
+    _settle_settings(server, copy, apart=request.apart)
+    journal.checkpoint = server.control().get("Latest checkpoint location", "")
+    journal.reach(_RECOVERED)
+
+
+def _check_prepared(postgres: HandStarted, limit: int) -> None:
+    found = int(postgres.sql("SELECT count(*) FROM pg_prepared_xacts"))
+    if found > limit:
+        raise Failure(
+            f"the restored data has prepared transactions ({found}), and the server would not start"
+            f" with max_prepared_transactions = {limit}",
+            hint="raise that parameter in the stack file, run `pgstead up`, and restore again",
+        )
+
+
+def _settle_tablespaces(
+    server: Server, copy: Copy, journal: RestoreJournal, names: Mapping[str, str], *, apart: bool
+) -> None:
+    """Decide where each tablespace goes, and bring it to that disk."""
+    os.chmod(f"{copy.data}/pg_tblspc", 0o700)
+    journal.homes = {key: one for key, one in journal.former.items() if key == PG_WAL}
+    for oid in sorted(links_of(copy.data).keys() - {PG_WAL}):
+        location = copy.locations.get(oid, "")
+        home = _home(server, journal, oid, location, apart=apart)
+        if home in journal.homes.values():
+            home = own_tablespace(server, oid)
+        journal.homes[oid] = home
+        if home not in (journal.former.get(oid), os.path.realpath(location)):
+            why = "is the original's" if apart else "is in use, or cannot be written"
+            journal.remarks.append(f"the tablespace {names[oid]} is in {home}: {location} {why}")
+        source, target = copy.folder(oid), aside(home, f"{_RESTORING}-{oid}")
+        if source != target:
+            remove_path(target)
+            os.makedirs(os.path.dirname(target), 0o700, exist_ok=True)
+            copy.elsewhere[oid] = target
+            copy.save()
+            _move_across(server, source, target)
+
+
+def _move_across(server: Server, source: str, target: str) -> None:
+    watch = Watch(server, [target])
+    for words in (["mv", "-T", source, target], ["sync", "-f", target]):
+        done = watch.run(words, server.environment(), lambda: f"moving a tablespace to {target}")
+        if done.returncode != 0:
+            raise Failure(reason_of(done))
+
+
+def _settle_settings(server: Server, copy: Copy, *, apart: bool) -> None:
+    """Give the copy its settings of ALTER SYSTEM again, and the server's own links, as for logs."""
+    with open(f"{copy.root}/postgresql.auto.conf", encoding="utf-8", errors="surrogateescape") as f:
+        kept = "".join(line for line in f if not (apart and _REACHES_OUT.match(line)))
+    write_text(f"{copy.data}/postgresql.auto.conf", kept)
+    sync_path(f"{copy.data}/postgresql.auto.conf")
+    for name in server_files(server.data):
+        path = f"{server.data}/{name}"
+        if os.path.islink(path) and not re.match(r"base$|global$|pg_[a-z_]+$", name):
+            remove_path(f"{copy.data}/{name}")
+            os.symlink(os.readlink(path), f"{copy.data}/{name}")
+
+
+def _is_outdated(
+    server: Server, copy: Copy, journal: RestoreJournal, request: RestoreRequest
+) -> bool:
+    """Whether the cluster has since taken the copy's timeline, or written what it should have."""
+    if journal.phase != _RECOVERED or not journal.same_cluster:
+        return False
+    now = server.control().get("Latest checkpoint location", "")
+    if not request.target and now != journal.checkpoint:
+        return True
+    timeline = int(server.control(copy.data)["Latest checkpoint's TimeLineID"])
+    name = f"{timeline:08X}.history"
+    return os.path.exists(f"{server.data}/{PG_WAL}/{name}") or fetch_wal(
+        server, copy, name, "../history", lambda: "reading the archive"
+    )
+
+
+def _archive_rest(server: Server) -> None:
+    """Archive what a leader has left when it stopped: it does not wait long for the repository."""
+    if os.path.exists(f"{server.data}/standby.signal"):
+        return
+    for name in names_in(f"{server.data}/{PG_WAL}/archive_status"):
+        if name.endswith(".ready"):
+            words = ["/bin/sh", server.script, "push", f"{PG_WAL}/{name[: -len('.ready')]}"]
+            done = Watch(server).run(
+                words, server.environment(), lambda: "archiving the last WAL", folder=server.data
+            )
+            if done.returncode != 0:
+                raise Failure(f"the last writes cannot be archived: {reason_of(done)}")
+
+
+# -- the server's own folders
+
+
+def _server_folders(server: Server, journal: RestoreJournal) -> Iterator[tuple[str, str]]:
+    """Each, the data first, with how the names of its files begin.
+
+    A tablespace's folder may also hold that of another major version.
+    """
+    yield os.path.realpath(server.data), ""
+    links = [*journal.former.items(), *journal.homes.items()]
+    version = f"PG_{journal.major}_"
+    yield from {folder: "" if key == PG_WAL else version for key, folder in links}.items()
+
+
+def _keep_files(server: Server, journal: RestoreJournal) -> None:
+    """Move the server's files aside. They get links to each other, so that they can be started."""
+    for folder, prefix in _server_folders(server, journal):
+        move_files(folder, aside(folder, journal.keep), server_files(folder, prefix))
+    kept = {key: aside(folder, journal.keep) for key, folder in journal.former.items()}
+    _relink(aside(os.path.realpath(server.data), journal.keep), kept)
+
+
+def _relink(data: str, folders: Mapping[str, str]) -> None:
+    if os.path.isdir(f"{data}/pg_tblspc"):
+        for key, folder in folders.items():
+            set_link(data, key, folder)
+        sync_path(f"{data}/pg_tblspc")
+
+
+def _swap(server: Server, copy: Copy, journal: RestoreJournal) -> None:
+    if journal.phase == _RECOVERED:
+        if not journal.overwritten:
+            journal.former = remember_disks(server)
+        journal.reach(_KEEPING)
+    if journal.phase == _KEEPING:
+        _keep_files(server, journal)
+        _relink(copy.data, journal.homes)
+        journal.reach(_FILLING)
+    for key, home in (*journal.homes.items(), (DATA_KEY, os.path.realpath(server.data))):
+        os.makedirs(home, 0o700, exist_ok=True)
+        move_files(copy.folder(key), home, reversed(server_files(copy.folder(key))))
+    journal.reach(_PLACED)
+
+
+def _unswap(server: Server, journal: RestoreJournal, keep: str) -> None:
+    data = os.path.realpath(server.data)
+    if not os.path.exists(journal.file) and keep and os.path.exists(f"{data}{keep}/PG_VERSION"):
+        # The shell script of an earlier release has moved the whole folder, and was interrupted.
+        _check_stopped(server)
+        remove_path(data)
+        os.rename(f"{data}{keep}", data)
+    if not _KEEPING <= journal.phase < _CONFIRMED:
+        return
+    _check_stopped(server)
+    folders = list(_server_folders(server, journal))
+    journal.leads_to = []  # the copy is no longer whole
+    if journal.phase > _KEEPING:
+        journal.reach(_FILLING)
+        for folder, prefix in folders:
+            for name in server_files(folder, prefix):
+                remove_path(f"{folder}/{name}")
+    journal.reach(_KEEPING)
+    _relink(aside(data, journal.keep), journal.former)
+    for folder, _ in reversed(folders):
+        kept = aside(folder, journal.keep)
+        move_files(kept, folder, reversed(server_files(kept)))
+        with suppress(FileNotFoundError):
+            os.rmdir(kept)
+    journal.reach(_BEGUN)
+
+
+def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> None:
+    """Start the data in its place, to archive its history: no restore would find it otherwise."""
+    settings = {**journal.settings, **archiving_settings(server)}
+    status = f"{server.data}/{PG_WAL}/archive_status"
+    server.touch("owed")  # if the repository does not take it now
+    with HandStarted(server, copy, settings, server.data) as postgres:
+        postgres.open()
+        until = time.monotonic() + 30
+        while time.monotonic() < until and postgres.runs(0.02):
+            if not any(name.endswith(".ready") for name in names_in(status)):
+                break
+        postgres.stop()
+    remove_path(f"{server.data}/postmaster.opts")
+
+
+def _clean_up(server: Server) -> None:
+    copy = Copy.of(server, _RESTORING)
+    journal = RestoreJournal.of(copy)
+    if journal.phase == _CONFIRMED:
+        for folder, _ in _server_folders(server, journal):
+            remove_path(aside(folder, _DISCARDED))
+        copy.remove()

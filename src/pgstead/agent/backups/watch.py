@@ -1,0 +1,105 @@
+"""Waiting for long work, for as long as it gets on."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from pgstead.agent.backups.confinement import confine
+from pgstead.agent.backups.disks import free_bytes, names_in
+from pgstead.agent.backups.server import Failure, Server, end_process, read_text
+
+RESERVE = 64 << 20
+"""Bytes that a copy leaves free on each disk: the running server needs them for its WAL."""
+
+
+class Watch:
+    """Reports the progress of this program's children, and raises `Failure` once there is none.
+
+    Progress is a MiB that was read or written, or a second of a processor: more than a program
+    needs to poll or to try again. `folders` are those that must not fill their disks.
+    """
+
+    def __init__(self, server: Server, folders: Sequence[str] = ()) -> None:
+        self.server, self.folders = server, folders
+        self.looked = self.moved = time.monotonic()
+        self.work, self.written = 0.0, 0
+
+    def look(self, progress: Callable[[], str], last_words: Callable[[], str]) -> None:
+        """Call this often: it looks once a second."""
+        now = time.monotonic()
+        if now - self.looked < 1:
+            return
+        work, written = _work_of_children()
+        self.looked, self.written = now, max(self.written, written)
+        if abs(work - self.work) >= 1:
+            self.work, self.moved = work, now
+        self.server.report(progress())
+        if now - self.moved > self.server.patience:
+            words = f"no progress for {self.server.patience:g} s while {progress()}"
+            raise Failure("; ".join(filter(None, (words, last_words()))), kind="stalled")
+        for folder in self.folders:
+            if free_bytes(folder) < RESERVE:
+                raise Failure(f"the disk of {folder} is nearly full", kind="no room")
+
+    def run(
+        self,
+        words: Sequence[str],
+        environment: Mapping[str, str],
+        progress: Callable[[], str],
+        *,
+        stdin: str = "",
+        folder: str = "/",
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a program to its end, in a folder."""
+        with tempfile.TemporaryFile() as given:
+            given.write(os.fsencode(stdin))
+            given.seek(0)
+            process = subprocess.Popen(
+                words,
+                env=environment,
+                cwd=folder,
+                stdin=given,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                start_new_session=True,
+                preexec_fn=partial(confine, signal.SIGTERM),  # noqa: PLW1509 - there are no threads
+            )
+        try:
+            while True:
+                try:
+                    said, complained = map(os.fsdecode, process.communicate(timeout=1))
+                except subprocess.TimeoutExpired as late:
+                    self.look(progress, partial(_last_line, late.stderr))
+                else:
+                    return subprocess.CompletedProcess(words, process.returncode, said, complained)
+        finally:
+            end_process(process)
+
+
+def _last_line(output: bytes | None) -> str:
+    return os.fsdecode(output or b"").strip().rpartition("\n")[2]
+
+
+def _work_of_children() -> tuple[float, int]:
+    """MiB of input and output plus seconds of a processor, and the bytes that were written."""
+    children: dict[str, list[tuple[str, int]]] = {}
+    for pid in filter(str.isdigit, names_in("/proc")):
+        # See proc(5): the parent, and four kinds of processor time.
+        if stat := (read_text(f"/proc/{pid}/stat") or "").rpartition(")")[2].split():
+            children.setdefault(stat[1], []).append((pid, sum(map(int, stat[11:15]))))
+    work, written = 0.0, 0
+    family = list(children.get(str(os.getpid()), ()))
+    for pid, ticks in family:
+        family.extend(children.get(pid, ()))
+        work += ticks / os.sysconf("SC_CLK_TCK")
+        with suppress(ValueError):
+            read, wrote = map(int, (read_text(f"/proc/{pid}/io") or "").split()[1:4:2])
+            work, written = work + (read + wrote) / (1 << 20), written + wrote
+    return work, written
