@@ -4,8 +4,9 @@ import os
 import re
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -20,15 +21,19 @@ from pgstead.errors import NotReady
 from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.session import open_session
 from pgstead.operations.upgrades.fallback import back
+from pgstead.operations.upgrades.major import Checked, upgrade
 from pgstead.waiting import wait
+from support import lived_in
 from support.awkward_settings import awkward_settings
 from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
+from support.lived_in import Contents, contents, differences
 from support.members import kill, members
 from support.stack import SMALL, Stack, stack_in
 
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
+NEWEST = NEW.with_name("postgresql-18")
 
 pytestmark = [
     pytest.mark.real,
@@ -56,20 +61,80 @@ def cluster(version: int, **others: Any) -> dict[str, Any]:
 def both(own_folder: Path) -> Path:
     """A folder from which a stack can take both versions."""
     own_folder.chmod(0o755)
-    for place in (OLD, NEW):
+    for place in filter(Path.is_dir, (OLD, NEW, NEWEST)):
         (own_folder / f"pg-{place.name[-2:]}").symlink_to(place)
     return own_folder
 
 
-@pytest.fixture
-def stack(both: Path, request: pytest.FixtureRequest) -> Iterator[Stack]:
-    """Two members with PostgreSQL 15."""
-    with stack_in(both, "t-upgrade", deadline=1200) as made:
-        write(made, 15, **getattr(request, "param", {}))
+LIMITS = {
+    **lived_in.PARAMETERS,
+    **lived_in.RAISED_LIMITS,
+    "shared_preload_libraries": "pg_stat_statements",
+    "shared_buffers": "256MB",  # with few buffers for each connection, COPY extends by single pages
+}
+
+
+@contextmanager
+def lived_in_stack(folder: Path, version: int, **others: Any) -> Iterator[Stack]:
+    """Two members unless told otherwise. They share a file system, so they have no tablespaces."""
+    with stack_in(folder, "t-upgrade", deadline=1200) as made:
+        write(made, version, parameters=LIMITS, **others)
         made.up()
-        with psycopg.connect(made.dsn("--admin", "--database", "app"), autocommit=True) as session:
-            session.execute(TABLES)
         yield made
+
+
+def fill(stack: Stack, *, slot: bool = False, tablespaces: bool = False) -> Contents:
+    admin, data = stack.dsn("--admin", "--with-password"), data_folders(stack)[0]
+    early, late = (
+        lived_in.tablespace_folder(stack.folder / name, like=data) if tablespaces else None
+        for name in ("early", "late")
+    )
+    lived_in.before_backup(admin, tablespace=early, slot=slot)
+    lived_in.after_backup(admin, tablespace=late)
+    return contents(admin)
+
+
+def data_folders(stack: Stack) -> list[Path]:
+    return sorted(stack.root.glob("machines/*/var/lib/postgresql/data"))
+
+
+def give_wal_its_own_disks(stack: Stack) -> list[Path]:
+    stack.run("stop", str(stack.file), "--yes")
+    disks = [stack.folder / f"wal-{number}" for number, _ in enumerate(data_folders(stack))]
+    for data, disk in zip(data_folders(stack), disks, strict=True):
+        lived_in.move_wal(data, disk)
+    stack.run("start", str(stack.file))
+    return disks
+
+
+def table_file(stack: Stack) -> str:
+    """The path of the table that COPY has filled, in a data folder of any version."""
+    return str(ask(stack, "SELECT pg_relation_filepath('copied')", lived_in.DATABASE))
+
+
+@contextmanager
+def never_copied(stack: Stack) -> Iterator[None]:
+    """Every member has the same file of a table after the block."""
+    name = table_file(stack)
+    with ExitStack() as held:  # an open file's inode is not given to another
+        files = [held.enter_context((data / name).open("rb")) for data in data_folders(stack)]
+        yield
+        for file in files:
+            assert os.path.samestat(os.fstat(file.fileno()), Path(file.name).stat()), file.name
+
+
+def holds_everything(stack: Stack, before: Contents, version: int) -> None:
+    """On every member, but for what a test's client wrote to the database `app`."""
+    stack.becomes_whole()
+    for place in places(stack):
+        with psycopg.connect(place) as session:
+            assert session.info.server_version // 10000 == version
+            leads = session.execute("SELECT NOT pg_is_in_recovery()").fetchall()[0][0]
+        found = differences(before, contents(place), unlogged=leads, slots=leads)
+        assert [one for one in found if not one.startswith("app: ")] == []
+    for data in data_folders(stack):
+        assert [one.name for one in data.parent.glob("data*")] == ["data"]
+        assert "only during an upgrade" not in "".join(map(Path.read_text, data.glob("*.conf")))
 
 
 def write(stack: Stack, version: int, **others: Any) -> None:
@@ -98,12 +163,11 @@ def sums(stack: Stack) -> set[tuple[Any, ...]]:
     return found
 
 
-def checked(stack: Stack) -> None:
+def checked(stack: Stack, database: str = "app") -> None:
     """Every member's tables and indexes are sound."""
-    with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as session:
-        session.execute("CREATE EXTENSION IF NOT EXISTS amcheck")
+    ask(stack, "CREATE EXTENSION IF NOT EXISTS amcheck", database)
     for place in places(stack):
-        parts = conninfo_to_dict(place)
+        parts = conninfo_to_dict(place, dbname=database)
         environment = {**os.environ, "PGPASSWORD": str(parts.pop("password"))}
         words = [str(NEW / "bin/pg_amcheck"), "--heapallindexed", make_conninfo("", **parts)]
         subprocess.run(words, check=True, env=environment)
@@ -126,90 +190,170 @@ def subscriber(stack: Stack) -> Iterator[Callable[[], set[int]]]:
             process.kill()
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("stack", [SLOTS], indirect=True, ids=["with-a-subscriber"])
-def test_it_is_upgraded_while_clients_write(stack: Stack) -> None:
-    before = sums(stack)
-    assert {version for version, *_ in before} == {15}
-    write(stack, 17, **SLOTS)
-    change = stack.plan()["machine.postgres-1"]
-    assert change["action"] == "refuse"
-    assert "pgstead upgrade" in change["reasons"][1]
-
-    standby = next(name for name, role in stack.roles().items() if role != "leader")
-    stack.run("stop", str(stack.file), standby, "--yes")
-    refused = stack.run("upgrade", str(stack.file), "--yes", code=1).stderr
-    assert "cannot be upgraded now" in refused
-    stack.run("start", str(stack.file), standby)
-    stack.becomes_whole()
-
-    (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
-    assert "slot feed would lose the changes" in found["problems"][0]
-    with subscriber(stack) as got:
-        (found,) = stack.json("upgrade", str(stack.file), "--check")
-        assert found["problems"] == []
-        assert sums(stack) == before
-        with writing(stack.dsn()) as ledger, closing(psycopg.connect(stack.dsn())) as long:
-            long.execute("SELECT pg_current_xact_id()")  # a transaction that stays open
-            (done,) = stack.json("upgrade", str(stack.file), "--yes")
-        wait(lambda: got() >= set(ledger.acknowledged), deadline=60, what="every row to be read")
-    assert (done["old"], done["new"]) == ("15", "17")
-    assert sums(stack) == {(17, *row) for _, *row in before}
-    checked(stack)
-    assert stack.plan() == {}
-    with psycopg.connect(stack.dsn("--admin", "--database", "app")) as session:
-        known = "SELECT count(*) > 0 FROM pg_stats WHERE tablename = 'kept'"
-        assert session.execute(known).fetchone() == (True,)
-    places = stack.machine("postgres-1") / "var/lib/postgresql"
-    assert [one.name for one in places.iterdir()] == ["data"]
-
-    leader = stack.leader()
-    kill(stack, leader)  # the other one can lead with what it was given
-    stack.run("stop", str(stack.file), leader, "--yes")
-    with writing(stack.dsn()):
-        stack.run("start", str(stack.file), leader)
-    stack.becomes_whole()
+@pytest.mark.skipif(not NEWEST.is_dir(), reason="PostgreSQL 18 is not installed")
+def test_a_lived_in_cluster_keeps_everything_and_no_standby_is_copied(both: Path) -> None:
+    with lived_in_stack(both, 17) as stack:
+        disks = give_wal_its_own_disks(stack)
+        before = fill(stack)
+        write(stack, 18, parameters=LIMITS)
+        with never_copied(stack), writing(stack.dsn()):
+            done = stack.run("upgrade", str(stack.file), "--yes")
+        for said in (done.stderr, done.stdout):  # the question, and the result
+            assert "view slowest depends on" in " ".join(said.split())
+        holds_everything(stack, before, 18)
+        assert [(data / "pg_wal").readlink() for data in data_folders(stack)] == disks
+        assert stack.plan() == {}
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize(
-    "stack", [{"parameters": {"max_prepared_transactions": 2}}], indirect=True, ids=["two-phase"]
-)
-def test_what_stands_in_the_way_is_told_before_anything_stops(stack: Stack) -> None:
-    write(stack, 17, parameters={"old_snapshot_threshold": 5})
-    assert (
-        "old_snapshot_threshold" in stack.run("upgrade", str(stack.file), "--check", code=2).stderr
-    )
-    write(stack, 17, upgrade={"fallback": "1d"})
-    with psycopg.connect(stack.dsn("--admin", "--database", "app"), autocommit=True) as session:
-        session.execute("BEGIN; PREPARE TRANSACTION 'open'")
-        (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
-        assert "1 prepared transactions are open" in found["problems"][0]
-        assert "upgrade.fallback: needs 3 members" in found["problems"][1]
-        session.execute("COMMIT PREPARED 'open'")
-        write(stack, 17)
-        # A function of a library that the new version does not have.
-        session.execute("""
-            CREATE FUNCTION missing() RETURNS int LANGUAGE c AS '$libdir/adminpack', 'pg_file_sync'
-        """)
-        (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
-        assert "adminpack" in found["problems"][0]
+def test_it_is_upgraded_while_clients_write_and_a_subscriber_reads(both: Path) -> None:
+    with lived_in_stack(both, 15, **SLOTS) as stack:
+        fill(stack, slot=True)
+        write(stack, 17, parameters=LIMITS, **SLOTS)
+        change = stack.plan()["machine.postgres-1"]
+        assert change["action"] == "refuse"
+        assert "pgstead upgrade" in change["reasons"][1]
+
+        standby = next(name for name, role in stack.roles().items() if role != "leader")
+        stack.run("stop", str(stack.file), standby, "--yes")
         refused = stack.run("upgrade", str(stack.file), "--yes", code=1).stderr
-        assert "adminpack" in refused
-        assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
+        assert "cannot be upgraded now" in refused
+        stack.run("start", str(stack.file), standby)
+        stack.becomes_whole()
+
+        (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+        assert sorted(one.split()[2] for one in found["problems"]) == ["feed", lived_in.SLOT]
+        assert "would lose the changes" in found["problems"][0]
+        ask(stack, f"SELECT pg_drop_replication_slot('{lived_in.SLOT}')", lived_in.DATABASE)
+        before = contents(stack.dsn("--admin", "--with-password"))
+        with subscriber(stack) as got, never_copied(stack):
+            (found,) = stack.json("upgrade", str(stack.file), "--check")
+            assert found["problems"] == []
+            with writing(stack.dsn()) as ledger, closing(psycopg.connect(stack.dsn())) as long:
+                long.execute("SELECT pg_current_xact_id()")  # a transaction that stays open
+                (done,) = stack.json("upgrade", str(stack.file), "--yes")
+            wait(lambda: got() >= set(ledger.acknowledged), deadline=60, what="every row")
+        assert (done["old"], done["new"]) == ("15", "17")
+        holds_everything(stack, before, 17)
+        checked(stack, lived_in.DATABASE)
+        assert stack.plan() == {}
+        known = "SELECT count(*) > 0 FROM pg_stats WHERE tablename = 'events'"
+        assert ask(stack, known, lived_in.DATABASE)
+
+        leader = stack.leader()
+        kill(stack, leader)  # the other one can lead with what it was given
+        stack.run("stop", str(stack.file), leader, "--yes")
+        with writing(stack.dsn()):
+            stack.run("start", str(stack.file), leader)
+        stack.becomes_whole()
 
 
 @pytest.mark.exhaustive
-def test_killed_at_any_step_it_is_finished_or_taken_back(stack: Stack) -> None:
-    before = sums(stack)
-    write(stack, 17)
-    with writing(stack.dsn()):
-        killed = killed_at_every_step(stack, "upgrade")
-    assert {"after stop PostgreSQL 15", "after upgrade the data to PostgreSQL 17"} <= killed
-    assert sums(stack) == {(17, *row) for _, *row in before}
-    checked(stack)
-    assert stack.plan() == {}
-    stack.becomes_whole()
+def test_what_stands_in_the_way_is_told_before_anything_stops(both: Path) -> None:
+    with lived_in_stack(both, 15) as stack:
+        write(stack, 17, parameters={"old_snapshot_threshold": 5})
+        refused = stack.run("upgrade", str(stack.file), "--check", code=2).stderr
+        assert "old_snapshot_threshold" in refused
+        write(stack, 17, upgrade={"fallback": "1d"})
+        admin = stack.dsn("--admin", "--database", "app")
+        with psycopg.connect(admin, autocommit=True) as session:
+            session.execute("BEGIN; PREPARE TRANSACTION 'open'")
+            (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+            assert "1 prepared transactions are open" in found["problems"][0]
+            assert "upgrade.fallback: needs 3 members" in found["problems"][1]
+            session.execute("COMMIT PREPARED 'open'")
+            write(stack, 17)
+            # A function of a library that the new version does not have.
+            session.execute("""
+                CREATE FUNCTION gone() RETURNS int LANGUAGE c AS '$libdir/adminpack', 'pg_file_sync'
+            """)
+            (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+            assert "adminpack" in found["problems"][0]
+            refused = stack.run("upgrade", str(stack.file), "--yes", code=1).stderr
+            assert "adminpack" in refused
+            assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
+
+
+@pytest.mark.exhaustive
+def test_killed_at_any_step_it_is_finished_or_taken_back(both: Path) -> None:
+    with lived_in_stack(both, 15) as stack:
+        disks = give_wal_its_own_disks(stack)
+        before = fill(stack)
+        write(stack, 17, parameters=LIMITS)
+        with never_copied(stack), writing(stack.dsn()):
+            killed = killed_at_every_step(stack, "upgrade")
+        assert {"after stop PostgreSQL 15", "after upgrade the data to PostgreSQL 17"} <= killed
+        holds_everything(stack, before, 17)
+        assert [(data / "pg_wal").readlink() for data in data_folders(stack)] == disks
+        checked(stack, lived_in.DATABASE)
+        assert stack.plan() == {}
+
+
+@contextmanager
+def always_two_copies(stack: Stack) -> Iterator[None]:
+    """Look all the time during the block: two members have all rows of a table, in any version."""
+    name, ended, counts = table_file(stack), threading.Event(), set[int]()
+    machines = [data.parent for data in data_folders(stack)]
+
+    def has_it(machine: Path) -> bool:
+        for folder in ("data", "data.new", "data.old", "data"):  # they are renamed meanwhile
+            with suppress(OSError):
+                if (machine / folder / name).stat().st_size > 2_000_000:
+                    return True
+        return False
+
+    def look() -> None:
+        while not ended.wait(0.02):
+            counts.add(sum(map(has_it, machines)))
+
+    looking = threading.Thread(target=look)
+    looking.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        looking.join()
+    assert min(counts) >= 2
+
+
+@pytest.mark.exhaustive
+def test_a_standby_is_copied_only_while_another_has_everything(both: Path) -> None:
+    with lived_in_stack(both, 15, members=3) as stack:
+        before = fill(stack)
+        write(stack, 17, parameters=LIMITS, members=3)
+        first, second = (name for name, role in stack.roles().items() if role != "leader")
+        small = ask(stack, "SELECT pg_relation_filepath('secrets')", lived_in.DATABASE)
+        file, other = (
+            stack.machine(one) / "var/lib/postgresql/data" / small for one in (first, second)
+        )
+        lost = other.with_name("lost")
+        wait(lambda: file.exists() and other.exists(), deadline=60, what="the standbys")
+
+        def accept(checked: Checked) -> bool:
+            """The question names one standby; then the other loses a file, too."""
+            assert any(f"{first} cannot link its files" in one for one in checked.notes)
+            other.rename(lost)
+            return True
+
+        for place in places(stack):
+            with psycopg.connect(place) as session:
+                session.execute("CHECKPOINT")
+        file.unlink()
+        with (
+            always_two_copies(stack),
+            patch.dict(os.environ, HOME=str(stack.folder / "home")),
+            pytest.raises(NotReady, match=f"15 as before.*{other} is missing.*too few standbys"),
+        ):
+            upgrade(stack.file, accept=accept, say=print)
+        (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
+        assert [one.split()[0] for one in found["problems"]] == [first, second]
+
+        lost.rename(other)
+        with always_two_copies(stack), writing(stack.dsn()):
+            said = stack.run("upgrade", str(stack.file), "--yes").stderr
+        assert f"have {first} copy all data" in said
+        assert f"have {second} copy" not in said
+        holds_everything(stack, before, 17)
 
 
 FALLBACK: dict[str, Any] = {"members": 3, "upgrade": {"fallback": "1d"}}
@@ -396,17 +540,18 @@ def test_a_server_of_its_own(both: Path) -> None:
         backup = {"verify": False, "repository": {"folder": str(both / "backups")}}
         write(15, backup=backup)
         stack.up()
-        with psycopg.connect(stack.dsn(), autocommit=True) as session:
-            session.execute("CREATE TABLE kept AS SELECT 42 AS number")
         write(17, backup=backup)
         refused = stack.run("upgrade", str(stack.file), "--yes", code=1).stderr
         assert "its pgBackRest cannot back the new version up" in refused
         write(15)
         stack.up()
+        (disk,) = give_wal_its_own_disks(stack)
+        before = fill(stack, tablespaces=True)
         write(17)
         stack.run("upgrade", str(stack.file), "--yes")
-        with psycopg.connect(stack.dsn()) as session:
-            assert session.info.server_version // 10000 == 17
-            assert session.execute("SELECT number FROM kept").fetchone() == (42,)
+        admin = stack.dsn("--admin", "--with-password")
+        assert differences(before, contents(admin)) == []
+        assert (data_folders(stack)[0] / "pg_wal").readlink() == disk
+        assert [one.name[:5] for one in stack.folder.glob("*/PG_*")] == ["PG_17", "PG_17"]
         assert stack.plan() == {}
         stack.becomes_whole()

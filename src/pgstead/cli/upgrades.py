@@ -95,6 +95,8 @@ def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
     for one in done or ():
         outage = "" if one.seconds is None else f"; write outage: {one.seconds:.1f} s"
         out().print(f"{one.name} runs PostgreSQL {one.new}{outage}", markup=False)
+        for note in one.notes:
+            out().print(f"  {note}", markup=False)
         if one.way_back:
             out().print(one.way_back, markup=False)
 

@@ -10,9 +10,7 @@ of the new version writes, the old files are changed with it: `touched` tells wh
 
 from __future__ import annotations
 
-import base64
 import fcntl
-import io
 import json
 import os
 import pwd
@@ -24,19 +22,41 @@ import subprocess
 import sys
 import tempfile
 import time
-import zlib
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
+from pgstead.agent.upgrades.folders import (
+    OLD_WAL,
+    Failed,
+    contents,
+    discard,
+    disks,
+    flush,
+    in_tablespaces,
+    move_wal,
+    obstacles,
+    share_wal_disk,
+    tablespaces,
+    tidy_wal,
+    version_of,
+)
+from pgstead.agent.upgrades.links import decode, encode, extent, lack, pack, unpack
 
-PAGE = 8192
+__all__ = ["Failed", "Upgrade", "conninfo", "flush", "main", "version_of"]
+
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
 
 START_SECONDS = 600
+PATIENCE = 30
+"""Seconds without progress, after which a standby or the archive is no longer waited for."""
+
+CONFIRMS = 90
+"""Seconds for a subscriber to confirm a position. Debezium does it once a minute."""
+
 NEXT_ID = "Latest checkpoint's NextXID"
 ROOM = 256 << 20
 ROOM_OF_DATABASE = 12 << 20
@@ -56,9 +76,9 @@ CARRIED = (
 
 FACTS = """
 SELECT json_build_object(
-  'databases', (SELECT count(*) FROM pg_database),
-  'tablespaces', (SELECT json_agg(spcname) FROM pg_tablespace
-    WHERE spcname NOT IN ('pg_default', 'pg_global')),
+  'invalid', ARRAY(SELECT quote_ident(datname) FROM pg_database WHERE datconnlimit = -2),
+  'altered', ARRAY(SELECT DISTINCT name FROM pg_file_settings
+    WHERE sourcefile LIKE '%/postgresql.auto.conf'),
   'user', (SELECT rolname FROM pg_authid WHERE oid = 10),
   'prepared', (SELECT count(*) FROM pg_prepared_xacts),
   'subscriptions', (SELECT json_agg(subname) FROM pg_subscription),
@@ -83,14 +103,44 @@ MAKE_SLOT = """
 SELECT pg_create_logical_replication_slot(:'slot_name', :'plugin', false, :'two_phase')
 WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = :'slot_name')"""
 
-EXTENSIONS = """
-SELECT format('ALTER EXTENSION %I UPDATE', name) FROM pg_available_extensions
-WHERE installed_version <> default_version \\gexec
+UNCONFIRMED = """
+FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary
+  AND confirmed_flush_lsn < current_setting('pgstead.position')::pg_lsn"""
+
+# A smart shutdown refuses new sessions, and lasts as long as this one.
+DRAIN = rf"""
+\! kill -TERM "$POSTMASTER"
+DO $$ BEGIN LOOP
+  PERFORM pg_sleep(0.02), pg_stat_clear_snapshot();
+  PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend'
+    AND pid <> pg_backend_pid() AND application_name !~ '^Patroni( |$)';
+  EXIT WHEN NOT FOUND;
+END LOOP; END $$;
+SELECT set_config('pgstead.position', pg_logical_emit_message(true, 'pgstead', '')::text, false)
+\gset
+DO $$ BEGIN
+  WHILE (SELECT bool_and(active) {UNCONFIRMED}) AND clock_timestamp() < now() + '{CONFIRMS} s' LOOP
+    PERFORM pg_sleep(0.02);
+  END LOOP;
+END $$;
+SELECT count(pg_terminate_backend(active_pid)) {UNCONFIRMED} \gset
+SELECT coalesce(json_agg(slot_name), '[]') {UNCONFIRMED};
+SELECT pg_sleep({PATIENCE});
 """
 
+OUTDATED = """
+SELECT quote_ident(name) || ' ' || installed_version FROM pg_available_extensions
+WHERE installed_version <> default_version"""
 
-class Failed(Exception):
-    """Something that pgstead tells the user."""
+LINKED_FILES = """
+SELECT pg_relation_filepath(oid) FROM pg_class
+WHERE relpersistence = 'p' AND relkind IN ('r', 'm', 't', 'i') AND relfilenode <> 0
+  AND (oid >= 16384 OR oid = 'pg_largeobject'::regclass)"""
+
+RELATIONS = "SELECT oid::regclass::text FROM pg_class WHERE relpersistence <> 't' AND "
+
+CONFIRMED_WRITES = "synchronous_standby_names = '*' # only during an upgrade\n"
+"""Patroni sets this before it promotes, but only some time after it has started a primary."""
 
 
 class Upgrade:
@@ -116,40 +166,56 @@ class Upgrade:
 
     # -- while the server serves
 
-    def prepare(self) -> dict[str, Any]:
-        """Make an empty cluster of the new version, and have pg_upgrade check both."""
+    def inspect(self) -> dict[str, Any]:
+        """Remove what an earlier attempt left; tells the layout of disks, and what hinders."""
         for folder in (self.fresh, self.former):
-            shutil.rmtree(folder, ignore_errors=True)
+            discard(folder)
         for mark in ("converted", "spoiled"):
             (self.work / mark).unlink(missing_ok=True)
+        new = self._major(self.new)
+        for part in in_tablespaces(self.data, new):
+            with suppress(OSError):  # an empty one is left if pg_upgrade was killed early
+                part.rmdir()
+        needed = ROOM + ROOM_OF_DATABASE * int(self._ask("SELECT count(*) FROM pg_database"))
+        full = (
+            f"{place} has {free >> 20} MB free, and {needed >> 20} MB are needed"
+            for place in disks(self.data)
+            if (free := shutil.disk_usage(place).free) < needed
+        )
+        return {
+            "problems": [*obstacles(self.data, new), *full],
+            "tablespaces": sorted(map(str, tablespaces(self.data).values())),
+            "wal_disk": (self.data / "pg_wal").is_symlink(),
+        }
+
+    def prepare(self) -> dict[str, Any]:
+        """Make an empty cluster of the new version, and try the upgrade on the schema."""
+        found = self.inspect()
         carried = f"carried={{{','.join(CARRIED)}}}"
         facts = json.loads(self._ask(FACTS, "-v", carried))
-        problems = [*self._hindrances(facts), *self._unread_slots()]
+        problems = [*found["problems"], *self._hindrances(facts)]
+        problems += list(self._unread_slots()) or self._slow_subscribers()
         if not problems:
             self._initialise(facts)
             problems += [*self._checked(), *self._without_backups()]
-        rehearsal = 0.0
+        seconds = 0.0
+        outdated: list[str] = []
         if not problems:
-            rehearsal, problems = self._rehearsed()
+            seconds, problems = self._rehearsed()
+            outdated = [] if problems else self._rehearsed_updates()
             shutil.rmtree(self.fresh)
             self._initialise(facts)
         return {
+            **found,
+            **{key: facts[key] for key in ("subscriptions", "longest", "altered")},
             "problems": problems,
-            "seconds": rehearsal,
-            "subscriptions": facts["subscriptions"],
-            "longest": facts["longest"],
+            "seconds": seconds,
+            "outdated": outdated,
         }
 
     def _hindrances(self, facts: dict[str, Any]) -> Iterator[str]:
-        needed = ROOM + ROOM_OF_DATABASE * facts["databases"]
-        free = shutil.disk_usage(self.data).free
-        if free < needed:
-            yield f"{self.data.parent} has {free >> 20} MB free, and {needed >> 20} MB are needed"
-        if facts["tablespaces"]:
-            yield f"tablespaces are not supported: {', '.join(facts['tablespaces'])}"
-        wal = self.data / "pg_wal"
-        if wal.is_symlink() or wal.is_mount():
-            yield f"{wal} is on a disk of its own, which is not supported"
+        for name in facts["invalid"]:
+            yield f"database {name} is invalid, since it was dropped in part: DROP DATABASE {name}"
         if facts["user"] != self.user:
             yield f"the cluster was made by the role {facts['user']}, not {self.user}"
         if facts["prepared"]:
@@ -162,12 +228,16 @@ class Upgrade:
         """Note the subscribers' slots. A server that stops sends everything to those that read."""
         text = self._ask(SLOTS)
         (self.work / "slots").write_text(text, "utf-8")
-        for slot in json.loads(text):
-            if not slot["is_read"]:
-                yield (
-                    f"replication slot {slot['slot_name']} would lose the changes that it holds:"
-                    " connect its subscriber and let it catch up, or drop the slot"
-                )
+        return (_unread(one["slot_name"]) for one in json.loads(text) if not one["is_read"])
+
+    def _slow_subscribers(self) -> list[str]:
+        """A server does not stop until its subscribers have confirmed all that they got."""
+        if not self._slots():
+            return []
+        position = self._ask("SELECT pg_current_wal_flush_lsn()")
+        asked = f"SET pgstead.position = '{position}'; SELECT slot_name {UNCONFIRMED}"
+        _shrinks(lambda: len(self._ask(asked).split()), CONFIRMS)
+        return [_unread(name) for name in self._ask(asked).split()]
 
     def _slots(self) -> list[dict[str, Any]]:
         noted = self.work / "slots"
@@ -201,16 +271,25 @@ class Upgrade:
 
     def _checked(self) -> list[str]:
         """What pg_upgrade finds; its reasons are in files that it names."""
-        done = self._started(self._pg_upgrade("--check"))
+        done = self._started(self._pg_upgrade("--check", "--link"))
         if done.returncode == 0:
             return []
         said = done.stdout + done.stderr
         _, _, why = said.partition("fatal\n")
+        if not why and (logged := self._logged(said)):
+            return [f"pg_upgrade --check fails: {logged}"]
         lines = [line.strip() for line in (why or said).splitlines() if line.strip()]
-        words = " ".join(line for line in lines if "exiting" not in line and line[0] != "/")
+        words = " ".join(one for one in lines if not re.search(r"exiting|^/|^-+$|  ok$", one))
         named = re.findall(r"^\s*(/\S+\.txt)$", said, re.MULTILINE)
         listed = [one for path in named for one in Path(path).read_text("utf-8").splitlines()]
         return [": ".join(filter(None, (words, "; ".join(listed[:20]))))]
+
+    def _logged(self, said: str) -> str:
+        """The ends of the log that a failed pg_upgrade names, and of the server's."""
+        logs = re.findall(r'last few lines of "([^"]+)"', said)[:1]
+        servers = self.fresh.glob("pg_upgrade_output.d/*/log/pg_upgrade_server.log")
+        ends = (_tail(one) for one in dict.fromkeys((*map(Path, logs), *servers))) if logs else ()
+        return "\n".join(filter(None, ends))
 
     def _rehearsed(self) -> tuple[float, list[str]]:
         """Whether the new version takes the schema, which pg_upgrade's checks leave out.
@@ -222,18 +301,27 @@ class Upgrade:
         self._start("-b")
         try:
             what = ("--schema-only", "--binary-upgrade", "--quote-all-identifiers", "-f", schema)
-            self._run([self.new / "pg_dumpall", *self._at(), *what])
-            options = ("-d", "template1", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", schema)
-            done = self._started([self.new / "psql", *self._at(PORT), *options])
+            # With tablespaces, the trial would write into those of the server that serves.
+            how = ("--no-tablespaces", f"--lock-wait-timeout={PATIENCE * 1000}")
+            done = self._started([self.new / "pg_dumpall", *self._at(), *what, *how])
+            why = "the schema cannot be read"
+            if done.returncode == 0:
+                options = ("-d", "template1", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", schema)
+                done = self._started([self.new / "psql", *self._at(PORT), *options])
+                why = "the new version does not take the schema; its newest minor version may"
         finally:
             self._stop(self.new, self.fresh)
             schema.unlink(missing_ok=True)
         seconds = time.monotonic() - began
-        if done.returncode == 0:
-            return seconds, []
-        said = re.sub(r"^psql:.*?(?=ERROR:)", "", done.stderr, flags=re.MULTILINE)
-        why = "the new version does not take the schema; its newest minor version may"
-        return seconds, [f"{why}: {_tail_of(said)}"]
+        return seconds, [f"{why}: {_words_of(done.stderr)}"] if done.returncode else []
+
+    def _rehearsed_updates(self) -> list[str]:
+        """The extensions that `finish` will not be able to update."""
+        self._start("--session_replication_role=replica")  # event triggers could reach outside
+        try:
+            return list(self._update_extensions(PORT))
+        finally:
+            self._stop(self.new, self.fresh)
 
     def _start(self, *options: str) -> None:
         """Start the new version on its new data, for nobody but us."""
@@ -271,19 +359,85 @@ class Upgrade:
         if done.returncode != 0:
             yield f"its pgBackRest cannot back the new version up: {_tail_of(done.stdout)}"
 
+    def measure(self) -> dict[str, Any]:
+        """Pack how many bytes each table and index uses here, for the standbys to `compare`."""
+        used = {}
+        for database in self._databases():
+            for name in filter(None, self._list(LINKED_FILES, database)):
+                with suppress(FileNotFoundError):  # dropped meanwhile
+                    if (self.data / name).exists():
+                        used[name] = extent(self.data / name)[1]
+        position = self._ask("SELECT pg_current_wal_flush_lsn()")
+        return {"packed": self.packed.write_text(encode(used), "ascii"), "position": position}
+
+    def compare(self) -> dict[str, Any]:
+        """Why this standby could not link its files, by file; a table may just have been cut."""
+        used, _ = decode(self.packed.read_text("ascii"))
+        self.packed.unlink()
+        if why := self._why_behind(self.options["until"]):
+            return {"": why}
+        return {name: why for name, size in used.items() if (why := lack(self.data / name, size))}
+
+    def _why_behind(self, position: str) -> str:
+        """Wait while this standby gets closer to that position; empty once it is there."""
+        if self._ask("SELECT pg_is_wal_replay_paused()") == "t":
+            return "its replay of WAL is paused"
+        behind = f"SELECT '{position}' - pg_last_wal_replay_lsn()"
+        if not _shrinks(lambda: int(self._ask(behind)), PATIENCE):
+            return f"it has replayed no WAL for {PATIENCE} s"
+        return ""
+
     def checkpoint(self) -> dict[str, Any]:
-        """So that the server has little to write when it stops."""
+        """Do now what the server would do when it stops, as that takes longer with more data.
+
+        A standby first replays up to `until`, the position that the leader tells here.
+        """
+        waiting = self.data / "pg_wal/archive_status"
+        if until := self.options.get("until"):
+            self._why_behind(until)
+        elif not self.options.get("hurried") and self._ask("SHOW archive_mode") != "off":
+            _shrinks(lambda: len(list(waiting.glob("*.ready"))) - 1, PATIENCE)
         self._ask("CHECKPOINT")
-        self._run(["sync", "-f", self.data])
-        return {}
+        self._sync(self.data)
+        return {} if until else {"position": self._ask("SELECT pg_current_wal_flush_lsn()")}
+
+    def _sync(self, folder: Path) -> None:
+        self._run(["sync", "-f", *disks(folder)])
 
     def check_slots(self) -> dict[str, Any]:
         """Once more, at the last moment: a subscriber may have left since the check."""
         for problem in self._unread_slots():
             raise Failed(problem)
-        return {}
+        return {"slots": len(self._slots())}
 
     # -- while nobody writes
+
+    def drain(self) -> dict[str, Any]:
+        """End all clients, and see that the subscribers have everything; the server must stop next.
+
+        Before version 17, a stopped server does not tell that: its slots on disk are outdated.
+        """
+        session = {
+            "PGOPTIONS": pgoptions(self._version_at()),
+            "POSTMASTER": (self.data / "postmaster.pid").read_text("utf-8").split()[0],
+        }
+        script = self.work / "drain.sql"
+        script.write_text(DRAIN, "utf-8")
+        options = ("-d", "postgres", "-XAtqw", "-v", "ON_ERROR_STOP=1", "-f", script)
+        psql = subprocess.Popen(  # it ends with the server
+            list(map(str, [self.new / "psql", *self._at(), *options])),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            cwd=self.work,
+            env={**os.environ, **session},
+        )
+        said = psql.stdout.readline().decode(errors="replace") if psql.stdout else ""
+        if not said.startswith("["):
+            raise Failed(f"the subscribers could not be asked: {said}")
+        for name in json.loads(said):
+            raise Failed(_unread(name))
+        return {}
 
     def stop(self) -> dict[str, Any]:
         """Stop the old server cleanly; tells where its data ends.
@@ -313,13 +467,11 @@ class Upgrade:
         words = ["--link", f"--old-options={options}", f"--new-options={options}"]
         if self._major(self.new) >= 15:  # noqa: PLR2004 - which has this option
             words.append("--no-sync")
+        share_wal_disk(self.fresh, self.data)
         done = self._started(self._pg_upgrade(*words))
         if done.returncode != 0:
             said = done.stdout + done.stderr
-            logs = dict.fromkeys(re.findall(r'last few lines of "([^"]+)"', said))
-            servers = map(str, self.fresh.glob("pg_upgrade_output.d/*/log/pg_upgrade_server.log"))
-            ends = [_tail(Path(one)) for one in (*list(logs)[:1], *servers)]
-            raise Failed("\n".join(filter(None, ends)) or _tail_of(said))
+            raise Failed(self._logged(said) or _tail_of(said))
         self._mark()  # from here on a write to old files can be seen
         self._start("--wal_level=logical")
         try:
@@ -332,7 +484,7 @@ class Upgrade:
             raise Failed("the new version has written to the old data")
         self._mark()
         shutil.copy2(self.work / "postgresql.conf", self.fresh / "postgresql.conf")
-        with subprocess.Popen(["sync", "-f", self.fresh]) as syncing:  # noqa: S607 - coreutils
+        with subprocess.Popen(["sync", "-f", *disks(self.fresh)]) as syncing:  # noqa: S607
             system = self._control(self.new, self.fresh)["Database system identifier"]
             packed = self.packed.write_text(self._pack() if self.options["pack"] else "", "ascii")
         if syncing.returncode != 0:
@@ -351,6 +503,7 @@ class Upgrade:
         """Note when the new data was whole, and its next transaction."""
         next_one = self._control(self.new, self.fresh)[NEXT_ID]
         (self.work / "converted").write_text(next_one, "utf-8")
+        flush(self.work / "converted")
 
     def _touched(self, folder: Path) -> bool:
         """Whether a file that the old version shares was written since it was linked."""
@@ -360,67 +513,55 @@ class Upgrade:
         since = mark.stat().st_mtime_ns
         return any(
             stat.S_ISREG(one.st_mode) and one.st_nlink > 1 and one.st_mtime_ns >= since
-            for _, one in _contents(folder)
+            for _, one in contents(folder)
         )
 
     def _pack(self) -> str:
-        """What of the new cluster is not the old one's, and which old files make up the rest.
-
-        That is a line of JSON, and then each different page once: most are the same in all
-        databases, or empty.
-        """
-        linked = {one.st_ino: name for name, one in _contents(self.data) if one.st_nlink > 1}
         # Patroni would restart a standby to give it these slots; it must not get any others.
         slots = {one["slot_name"] for one in self._slots() if not one.get("failover")}
-        folders, links, files = [], [], {}
-        pages: dict[bytes, int] = {}
-        for name, status in _contents(self.fresh):
+
+        def wanted(name: str) -> bool:
             top, *below = name.split("/")
-            if top == "pg_upgrade_output.d" or (top == "pg_replslot" and {*below[:1]} - slots):
-                continue
-            if stat.S_ISDIR(status.st_mode):
-                folders.append(name)
-            elif status.st_ino in linked:
-                links.append((name, linked[status.st_ino], status.st_size))
-            else:
-                with (self.fresh / name).open("rb") as file:
-                    read = iter(partial(file.read, PAGE), b"")
-                    files[name] = [pages.setdefault(page, len(pages)) for page in read]
-        head = json.dumps([folders, links, files, list(map(len, pages))]).encode()
-        return base64.b64encode(zlib.compress(b"".join((head, b"\n", *pages)), 1)).decode()
+            return top != "pg_upgrade_output.d" and (top != "pg_replslot" or {*below[:1]} <= slots)
+
+        return pack(self.data, self.fresh, wanted)
 
     def lay(self) -> dict[str, Any]:
-        """Make the leader's new cluster here, of what it packed and own old files; then `swap`."""
-        shutil.rmtree(self.fresh, ignore_errors=True)
-        packed = io.BytesIO(zlib.decompress(base64.b64decode(self.packed.read_bytes())))
-        folders, links, files, sizes = json.loads(packed.readline())
-        pages = [packed.read(size) for size in sizes]
-        for name in ("", *folders):
-            (self.fresh / name).mkdir(mode=0o700)
-        for name, numbers in files.items():
-            (self.fresh / name).write_bytes(b"".join(pages[number] for number in numbers))
-        for name, origin, size in links:
-            own = self.data / origin
-            if own.exists() and own.stat().st_size == size:
-                os.link(own, self.fresh / name)
-            # A standby has its own map of free space, and nothing of unlogged tables: servers make
-            # both anew.
-            elif not name.endswith("_fsm") and not (self.data / f"{_fork(origin)}_init").exists():
-                raise Failed(f"{own} differs from the leader's")
+        """Make the leader's new data beside this standby's old, of what it packed and of links."""
+        discard(self.fresh)
+        new = self._major(self.new)
+        for why in obstacles(self.data, new):
+            raise Failed(why)
+        unpack(self.packed.read_text("ascii"), self.data, self.fresh, new)
         self.packed.unlink()
-        self._run(["sync", "-f", self.fresh])  # a server trusts data that was shut down cleanly
+        self._sync(self.fresh)  # a server trusts data that was shut down cleanly
         self._mark()
-        return self.swap()
+        return {}
 
     def swap(self) -> dict[str, Any]:
         """Put the new data in the old one's place, if it is whole; tells whether it is there."""
         if self.fresh.exists() and (self.work / "converted").exists():
             if self.data.exists():
-                shutil.rmtree(self.former, ignore_errors=True)
+                discard(self.former)
+                move_wal(self.data, OLD_WAL)
                 self.data.rename(self.former)
+            move_wal(self.fresh)
             self.fresh.rename(self.data)
             flush(self.data.parent)
+        if self._has_new():
+            self._confirm_writes(needed=self.options.get("strict", False))
         return {"new": self._has_new()}
+
+    def _confirm_writes(self, *, needed: bool) -> None:
+        """Add `CONFIRMED_WRITES` to the file that Patroni includes in its own, or remove it."""
+        files = (self.data / name for name in ("postgresql.base.conf", "postgresql.conf"))
+        if file := next((one for one in files if one.exists()), None):
+            line, before = CONFIRMED_WRITES.encode(), file.read_bytes()
+            if (line in before) != needed:
+                part = file.with_suffix(".part")
+                part.write_bytes(line + before if needed else before.replace(line, b""))
+                flush(part)
+                part.replace(file)
 
     def _has_new(self) -> bool:
         version = version_of(self.data)
@@ -448,7 +589,7 @@ class Upgrade:
         if self._touched(self.data if self.former.exists() else self.fresh):
             spoiled.touch()
         if self.former.exists():
-            shutil.rmtree(self.fresh, ignore_errors=True)
+            discard(self.fresh)
             if self.data.exists():
                 self.data.rename(self.fresh)
             self.former.rename(self.data)
@@ -456,31 +597,59 @@ class Upgrade:
         kept = control.with_name("pg_control.old")
         if kept.exists() and not control.exists():
             kept.rename(control)
-        shutil.rmtree(self.fresh, ignore_errors=True)
+        (self.work / "converted").unlink(missing_ok=True)
+        discard(self.fresh)
+        move_wal(self.data)
+        self._confirm_writes(needed=self.options.get("strict", False))
         return {"whole": self.data.exists() and not spoiled.exists()}
 
     def clear(self) -> dict[str, Any]:
         """Remove the data, to be copied from another server."""
-        for folder in (self.data, self.fresh, self.former):
-            shutil.rmtree(folder, ignore_errors=True)
+        for folder in (self.fresh, self.former, self.data):
+            discard(folder)
         return {}
 
     # -- once the new version serves
 
     def finish(self) -> dict[str, Any]:
-        """Update extensions, and gather what the planner has to know of tables."""
-        for name in self._databases():
-            self._ask(EXTENSIONS, database=name)
+        """Update extensions, and gather statistics; tells what could not be done."""
+        return {"outdated": list(self._update_extensions()), "unanalyzed": list(self._analyze())}
+
+    def _update_extensions(self, port: str = "") -> Iterator[str]:
+        """Tells those that stay as they are. They run on the new version's libraries."""
+        for database in self._databases(port):
+            for found in self._list(OUTDATED, database, port):
+                name = found.rpartition(" ")[0]
+                update = f"SET lock_timeout = '5s';\nALTER EXTENSION {name} UPDATE"
+                try:
+                    self._ask(update, database=database, port=port)
+                except Failed as error:
+                    yield f"{found} in database {database} ({_words_of(str(error))})"
+
+    def _analyze(self) -> Iterator[str]:
+        """Tells the tables that are left without statistics."""
+        keeps = self._major(self.new) >= 18  # noqa: PLR2004 - it keeps most, and has ANALYZE ONLY
         jobs = str(max(1, (os.cpu_count() or 2) // 2))
-        missing = ["--missing-stats-only"] if self._major(self.new) >= 18 else []  # noqa: PLR2004
-        words = ["--all", "--analyze-in-stages", "--jobs", jobs, *missing]
-        self._run([self.new / "vacuumdb", *self._at(), *words])
-        return {}
+        words = ["--all", "--analyze-in-stages", "--jobs", jobs]
+        words += ["--missing-stats-only"] if keeps else []
+        # vacuumdb leaves out partitioned tables, as autovacuum does, and ends at the first error.
+        left = "relkind = 'p'" if keeps else "relkind = 'p' AND NOT relispartition"
+        if self._started([self.new / "vacuumdb", *self._at(), *words]).returncode != 0:
+            left = f"({left} OR relkind IN ('r', 'm'))"
+        for database in self._databases():
+            for table in self._list(RELATIONS + left, database):
+                try:
+                    self._ask(f"ANALYZE {'ONLY' if keeps else ''} {table}", database=database)
+                except Failed as error:
+                    yield f"{table} in database {database} ({_words_of(str(error))})"
 
     def clean(self) -> dict[str, Any]:
         """Remove what only the upgrade needed; the old files are links to the new ones."""
-        for folder in (self.fresh, self.former, self.work):
-            shutil.rmtree(folder, ignore_errors=True)
+        self._confirm_writes(needed=False)
+        for folder in (self.fresh, self.former):
+            discard(folder)
+        tidy_wal(self.data)
+        shutil.rmtree(self.work, ignore_errors=True)
         for path in self.data.parent.glob(f"{self.work.name}.*"):
             path.unlink()
         return {}
@@ -521,8 +690,12 @@ class Upgrade:
         return ("-h", self.sockets, "-p", port or self.port, "-U", self.user)
 
     def _databases(self, port: str = "") -> list[str]:
-        found = self._ask("SELECT datname FROM pg_database WHERE datallowconn", port=port)
-        return found.splitlines()
+        return self._list("SELECT datname FROM pg_database WHERE datallowconn", port=port)
+
+    def _list(self, sql: str, database: str = "postgres", port: str = "") -> list[str]:
+        """The values of a query's one column, whatever characters they have."""
+        found = self._ask(f"SELECT to_json(ARRAY({sql}))", database=database, port=port)
+        return list(json.loads(found))
 
     def _run(self, words: list[Any], said: str = "", session: str = "") -> str:
         done = self._started(words, said, session)
@@ -558,23 +731,6 @@ def conninfo(**values: str) -> str:
     return " ".join(f"{key}='{value}'" for key, value in escaped.items())
 
 
-def version_of(folder: Path) -> int:
-    """The major version of a data folder; 0 if there is no data."""
-    try:
-        return int((folder / "PG_VERSION").read_text("utf-8"))
-    except (FileNotFoundError, ValueError):
-        return 0
-
-
-def flush(path: Path) -> None:
-    """Write a file, or the names in a folder, to disk."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def _is_running(folder: Path) -> bool:
     """A server that was killed leaves its file, and another process may get its id."""
     try:
@@ -584,17 +740,28 @@ def _is_running(folder: Path) -> bool:
         return False
 
 
-def _contents(folder: Path, prefix: str = "") -> Iterator[tuple[str, os.stat_result]]:
-    """Everything in a folder by its relative path, each folder before what is in it."""
-    for entry in list(os.scandir(folder)) if folder.exists() else ():
-        yield prefix + entry.name, entry.stat(follow_symlinks=False)
-        if entry.is_dir(follow_symlinks=False):
-            yield from _contents(folder / entry.name, f"{prefix}{entry.name}/")
+def _shrinks(left: Callable[[], int], patience: float) -> bool:
+    """Wait until nothing is `left`; False once it has not become less for so many seconds."""
+    least, since = left(), time.monotonic()
+    while least > 0 and time.monotonic() - since < patience:
+        time.sleep(0.1)
+        if (now := left()) < least:
+            least, since = now, time.monotonic()
+    return least <= 0
 
 
-def _fork(name: str) -> str:
-    """The path of a table's main file, for any of its forks and segments."""
-    return re.sub(r"(_[a-z]+)?(\.\d+)?$", "", name)
+def _unread(slot: str) -> str:
+    return (
+        f"replication slot {slot} would lose the changes that it holds:"
+        " connect its subscriber and let it catch up, or drop the slot"
+    )
+
+
+def _words_of(said: str) -> str:
+    """The server's error in psql's output, on one line."""
+    error = re.split(r"\n(?:HINT|CONTEXT):", said.partition("ERROR:")[2] or said)[0]
+    lines = error.replace("DETAIL:", "").splitlines()[:6]
+    return "; ".join(" ".join(one.split()) for one in lines)
 
 
 def _tail(path: Path) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
@@ -22,13 +22,14 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.condition import in_words
-from pgstead.clusters.groups import PatroniScope
+from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import Servers, every_server, leading
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
+from pgstead.clusters.upgrades.standbys import Layout, refusals
 from pgstead.connection import passfile_line
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
@@ -70,6 +71,9 @@ LEADS = 120.0
 
 STOP_SECONDS = 900.0
 """For a server to write all it has in memory."""
+
+TAKES_KEY = 15.0
+"""For Patroni to take the leader key for a primary that runs."""
 
 CATCHES_UP, NEAR = 60.0, 16 << 20
 """Seconds for the old version to follow within so many bytes."""
@@ -129,13 +133,17 @@ class Checked:
 
 @dataclass(frozen=True, slots=True)
 class Upgraded:
-    """What was upgraded, and for how many seconds writes stopped; `way_back` is a sentence."""
+    """What was upgraded, and for how many seconds writes stopped; `way_back` is a sentence.
+
+    `notes` tell what is left for the user to do.
+    """
 
     name: str
     old: str
     new: str
     seconds: float | None
     way_back: str = ""
+    notes: tuple[str, ...] = ()
 
 
 def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
@@ -245,9 +253,11 @@ class Upgrade:
     packed: str = ""
     """What standbys need of the leader's new data."""
     behind: frozenset[str] = frozenset()
-    """Standbys that lack what the leader wrote last: they copy all data."""
+    """Standbys that cannot link their files: they copy all data."""
     started: set[str] = field(default_factory=set)
     """Machines on which this run has started the new version."""
+    layouts: dict[str, Layout] = field(default_factory=dict)
+    left_to_do: tuple[str, ...] = ()
 
     @cached_property
     def target(self) -> Servers:
@@ -275,6 +285,10 @@ class Upgrade:
     def everyone(self) -> tuple[str, ...]:
         return (self.note.leader, *self.note.standbys)
 
+    def _setting(self, name: str) -> Any:
+        """One of Patroni's settings; None for a standalone server."""
+        return self.target.scope and self.target.scope.first.settings.get(name)
+
     # -- before anything stops
 
     def checked(self) -> Checked:
@@ -295,13 +309,60 @@ class Upgrade:
         with waiting_for(f"pg_upgrade's checks on {note.leader}", LONGEST):
             found = self._call(note.leader, "prepare")
         problems, notes = self._plan_way_back()
+        of_standbys, copies = self._plan_links(found)
         return Checked(
             self.target.name,
             note.old,
             note.new,
-            (*found["problems"], *(f"upgrade.fallback: {one}" for one in problems)),
-            (*self._notes(found), *notes),
+            (*found["problems"], *of_standbys, *(f"upgrade.fallback: {one}" for one in problems)),
+            (*self._notes(found), *copies, *notes),
             WRITES_STOP + found["seconds"],
+        )
+
+    def _plan_links(self, of_leader: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+        """Find the standbys that could not link their files now; gives problems and notes."""
+        standbys, way = self.note.standbys, self.note.way
+        found = self._call_all("inspect", standbys)
+        problems = [f"{name}: {why}" for name, one in found.items() for why in one["problems"]]
+        self.layouts = {
+            name: Layout(tuple(one["tablespaces"]), one["wal_disk"])
+            for name, one in {**found, self.note.leader: of_leader}.items()
+        }
+        if of_leader["problems"]:
+            return problems, []
+        first = self._compared(standbys)
+        # A table that is dropped or truncated meanwhile differs only once.
+        again = self._compared([name for name, files in first.items() if files])
+        unlinked = {
+            name: why for name, files in again.items() for key, why in files.items()
+            if key in first[name]
+        }  # fmt: skip
+        if way and way.follower in unlinked:
+            problems.append(f"upgrade.fallback: {way.follower}: {unlinked.pop(way.follower)}")
+        self.behind = frozenset(unlinked)
+        return [*problems, *self._refusals(unlinked)], [_copies(*one) for one in unlinked.items()]
+
+    def _compared(self, standbys: Sequence[str]) -> dict[str, dict[str, str]]:
+        """What each of them lacks of the leader's files."""
+        if not standbys:
+            return {}
+        measured = self._call(self.note.leader, "measure")
+        sizes = self._fetch(measured["packed"])
+
+        def compare(machine: str) -> Any:
+            self._push(machine, "pack", sizes)
+            return self._call(machine, "compare", until=measured["position"])
+
+        with waiting_for("the standbys to compare their files with the leader's", LONGEST):
+            return together(compare, {one: one for one in standbys})
+
+    def _refusals(self, unlinked: Mapping[str, str]) -> Iterator[str]:
+        return refusals(
+            unlinked,
+            self.linked,
+            confirming=self._setting("synchronous_node_count") or 0,
+            leader=self.layouts[self.note.leader],
+            layouts=self.layouts,
         )
 
     def _plan_way_back(self) -> tuple[list[str], list[str]]:
@@ -357,6 +418,9 @@ class Upgrade:
             yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
             yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
+        if found["altered"]:
+            yield f"settings made with ALTER SYSTEM are dropped: {', '.join(found['altered'])}"
+        yield from _left_to_do(found)
 
     def _built(self, major: str) -> dict[str, Resource]:
         """The machines as they are with that version."""
@@ -459,8 +523,9 @@ class Upgrade:
             raise NotReady(f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}")
         return json.loads(done.stdout)
 
-    def _call_all(self, verb: str) -> Any:
-        return together(lambda one: self._call(one, verb), {one: one for one in self.everyone})
+    def _call_all(self, verb: str, machines: Iterable[str] | None = None, **more: Any) -> Any:
+        names = self.everyone if machines is None else machines
+        return together(lambda one: self._call(one, verb, **more), {one: one for one in names})
 
     # -- the upgrade
 
@@ -494,7 +559,8 @@ class Upgrade:
                 hint="`pgstead upgrade --check` shows whether it would work now",
             ) from error
         seen = self._following() if note.way else None
-        return Upgraded(self.target.name, note.old, note.new, self.seconds, str(seen or ""))
+        name, way_back = self.target.name, str(seen or "")
+        return Upgraded(name, note.old, note.new, self.seconds, way_back, self.left_to_do)
 
     def take_up(self) -> None:
         """Go on where an earlier run has converted the data. Raises `Refused` for another file."""
@@ -514,11 +580,13 @@ class Upgrade:
             if scope is not None:
                 yield from slots.keep(scope)
                 yield Step("pause automatic failover", self._pause)
+            else:
+                yield Step("write a checkpoint", self._checkpoint)
             yield Step(f"stop PostgreSQL {old}", self._stop)
             yield Step(f"upgrade the data to PostgreSQL {new}", self._convert)
         if not self.note.serving:
             if scope is not None:
-                forgetting = partial(self._forget, self.note.leader, following=True)
+                forgetting = partial(self._forget, self.note.leader, following=True, paused=True)
                 yield Step("have etcd forget the old version", forgetting)
             yield Step(f"start PostgreSQL {new}", self._start)
             if self.note.standbys:
@@ -565,8 +633,17 @@ class Upgrade:
         wait(paused, deadline=PAUSE_SECONDS, what=what, interval=(0.05, 0.5))
         if patroni_view.leader(scope) != scope.members[self.note.leader].name:
             raise NotReady(f"{self.note.leader} no longer leads")
-        self._call(self.note.leader, "checkpoint")  # standbys can only follow the leader's
-        self._call_all("checkpoint")
+        self._checkpoint()
+
+    def _checkpoint(self) -> None:
+        """Standbys can only follow the leader's. The leader's second one has little to write."""
+        leader = self.note.leader
+        following = [one for one in self.note.standbys if one not in self.behind]
+        with waiting_for("the archive and the standbys to catch up", LONGEST):
+            self._call_all(
+                "checkpoint", following, until=self._call(leader, "checkpoint")["position"]
+            )
+            self._call(leader, "checkpoint", hurried=True)
 
     def _resume(self) -> None:
         """End the pause, as soon as a member answers."""
@@ -582,10 +659,12 @@ class Upgrade:
     def _stop(self) -> None:
         """Stop the leader's PostgreSQL while the standbys stream."""
         leader = self.note.leader
-        self._call(leader, "check_slots")
+        subscribers = self._call(leader, "check_slots")["slots"]
         self._write(stopping=True)
         self.stopped_at = time.monotonic()
         with waiting_for(f"PostgreSQL on {leader} to stop", STOP_SECONDS):
+            if subscribers and int(self.note.old) < 17:  # noqa: PLR2004 - pg_upgrade checks it
+                self._call(leader, "drain")
             self._stop_service(leader)
             ended = self._call(leader, "stop")
         stop_servers(self.session, leader, self.target.service)
@@ -600,13 +679,14 @@ class Upgrade:
             stop_servers(self.session, machine, self.target.service)
 
     def _convert(self) -> None:
-        """Upgrade the leader's data while the standbys stop. Then the new data is what counts."""
+        """Upgrade the leader's data, and link the standbys'. Then the new data is what counts."""
         note = self.note
 
         def work(machine: str) -> Any:
             if machine == note.leader:
                 return self._call(machine, "convert", pack=bool(self.linked))
-            position = self._call(machine, "stop", until=self.position)["position"]
+            until = "" if machine in self.behind else self.position
+            position = self._call(machine, "stop", until=until)["position"]
             stop_servers(self.session, machine, self.target.service)
             return position
 
@@ -614,16 +694,37 @@ class Upgrade:
             answers = together(work, {one: one for one in self.everyone})
         made = answers[note.leader]
         self.packed = self._fetch(made["packed"])
-        self.behind = frozenset(one for one in note.standbys if answers[one] != self.position)
-        if note.way and note.way.follower in self.behind:
+        if note.way and answers[note.way.follower] != self.position:
             raise NotReady(
                 f"{note.way.follower} lacks the last writes, and cannot be used for a rollback"
             )
+        self._link(answers)
         self.session.materials.remember(materials_key(note.owner), note.new)
         self.session.materials.save()
         until = time.time() + self.session.machine(note.leader).fallback
         way = note.way and replace(note.way, shared=made["shared"], until=until)
         self._write(converted=made["system"], way=way)
+
+    def _link(self, positions: Mapping[str, Any]) -> None:
+        """Make the new data on the standbys. Raises `NotReady` unless enough of them have it."""
+
+        def why_not(machine: str) -> str:
+            if positions[machine] != self.position:
+                return f"its data ends at {positions[machine]}, the leader's at {self.position}"
+            try:
+                self._push(machine, "pack", self.packed)
+                self._call(machine, "lay")
+            except (NotReady, PlatformError) as error:
+                return error.message.removeprefix(f"{machine}: ")
+            return ""
+
+        tried = together(why_not, {one: one for one in self.linked})
+        unlinked = {machine: why for machine, why in tried.items() if why}
+        if refused := list(self._refusals(unlinked)):
+            raise NotReady("; ".join(refused))
+        self.behind = frozenset(unlinked)
+        for one in unlinked.items():
+            self.say(_copies(*one))
 
     def _fetch(self, size: int) -> str:
         """The archive that the leader has packed for the standbys."""
@@ -636,18 +737,23 @@ class Upgrade:
         return text
 
     def _swap(self, machine: str) -> bool:
-        """Put the new data in place; False for a standby that cannot make it of its own files."""
-        if self.packed and machine != self.note.leader and machine not in self.behind:
-            with suppress(NotReady, PlatformError):  # then it copies all data
-                self._push(machine, "pack", self.packed)
-                return bool(self._call(machine, "lay")["new"])
-        return bool(self._call(machine, "swap")["new"])
+        """Put the new data in place; False for a standby that could not link its files."""
+        return bool(self._call(machine, "swap", strict=self._is_strict(machine))["new"])
 
-    def _forget(self, leader: str, system: str = "", *, following: bool = False) -> None:
+    def _is_strict(self, machine: str) -> bool:
+        """Whether it will start as a primary that must not confirm a write by itself."""
+        names = ("synchronous_mode", "synchronous_mode_strict")
+        mode, strict = (settings.text_of(self._setting(name)) for name in names)
+        return machine == self.note.leader and mode in ("on", "quorum") and strict == "on"
+
+    def _forget(
+        self, leader: str, system: str = "", *, following: bool = False, paused: bool = False
+    ) -> None:
         """Keep the settings only, and have that machine lead: it alone has the logical slots.
 
-        With `following`, the old version is to follow, if there is a fallback. An earlier run may
-        have come further, and started the leader.
+        With `following`, the old version is to follow, if there is a fallback. If `paused`, no
+        server starts until `_start_primary`. An earlier run may have come further, and started the
+        leader.
         """
         scope, way = self.scope, self.note.way
         if patroni_view.leader(scope) is not None:
@@ -656,6 +762,7 @@ class Upgrade:
         key = f"{scope.prefix}config"
         config = json.loads(next(one.value for one in client.range(key) if one.key == key))
         config.pop("pause", None)
+        config |= {"pause": True} if paused else {}
         config["ignore_slots"] = ignoring(config, way.databases if way and following else ())
         if not config["ignore_slots"]:
             del config["ignore_slots"]
@@ -664,8 +771,8 @@ class Upgrade:
             needed = {name: wanted[name] for name in upgrades.LOGICAL if name in wanted}
             config = settings.with_parameters(config, settings.parameters(config) | needed)
         forget(client, scope.prefix)
-        # Without a lease; Patroni puts its own on the key in its first round.
-        client.put(f"{scope.prefix}leader", scope.members[leader].name)
+        if not paused:  # without a lease; Patroni puts its own on the key in its first round
+            client.put(f"{scope.prefix}leader", scope.members[leader].name)
         if system := system or self.note.converted:
             client.put(f"{scope.prefix}initialize", system)
         client.put(key, json.dumps(config, separators=(",", ":")))
@@ -700,14 +807,34 @@ class Upgrade:
             if not self._serves(machine) and self._swap(machine):
                 self._update(machine)
                 self.started.add(machine)
+            if machine == self.note.leader and self.target.scope is not None:
+                self._start_primary()
 
-        scope = self.target.scope
-        confirming = scope.first.settings.get("synchronous_node_count", 0) if scope else 0
+        confirming = self._setting("synchronous_node_count") or 0
         ready = [one for one in self.linked if one not in self.behind]
         self._try_writing()
         together(started, {one: one for one in (self.note.leader, *ready[:confirming])})
         if self.target.scope is not None:
             self._await_leader(self.note.new)
+
+    def _start_primary(self) -> None:
+        """Have the leader's paused Patroni start PostgreSQL, and end the pause.
+
+        By itself, Patroni would start it as a standby and promote it. That empties unlogged tables.
+        """
+        scope = self.scope
+        member = scope.members[self.note.leader]
+        wait(lambda: status_of(member), deadline=PAUSE_SECONDS, what=f"{member.name} to answer")
+        if patroni_view.leader(scope) is None:
+            api(member).restart(timeout=int(LEADS))
+            with suppress(NotReady):  # it has become a standby since an earlier run started it
+                wait(
+                    lambda: patroni_view.leader(scope),
+                    deadline=TAKES_KEY,
+                    what=f"{member.name} to lead",
+                    interval=(0.02, 0.1),
+                )
+        self._resume()
 
     def _try_writing(self) -> None:
         if self.stopped_at is not None and (found := for_first_write(self.session)):
@@ -722,16 +849,23 @@ class Upgrade:
         wait(leads, deadline=LEADS, what=f"PostgreSQL {major} to lead", interval=(0.2, 0.5))
 
     def _follow(self) -> None:
-        """Start the other standbys; those that cannot be given the new data copy it."""
+        """Start the other standbys. One that is not linked keeps its data until those follow."""
 
-        def copy(machine: str) -> None:
-            if machine not in self.started and not self._serves(machine):
-                if not self._swap(machine):
-                    self._call(machine, "clear")
+        def is_linked(machine: str) -> bool:
+            if machine in self.started or self._serves(machine):
+                return True
+            if linked := self._swap(machine):
                 self._update(machine)
+            return linked
 
-        together(copy, {one: one for one in self.linked})
-        follow(self.session, self.target, list(self.linked))
+        found = together(is_linked, {one: one for one in self.linked})
+        follow(self.session, self.target, [one for one in found if found[one]])
+        for machine in (one for one in found if not found[one]):
+            self.say(f"have {machine} copy all data")
+            stop_servers(self.session, machine, self.target.service)
+            self._call(machine, "clear")
+            self._update(machine)
+            follow(self.session, self.target, [machine])
 
     def _keep(self, follower: str) -> None:
         """Give a standby's old data to a server of its own, which a service starts."""
@@ -759,7 +893,7 @@ class Upgrade:
 
     def _finish(self) -> None:
         with waiting_for("the planner's statistics", LONGEST):
-            self._call(leading(self.target), "finish")
+            self.left_to_do = tuple(_left_to_do(self._call(leading(self.target), "finish")))
 
     def clean(self) -> None:
         """Remove what the programs have made, and their password."""
@@ -792,7 +926,10 @@ class Upgrade:
         if not note.undoing:
             self._stop_new()
             self._write(undoing=True)
-        whole = {one: said["whole"] for one, said in self._call_all("back").items()}
+        whole = together(
+            lambda one: self._call(one, "back", strict=self._is_strict(one))["whole"],
+            {one: one for one in self.everyone},
+        )
         first = next((one for one in self.everyone if whole[one]), None)
         if first is None:
             raise Refused(
@@ -801,9 +938,13 @@ class Upgrade:
             )
         old = self._built(note.old)
         self.session.materials.save()
+        as_primary = target.scope is not None and first == note.leader
         if target.scope is not None:
-            self._forget(first, note.system)
+            self._forget(first, note.system, paused=as_primary)
         self._restore(old[first], whole=True)
+        if as_primary:
+            start_servers(self.session, first, target.service)
+            self._start_primary()
         lead(self.session, self.target, first)
         others = {one: one for one in self.everyone if one != first}
         if others:
@@ -838,6 +979,17 @@ class Upgrade:
         await_serving(self.session, self.everyone)
         self.clean()
         self.session.upgrading.clear()
+
+
+def _copies(machine: str, why: str) -> str:
+    return f"{machine} cannot link its files, and copies all data once the others follow: {why}"
+
+
+def _left_to_do(found: Mapping[str, Any]) -> Iterator[str]:
+    for one in found["outdated"]:
+        yield f"an extension keeps its version, since ALTER EXTENSION ... UPDATE fails: {one}"
+    for one in found.get("unanalyzed", ()):
+        yield f"a table has no statistics, since ANALYZE fails: {one}"
 
 
 def _of_version(machine: Resource) -> dict[str, OnChange]:
