@@ -1,4 +1,7 @@
-"""The write outage of a major upgrade and of its rollback, while a client writes."""
+"""The write outage of a major upgrade and of its rollback, while a client writes.
+
+With `--sizes` as the first argument, only whether the outage grows with the data.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from pathlib import Path
 
 import psycopg
 import yaml
-from measures import Measure, note, run, seconds
+from measures import Measure, note, ratio, run, seconds
 from quickstart import PGSTEAD, stack
 
 from pgstead.drills.judge import gaps, rows
@@ -18,9 +21,15 @@ from pgstead.drills.ledger import Work
 from pgstead.drills.table import Table
 from pgstead.drills.workload import Client, Style, numbering
 
-PROGRAMS = {15: Path("/usr/lib/postgresql/15"), 17: Path(sys.prefix) / "postgresql-17"}
+PROGRAMS = {
+    15: Path("/usr/lib/postgresql/15"),
+    17: Path(sys.prefix) / "postgresql-17",
+    18: Path(sys.prefix) / "postgresql-18",
+}
 SCALE = 67
 """Of pgbench: 1 GB."""
+
+SIZES = {"100 MB": 7, "5 GB": 335}
 
 TABLES = 10_000
 WRITER = Style("writer", Work.WRITE, connect_timeout=3.0, pause=0.01)
@@ -40,12 +49,13 @@ def ask_for(file: Path, version: int, *, fallback: bool = False) -> None:
 
 
 @contextmanager
-def old_cluster() -> Iterator[tuple[Path, str]]:
-    """The quickstart with PostgreSQL 15: its file, and how to connect."""
+def old_cluster(version: int = 15) -> Iterator[tuple[Path, str]]:
+    """The quickstart with that version of PostgreSQL: its file, and how to connect."""
     with stack() as file:
-        for version, place in PROGRAMS.items():
-            (file.parent / f"pg-{version}").symlink_to(place)
-        ask_for(file, 15)
+        for one, place in PROGRAMS.items():
+            if place.is_dir():
+                (file.parent / f"pg-{one}").symlink_to(place)
+        ask_for(file, version)
         seconds([PGSTEAD, "up", file, "--yes"])
         uri = seconds([PGSTEAD, "dsn", file])[1].strip()
         Table([uri]).make()
@@ -70,10 +80,39 @@ def outage(file: Path, uri: str, *words: str) -> float:
     return longest
 
 
+def has(old: int, new: int) -> bool:
+    """Whether both versions are installed; says so if not."""
+    if not (found := PROGRAMS[old].is_dir() and PROGRAMS[new].is_dir()):
+        note(f"upgrade: skipped, PostgreSQL {old} and {new} are not both installed")
+    return found
+
+
+def by_size(rounds: int) -> list[Measure]:
+    """From 17 to 18, with little and with much data. pgbench fills its tables by COPY."""
+    if not has(17, 18):
+        return []
+    outages: dict[str, list[float]] = {size: [] for size in SIZES}
+    for _ in range(rounds):
+        for size, scale in SIZES.items():
+            with old_cluster(17) as (file, uri):
+                seconds(["pgbench", "--initialize", "--quiet", f"--scale={scale}", uri])
+                ask_for(file, 18)
+                outages[size].append(outage(file, uri))
+    small, large = (
+        Measure(f"major upgrade from 17 to 18 of {size}: write outage", tuple(values))
+        for size, values in outages.items()
+    )
+    return [small, large, ratio("write outage, 5 GB to 100 MB", large, small, 1.3)]
+
+
 def measure(rounds: int = 1) -> list[Measure]:
-    """All of it; nothing without both versions."""
-    if not all(place.is_dir() for place in PROGRAMS.values()):
-        note("upgrade: skipped, PostgreSQL 15 and 17 are not both installed")
+    """All of it."""
+    return [*by_size(rounds), *with_rollback(rounds)]
+
+
+def with_rollback(rounds: int) -> list[Measure]:
+    """From 15 to 17: with and without a fallback, and with many tables."""
+    if not has(15, 17):
         return []
     kept, back, plain = [], [], []
     for _ in range(rounds):
@@ -99,4 +138,5 @@ def measure(rounds: int = 1) -> list[Measure]:
 
 
 if __name__ == "__main__":
-    run(__doc__, measure, rounds=1)
+    only_sizes = sys.argv[1:2] == ["--sizes"] and sys.argv.pop(1)
+    run(__doc__, by_size if only_sizes else measure, rounds=1)
