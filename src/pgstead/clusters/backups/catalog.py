@@ -325,7 +325,7 @@ def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
         )
     if found.verified and not found.verified.ok:
         said = found.verified.said.strip().rpartition("\n")[2]
-        yield "check", f"the newest one could not be restored: {said}"
+        yield "check", f"in the last check, one could not be restored: {said}"
     yield from _overdue(found, settings)
     yield from warnings(found).items()
 
