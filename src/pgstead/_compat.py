@@ -8,15 +8,21 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 from pydantic import AfterValidator
 
+from pgstead.agent.backups.server import Failure
+from pgstead.errors import StateError
+from pgstead.modules.backups.pgbackrest import access
 from pgstead.sentinel import service
 from pgstead.spec import cluster as clusters
 from pgstead.spec import models
+from pgstead.spec.backup import S3, Repository
 from pgstead.spec.expansion import port_conflicts
 from pgstead.spec.parameters.known import FIXED
+from pgstead.spec.stack import Stack
 from pgstead.timings.table import seconds
 
 if TYPE_CHECKING:
@@ -78,3 +84,35 @@ def _identifier(value: str) -> str:
 
 Identifier = Annotated[models.Text, AfterValidator(_identifier)]
 """A PostgreSQL name that needs no quotes."""
+
+
+def fetch_state(stack: Stack, place: str, target: Path) -> Path | None:
+    """Copy the stored state of the newest cluster in a repository; gives its folder, if in one."""
+    from pgstead.agent.backups.stack_folder import survey_folders  # noqa: PLC0415
+    from pgstead.operations.backups import inventory, places  # noqa: PLC0415
+
+    repository = stack.backup.repository if stack.backup else None
+    own = [places.Place(f"{repository.path}/own", access(repository))] if repository else []
+    top = inventory.named_place(place, own)
+    try:
+        with places.opened_here(top) as storage:
+            found = [
+                one for one in survey_folders(storage, top.folder, stack.name) if one["states"]
+            ]
+    except Failure as error:
+        raise StateError(error.message) from None
+    if not found:
+        raise StateError(f"no state of a stack called {stack.name} is stored in {place}")
+    newest = max(found, key=lambda one: max((c["system"] for c in one["clusters"]), default=""))
+    target.write_text(newest["states"][0], encoding="utf-8")
+    return Path(newest["folder"]) if top.kind == "folder" else None
+
+
+def reading(s3: S3, folder: Path) -> str:
+    """A configuration of pgBackRest for this computer, to read a bucket without a passphrase."""
+    options = access(Repository(s3=s3)) | {"path": s3.prefix}
+    if s3.ca_certificate:
+        (folder / "ca.crt").write_text(s3.ca_certificate, encoding="utf-8")
+        options["storage-ca-file"] = str(folder / "ca.crt")
+    lines = (f"repo1-{key}={value}" for key, value in options.items())
+    return "\n".join(("[global]", *lines, "allow-root=y", "log-level-file=off", ""))

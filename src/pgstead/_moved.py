@@ -183,6 +183,7 @@ NAMES = {
         "engine.state.store": "State clear draft open_state recorded_row update_materials",
         "engine.state.url": "default_url url_of",
     },
+    "modules.backups.pgbackrest": {"_compat": "reading"},
     "operations.addresses": {"operations.session": "settle=_settle_addresses"},
     "operations.backup": {
         "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
@@ -213,6 +214,7 @@ NAMES = {
         "operations.session": "SPARED=DRILL",
     },
     "operations.session": {"clusters.servers": "Wanted=StackSummary StackView"},
+    "operations.stored_state": {"_compat": "fetch=fetch_state"},
     "spec.cluster": {"_compat": "Identifier"},
     "spec.collecting": {"spec.parser": "T Collected"},
     "spec.guests": {"spec.expansion": "Guests"},

@@ -23,6 +23,8 @@ from pgstead.waiting import wait
 
 WEED = shutil.which("weed", path=f"{sys.prefix}/bin:{os.environ['PATH']}")
 ADDRESS = "127.99.0.7"
+READER = "reader"
+"""A key with the same secret that may not write."""
 
 
 @dataclass(frozen=True)
@@ -33,46 +35,52 @@ class Bucket:
     process: subprocess.Popen[bytes]
 
 
-def free_ports(count: int) -> list[int]:
+def free_ports(count: int, address: str = ADDRESS) -> list[int]:
     """Ports below 20000: this server adds 10000 for others."""
     found: list[int] = []
     while len(found) < count:
         port = 10_000 + secrets.randbelow(9_000)
-        with closing(socket.socket()) as one:
-            if one.connect_ex((ADDRESS, port)) and port not in found:
-                found.append(port)
+        if not listens(address, port) and port not in found:
+            found.append(port)
     return found
 
 
-def made_bucket(filer: int) -> bool:
+def listens(address: str, port: int) -> bool:
+    with closing(socket.socket()) as one:
+        return one.connect_ex((address, port)) == 0
+
+
+def made_bucket(filer: int, address: str) -> bool:
     """By the server's own file system, in which a bucket is a folder."""
-    with closing(HTTPConnection(ADDRESS, filer, timeout=5)) as session, suppress(OSError):
+    with closing(HTTPConnection(address, filer, timeout=5)) as session, suppress(OSError):
         session.request("POST", "/buckets/backups/")
         return session.getresponse().status < 300
     return False
 
 
 @contextmanager
-def s3(folder: Path) -> Iterator[Bucket]:
+def s3(folder: Path, address: str = ADDRESS) -> Iterator[Bucket]:
     """A server with an empty bucket `backups`."""
     folder.mkdir()
     key, secret = "tests", secrets.token_hex(16)
     now = datetime.now(UTC)
     authority = make_authority("s3", "tests", now=now)
     # pgBackRest before 2.53 looks for an address among the DNS names only.
-    wanted = CertificateRequest("s3", "", "s3", "tests", addresses=(ADDRESS,))
+    wanted = CertificateRequest("s3", "", "s3", "tests", addresses=(address,))
     pair = issue(wanted, authority, now=now)
     (folder / "server.crt").write_text(pair.certificate)
     (folder / "server.key").write_text(pair.key)
     identity = {"accessKey": key, "secretKey": secret}
     actions = ["Admin", "Read", "Write", "List", "Tagging"]
     identities = [{"name": "tests", "credentials": [identity], "actions": actions}]
+    reader = {"accessKey": READER, "secretKey": secret}
+    identities.append({"name": READER, "credentials": [reader], "actions": ["Read", "List"]})
     (folder / "identities.json").write_text(json.dumps({"identities": identities}))
-    master, volume, filer, port = free_ports(4)
+    master, volume, filer, port = free_ports(4, address)
     options = {
         "dir": folder,
-        "ip": ADDRESS,
-        "ip.bind": ADDRESS,
+        "ip": address,
+        "ip.bind": address,
         "master.port": master,
         "volume.port": volume,
         "filer.port": filer,
@@ -89,10 +97,11 @@ def s3(folder: Path) -> Iterator[Bucket]:
     command = [str(WEED), f"-logdir={folder}", "server", *(f"-{k}={v}" for k, v in options.items())]
     server = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
-        wait(lambda: made_bucket(filer) or None, deadline=60, what="the S3 server")
+        wait(lambda: made_bucket(filer, address) or None, deadline=60, what="the S3 server")
+        wait(lambda: listens(address, port), deadline=60, what="the port of the S3 server")
         settings = {
             "bucket": "backups",
-            "endpoint": f"https://{ADDRESS}:{port}",
+            "endpoint": f"https://{address}:{port}",
             "key": key,
             "secret": secret,
             "ca_certificate": authority.certificate,

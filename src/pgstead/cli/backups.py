@@ -6,7 +6,7 @@ import sys
 import time
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
@@ -88,11 +88,37 @@ def backup(
     return 0 if all(one and one.ok and not one.damaged for one in checks) else 1
 
 
-def backups(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
+def backups(
+    file: StackFile = DEFAULT_FILE,
+    form: Output = Format.TEXT,
+    *,
+    every: Annotated[
+        bool,
+        typer.Option(
+            "--all",
+            help="List every cluster that has backups under the stack's name, also in former"
+            " repositories.",
+        ),
+    ] = False,
+    place: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="REPOSITORY",
+            help="List the clusters in a folder, s3://BUCKET or sftp://HOST; needs no state.",
+        ),
+    ] = None,
+    passphrase_file: PassphraseFile = None,
+) -> None:
     """List backups, and the time range that can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.take import backups as run  # noqa: PLC0415
 
+    if every or place is not None:
+        from pgstead.cli.stored_clusters import list_clusters  # noqa: PLC0415
+
+        list_clusters(file, place, passphrase_file, form)
+        return
     with telling():
         found = run(file)
     _tell(found, form)
@@ -200,6 +226,14 @@ def restore(
             " backups, s3://BUCKET or sftp://HOST.",
         ),
     ] = None,
+    clusters: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--cluster",
+            metavar="ID",
+            help="Restore the data of another cluster, as `pgstead backups --all` lists them.",
+        ),
+    ] = None,
     passphrase_file: PassphraseFile = None,
     overwrite: Annotated[
         bool,
@@ -230,16 +264,48 @@ def restore(
         )
     wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite, label)
     with telling():
-        if copy is not None:
+        source = _Source(lost, clusters or [], passphrase_file)
+        chosen = _for_machines(file, wanted, source, given=given, beside=preview or bool(copy))
+        wanted = chosen or wanted
+        if chosen is None:
+            done = _bring_back(file, wanted, source, given=given, yes=yes)
+        elif copy is not None:
             done = _copy(file, wanted, copy, given=given, yes=yes)
-        elif lost is not None:
-            done = _bring_back(file, wanted, lost, passphrase_file, given=given, yes=yes)
         elif preview and not _look(file, wanted, given=given, yes=yes):
             done = ()
         else:
             done = _in_place(file, wanted if given else None, yes=yes or preview)
     _show_restored(done, form)
     return 1 if any(one.invalid for one in done) else 0
+
+
+class _Source(NamedTuple):
+    """The options that say whose backups to restore."""
+
+    place: str | None
+    clusters: list[str]
+    passphrase_file: Path | None
+
+
+def _for_machines(
+    file: Path, wanted: Wanted, source: _Source, *, given: bool, beside: bool
+) -> Wanted | None:
+    """What is wanted of the stack's machines; None if they have to be made first."""
+    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
+
+    named = source.place is not None or bool(source.clusters)
+    if not restore_elsewhere.is_up(file):
+        return wanted if beside or not (given or named) else None
+    if not source.clusters:
+        return None if named else wanted
+    if len(source.clusters) > 1:
+        raise SpecError("a stack that is up restores one cluster at a time: give --cluster once")
+    if not given:
+        raise SpecError(
+            "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
+        )
+    place, (cluster,), passphrase_file = source
+    return restore_elsewhere.of_cluster(file, wanted, cluster, place, passphrase_file)
 
 
 def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored, ...]:
@@ -358,13 +424,15 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
 
 
 def _bring_back(
-    file: Path, wanted: Wanted, place: str, passphrase_file: Path | None, *, given: bool, yes: bool
+    file: Path, wanted: Wanted, source: _Source, *, given: bool, yes: bool
 ) -> tuple[Restored, ...]:
     from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
 
     def accept(stored: Mapping[str, Any]) -> bool:
         machines = [one["address"] for one in stored["resources"] if one["kind"] == "machine"]
         since = stored["applies"][-1]["ended"] if stored["applies"] else "an unknown time"
+        if not machines:
+            return confirm(f"Create the machines of {stored['stack']}, and restore?", yes=yes)
         err().print(
             f"The state of {stored['stack']} as of {since} has {len(machines)} machines. They are"
             " recreated with their keys and passwords, and get their data from the backups.",
@@ -373,7 +441,14 @@ def _bring_back(
         return confirm("Continue?", yes=yes)
 
     return restore_elsewhere.bring_back(
-        file, place, wanted, accept, _talk(), given=given, passphrase_file=passphrase_file
+        file,
+        source.place,
+        wanted,
+        accept,
+        _talk(),
+        given=given,
+        passphrase_file=source.passphrase_file,
+        chosen=source.clusters,
     )
 
 

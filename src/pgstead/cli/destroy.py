@@ -12,6 +12,7 @@ from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from rich.console import Console
 
@@ -64,7 +65,7 @@ def destroy(
     if form is Format.JSON:
         print_json(asdict(done))
         return
-    for line in _outcome(done):
+    for line in (*_outcome(done), *_way_back(done, file)):
         out().print(line, markup=False, soft_wrap=True)
 
 
@@ -122,3 +123,17 @@ def _outcome(done: Destroyed) -> Iterator[str]:
     yield from (f"Data kept in {place}" for place in done.kept if place != done.backups)
     if done.backups:
         yield f"Backups kept in {done.backups}; `--delete-backups` deletes them"
+    yield from (f"Backups kept in {place}" for place in done.repositories)
+
+
+def _way_back(done: Destroyed, file: Path) -> Iterator[str]:
+    """Without kept data, `up` would start an empty database."""
+    if (done.backups or done.repositories) and set(done.kept) <= {done.backups}:
+        yield (
+            f"`pgstead restore {file} --latest` brings the stack back with its data;"
+            " `up` starts an empty one."
+        )
+        yield (
+            "These backups no longer expire. Without this state, they need the passphrase that"
+            f" `pgstead state passphrase {file}` prints."
+        )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,13 +12,14 @@ from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
-from pgstead.errors import SpecError
+from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.operations import platforms
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
-from pgstead.operations.session import Session, observe, open_session
+from pgstead.operations.session import Session, archives, observe, open_session
+from pgstead.parallel import together
 from pgstead.platforms.guests.attributes import GIVEN_DATA
 
 
@@ -57,6 +59,8 @@ def destroy(
             asking.warn(tuple(f"this data will be deleted, too: {one}" for one in doomed.old_data))
         if not asking.accept(made):
             return Destroyed((), (), accepted=False)
+        if delete_data and not delete_backups:
+            asking.warn(_archive_last_writes(session, made))
         removed = run_recorded(
             session,
             "destroy",
@@ -65,11 +69,49 @@ def destroy(
         if delete_backups:
             session.local_platform.delete_backups()
         keeps = session.stack.backup is not None and not delete_backups
-        kept = _end(session, data, keeps_backups=keeps)
+        elsewhere = _repositories(session)
+        kept = _end(session, data, keeps_backups=keeps or bool(elsewhere))
         backups = _local_backups(session) if keeps else None
         gone = tuple(place for place in doomed.old_data if place not in kept)
         places = (*kept, backups) if backups else kept
-        return Destroyed(removed, places, replace(doomed, old_data=gone), backups=backups)
+        deleted = replace(doomed, old_data=gone)
+        return Destroyed(removed, places, deleted, backups=backups, repositories=elsewhere)
+
+
+def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
+    """So that the backups have all of the data that is deleted; gives warnings."""
+    from pgstead.clusters.backups import calls  # noqa: PLC0415 - start-up time
+
+    def archive(machine: str) -> str:
+        try:
+            calls.ask(session, machine, "probe")  # soon tells that the repository is unavailable
+            calls.follow(session, machine, "flush", what="the last WAL to be archived")
+        except calls.Failed as error:
+            return f"the backups may lack the last writes: {error.message}"
+        except PlatformError:  # a machine that is down has none
+            pass
+        return ""
+
+    members = {
+        _name(one): _name(one)
+        for one in (made.pending if session.platform.kind != "memory" else ())
+        if one.action is Action.DELETE and one.recorded and archives(one.recorded)
+    }
+    return tuple(filter(None, together(archive, members).values()))[:1]
+
+
+def _repositories(session: Session) -> tuple[str, ...]:
+    """The stack's folders in repositories that the user named, now or earlier."""
+    from pgstead.operations.backups.places import remembered, wanted  # noqa: PLC0415 - start-up time
+
+    named = session.stack.backup is not None and session.stack.backup.repository is not None
+    found = []
+    with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
+        if session.state.materials():
+            found = [one for one in remembered(session) if one.until != 0]
+            found += filter(None, [wanted(session)] if named and not found else [])
+    own = str(session.local_platform.backups) if session.stack.platform.kind == "local" else None
+    return tuple(dict.fromkeys(one.address for one in found if one.address != own))
 
 
 def _to_delete(session: Session, made: Plan, *, data: bool, backups: bool) -> Deletion:

@@ -21,7 +21,7 @@ from pgstead.operations import preflight
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
-from pgstead.operations.session import Session
+from pgstead.operations.session import Session, archives
 from pgstead.platforms.base import CountsRequests, HasStackFolder
 from pgstead.platforms.guests import roles
 
@@ -64,7 +64,17 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         _check_renewed(session, made, recreate)
     if any(change.action is Action.CREATE and change.kind == MACHINE for change in made.pending):
         _check_joining(session, made)
+    if made.pending and concerns_backups(session):
+        from pgstead.operations.backups import repository_change  # noqa: PLC0415 - start-up time
+
+        made = repository_change.explained(session, made)
     return made.with_last(_leaders(session)) if _moves_leaders(made) else made
+
+
+def concerns_backups(session: Session) -> bool:
+    """Whether the stack has backups, or had some until now."""
+    had = any(map(archives, session.state.recorded().values()))
+    return _has_servers(session) and (session.stack.backup is not None or had)
 
 
 def _check_locales(plan: Plan) -> None:
@@ -141,7 +151,7 @@ def footprint(session: Session) -> Footprint | None:
     ports: dict[str, set[int]] = {}
     for one in servers:
         ports.setdefault(roles.role(one), set()).update(port for port, _, _ in roles.served(one))
-    majors = (_major(session, one) for one in servers if roles.role(one) == roles.POSTGRES)
+    majors = (major_of(session, one) for one in servers if roles.role(one) == roles.POSTGRES)
     return Footprint(
         tuple(dict.fromkeys(majors)),
         {role: tuple(sorted(used)) for role, used in ports.items()},
@@ -149,7 +159,7 @@ def footprint(session: Session) -> Footprint | None:
     )
 
 
-def _major(session: Session, machine: Machine) -> str | None:
+def major_of(session: Session, machine: Machine) -> str | None:
     """A machine's PostgreSQL version; that of a container's image is only in the materials."""
     return machine.postgresql or session.materials.recall(
         materials_key(f"{MACHINE}.{machine.name}")

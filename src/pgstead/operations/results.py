@@ -140,7 +140,8 @@ class Deletion:
 class Destroyed:
     """What a `destroy` removed, the places of data that was kept, and what it deleted.
 
-    `backups` is the one of the `kept` places that holds backups.
+    `backups` is the one of the `kept` places that holds backups. `repositories` are the stack's
+    folders in repositories that the stack file names, or once named.
     """
 
     removed: tuple[str, ...]
@@ -148,6 +149,7 @@ class Destroyed:
     deleted: Deletion = field(default_factory=Deletion)
     accepted: bool = True
     backups: Path | None = None
+    repositories: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.postgres import spared
 from pgstead.clusters.postgres.spared import Spared
 from pgstead.engine.resource import Present, Unknown
-from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.engine.secrets.materials import RECOVERY, StoredMaterials
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.home import Home, home_of, is_copy
 from pgstead.engine.state.lock import check_held, kind_of, lock
@@ -74,9 +74,6 @@ FILLING = "filling.json"
 RESTORE, ETCD_RESTORE = "restore", "etcd restore"
 
 UPGRADE = "upgrade"
-
-RECOVERY = "recovery"
-"""The password that protects the state which is stored beside the backups."""
 
 DRILL = "drill"
 """The command that breaks things for the sentinel to react to: it holds it off only at times."""
@@ -162,7 +159,7 @@ class Session:
         context = Context(
             self.facts,
             self.materials,
-            backups=self._backups,
+            backups=self.backups,
             alerts=self.stack.alerts is not None,
             look=self._look,
             recorded=self._status,
@@ -174,7 +171,7 @@ class Session:
         return made
 
     @property
-    def _backups(self) -> Backups | None:
+    def backups(self) -> Backups | None:
         """The stack's backups, and its own folder in their repository."""
         settings = self.stack.backup
         if settings is None:
@@ -472,9 +469,14 @@ class Session:
     def must_exist(self) -> None:
         """Raise `StateError` if the stack never came up."""
         if not self.state.recorded():
+            hint = f"start it with `pgstead up {self.file}`"
+            if self.stack.backup is not None:
+                hint += (
+                    f"; if its data was deleted, `pgstead restore {self.file} --latest` brings it"
+                    f" back, and `pgstead backups {self.file} --all` lists what there is"
+                )
             raise StateError(
-                f"the stack {self.stack.name} is not up",
-                hint="; ".join(self.unadopted) or f"start it with `pgstead up {self.file}`",
+                f"the stack {self.stack.name} is not up", hint="; ".join(self.unadopted) or hint
             )
 
     def use_running(self) -> None:
@@ -529,6 +531,11 @@ def _without_servers(found: Mapping[str, Observed], away: Iterable[str]) -> Mapp
         else one
         for address, one in found.items()
     }
+
+
+def archives(recorded: Recorded) -> bool:
+    """Whether a machine was set up with backups of its PostgreSQL."""
+    return any(key.endswith("/pgbackrest.conf") for key in recorded.values)
 
 
 def in_maintenance(file: Path, host: str) -> Refused:

@@ -20,6 +20,7 @@ from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.operations import plan as planning
+from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.connect import for_first_write, reachable, refresh_files
 from pgstead.operations.doctor import require
@@ -78,6 +79,9 @@ def up(
         if made.pending and _claim_addresses(session):
             made = planning.make(session, recreate=recreate)
         began += time.monotonic() - asked
+        has_backups = planning.concerns_backups(session)
+        if has_backups:
+            repository_change.prepare(session, made)
         done = _carried_out(session, made, asking, began)
         if session.materials.goes_on():
             done = _with_internal_authority(session, made, asking, began, done)
@@ -85,7 +89,14 @@ def up(
             from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
 
             review(session)
-        return replace(done, left_to_do=(*done.left_to_do, *store(session)), uses=uses)
+        told = _about_backups(session, made) if has_backups else ()
+        return replace(done, left_to_do=(*done.left_to_do, *told), uses=uses)
+
+
+def _about_backups(session: Session, made: Plan) -> tuple[str, ...]:
+    """Try the repository, and store the state there; gives what the user should know."""
+    warnings = repository_change.confirm(session, made)
+    return (*warnings, *inventory.beside_new_clusters(session), *store(session))
 
 
 def _claim_addresses(session: Session) -> bool:

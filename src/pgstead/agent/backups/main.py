@@ -39,6 +39,7 @@ from pgstead.agent.backups.replacement import (
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.schedule import run_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
+from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
 from pgstead.agent.backups.survey import backups_state
 from pgstead.agent.backups.take import take_backup, verify_backup
 
@@ -78,10 +79,12 @@ VERBS: dict[str, Callable[..., Any]] = {
     "flush": flush_archive,
     "full": is_wal_full,
     "info": read_stanza,
+    "keep": keep_state,
     "missed": archive_missed,
     "moment": find_moment,
     "point": find_point,
     "preview": open_preview,
+    "probe": probe_repository,
     "ready": prepare_stanza,
     "recover": recover_copy,
     "replace": replace_data,
@@ -90,6 +93,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "schedule": run_schedule,
     "stanza": Server.stanza,
     "state": backups_state,
+    "survey": survey_repository,
     "timelines": list_timelines,
     "unfill": free_wal,
     "verify": verify_backup,
@@ -149,9 +153,14 @@ def _as_json(value: Any) -> Any:
 
 
 def _carry_out(settings: str, verb: str, request: dict[str, Any]) -> Any:
-    """`_server` in a request replaces settings, such as `conf` and `stanza_of`."""
-    server = load_settings(settings, request.pop("_script", None))
-    server = replace(server, **request.pop("_server", {}))
+    """`_server` in a request replaces settings, such as `conf` and `stanza_of`.
+
+    With `data` it has all of them, for a machine that has no backups yet.
+    """
+    script, given = request.pop("_script", None), request.pop("_server", {})
+    server = (
+        Server(**given) if "data" in given else replace(load_settings(settings, script), **given)
+    )
     try:
         server.report("")
         return VERBS[verb](server, **request)

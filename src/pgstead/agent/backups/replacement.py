@@ -226,7 +226,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
         journal = RestoreJournal.of(Copy.of(server, _RESTORING))
         if journal.phase == _PLACED:
             journal.reach(_CONFIRMED)
-        server.forget("source", "source.conf")
+        server.forget(*(one for one in os.listdir(server.notes) if one.startswith("source")))
         kept = [aside(folder, keep) for folder, _ in _server_folders(server, journal)]
         return {
             "kept": [one for one in kept if keep and os.path.isdir(one)],

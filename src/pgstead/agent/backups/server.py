@@ -39,6 +39,7 @@ class Server:
     in MiB. A new field needs a default: the file on a machine may be older than the program.
     `pause` are the seconds between two looks of the schedule.
     `stanza_of` is set to read another cluster's backups, `job` while pgstead shows the progress.
+    If `conf` is a former repository's, `then_conf` is that of the one with the WAL that follows.
     """
 
     data: str
@@ -61,6 +62,7 @@ class Server:
     processes: int = 0
     pause: float = 30
     stanza_of: str = ""
+    then_conf: str = ""
     job: str = ""
     patience: float = 600.0
     """Seconds without progress after which a restore or a recovery is given up."""

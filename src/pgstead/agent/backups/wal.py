@@ -14,6 +14,7 @@ import tempfile
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import lru_cache
 from itertools import count
 from typing import NamedTuple
@@ -197,8 +198,12 @@ def open_wal_archive(server: Server) -> Iterator[WalArchive]:
         def fetch(name: str) -> bytes | None:
             words = ("--no-archive-async", f"--pg1-path={folder}", "archive-get", name)
             file = f"{folder}/{name}"
-            done = run_program(server.backrest_words(*words, file), server.environment(), 300)
-            if done.returncode == 1:
+            for conf in filter(None, (server.conf, server.then_conf)):
+                command = replace(server, conf=conf).backrest_words(*words, file)
+                done = run_program(command, server.environment(), 300)
+                if done.returncode != 1:
+                    break
+            else:
                 return None
             if done.returncode != 0:
                 raise Failure(f"cannot read WAL segment {name}: {reason_of(done)}", kind="wal")

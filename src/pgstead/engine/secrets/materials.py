@@ -22,6 +22,11 @@ from pgstead.engine.secrets.rows import MaterialStore, Row, Rows
 PASSWORD_BYTES = 24
 """24 random bytes are 32 characters of URL-safe base64."""
 
+BACKUP_KEY, RECOVERY = "backup", "recovery"
+"""The passwords that encrypt the backups, and the state that is stored beside them."""
+
+BACKUP_PLACES = "backup-places"
+"""What is remembered of repositories (`operations.backups.places`)."""
 
 _DIGEST_KEY = "digest-key"
 _SECRET_FIELDS = ("password", "key")
@@ -250,9 +255,13 @@ class StoredMaterials:
     def prune(self) -> None:
         """Delete what this run did not need, since its machines are gone.
 
-        Only call this after a successful run that built all machines.
+        Only call this after a successful run that built all machines. What opens backups
+        stays, since they outlive the stack file's `backup`.
         """
         with self._guard:
+            self._rows.ask(f"remembered/{BACKUP_PLACES}")
+            for name in (BACKUP_KEY, RECOVERY):
+                self._rows.ask(f"password/{name}")
             self._rows.prune(spared="applied")
 
     def _new_password(self) -> Row:

@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from math import ceil
-from pathlib import Path
 
 from pgstead import agent
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, UNCONVERTED, pgoptions
@@ -25,15 +24,15 @@ from pgstead.machine import (
     path,
 )
 from pgstead.modules.backups import sftp as ssh
-from pgstead.modules.backups.bucket import address, curl_files
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script, word
 from pgstead.render import render
-from pgstead.spec.backup import DAY, S3, Backup, Sftp, seconds
+from pgstead.spec.backup import DAY, S3, Backup, Repository, Sftp, seconds
 from pgstead.spec.source import TreePath
 
 __all__ = [
+    "ACCESS_FILES",
     "ARCHIVING",
     "CONFIGURATION",
     "NEWER",
@@ -45,13 +44,13 @@ __all__ = [
     "STATE",
     "WITH_SFTP",
     "Server",
+    "access",
     "archive_command",
     "backup_software",
     "check_parameters",
     "copy_command",
     "passfile",
     "program",
-    "reading",
     "restore_command",
     "too_old",
 ]
@@ -70,7 +69,13 @@ CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
 PROGRAM_SETTINGS = f"{SETTINGS}/backups.json"
 PASSWORDS = f"{SETTINGS}/pgpass"
 AUTHORITY = f"{SETTINGS}/ca.crt"
-CURL = f"{SETTINGS}/curl"
+ACCESS_FILES = {
+    "storage-ca-file": AUTHORITY,
+    "sftp-private-key-file": f"{SETTINGS}/{ssh.KEY}",
+    "sftp-known-host": f"{SETTINGS}/{ssh.HOSTS}",
+}
+"""The repository's options that name a file."""
+
 HOME = "/var/lib/pgbackrest"
 NOTES = f"{HOME}/notes"
 """What the script and the backup program remember on one machine."""
@@ -146,7 +151,7 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
     settings = context.backups.settings
     s3 = settings.repository.s3 if settings.repository else None
     sftp = settings.sftp
-    packages = ("pgbackrest", *(["curl"] if s3 else []), *(["openssh-client"] if sftp else []))
+    packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
     check = Command(
         "pgbackrest-has-sftp", call("pgbackrest", "has_sftp"), f"{NOTES}/has-sftp", user="postgres"
     )
@@ -159,7 +164,6 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
         ),
         files=(
             *_configuration(context, server, settings),
-            *(curl_files(s3, CURL, owner="postgres") if s3 else ()),
             *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
             _program_settings(server, context.backups, s3),
             File(PROGRAM, program(), mode=0o644, on_change=OnChange.RELOAD),
@@ -234,17 +238,17 @@ def _sftp(sftp: Sftp) -> Iterator[tuple[str, str]]:
     yield "sftp-host-key-hash-type", "sha256"
 
 
-def reading(s3: S3, folder: Path) -> str:
-    """A configuration for this computer, to read what is in a bucket without a passphrase."""
-    authority = folder / "ca.crt"
-    authority.write_text(s3.ca_certificate or "", encoding="utf-8")
-    options = dict(_s3(s3)) | {"path": s3.prefix}
-    if s3.ca_certificate:
-        options["storage-ca-file"] = str(authority)
-    lines = [f"repo1-{key}={value}" for key, value in options.items()]
-    places = (f"{name}-path={folder}" for name in ("log", "lock", "spool"))
-    logs = ("log-level-file=off", "log-level-stderr=warn")
-    return "\n".join(("[global]", *lines, *places, "io-timeout=20", *logs, ""))
+def access(repository: Repository | None) -> dict[str, str]:
+    """The options with which pgBackRest reaches it; those of `ACCESS_FILES` as the file's text."""
+    if repository and repository.s3:
+        authority = repository.s3.ca_certificate
+        return dict(_s3(repository.s3)) | ({"storage-ca-file": authority} if authority else {})
+    if repository and repository.sftp:
+        texts = ssh.sftp_texts(repository.sftp, "")
+        files = {"sftp-private-key-file": texts[ssh.KEY], "sftp-known-host": texts[ssh.HOSTS]}
+        options = (one for one in _sftp(repository.sftp) if one[0].startswith(("type", "sftp-")))
+        return dict(options) | files
+    return {}
 
 
 def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
@@ -290,9 +294,8 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         tls=path(server.tls),
         place=backups.place,
         cluster=server.cluster,
-        bucket=address(s3, backups.place) if s3 else None,
-        curl=path(CURL),
-        sftp=path(f"{SETTINGS}/{ssh.CONFIGURATION}") if settings.sftp else None,
+        bucket=s3 is not None,
+        sftp=settings.sftp is not None,
         with_sftp=WITH_SFTP,
         too_old=f"{too_old('$found')}: {NEWER}",
         programs=directory_of("postgresql"),

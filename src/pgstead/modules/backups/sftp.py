@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from pgstead.agent.backups.storage import SSH_OPTIONS
 from pgstead.machine import File, OnChange, path
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.backup import SSH_PORT, Sftp
@@ -27,16 +28,8 @@ def sftp_texts(sftp: Sftp, folder: str) -> dict[str, str]:
         "Port": sftp.port,
         "User": sftp.user,
         "IdentityFile": f'"{folder}/{KEY}"',
-        "IdentitiesOnly": "yes",
-        "IdentityAgent": "none",
         "UserKnownHostsFile": f'"{folder}/{HOSTS}"',
-        "GlobalKnownHostsFile": "/dev/null",
-        "StrictHostKeyChecking": "yes",
-        "UpdateHostKeys": "no",
-        "BatchMode": "yes",
-        "ConnectTimeout": 10,
-        "ServerAliveInterval": 5,
-        "LogLevel": "ERROR",
+        **SSH_OPTIONS,
     }
     host = sftp.host if sftp.port == SSH_PORT else f"[{sftp.host}]:{sftp.port}"
     return {

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -31,9 +31,11 @@ from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
-from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES
+from pgstead.modules.backups.pgbackrest import NOTES
+from pgstead.operations.backups import places
 from pgstead.operations.backups.restore_outcome import give_up_slots, outcome, settle
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
+from pgstead.operations.backups.restore_source import Source, point_to
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
@@ -144,7 +146,7 @@ def _steps(
     first = planned.machine
     others = [one for one in target.machines if one != first]
     if not planned.recovered:
-        if planned.system is None:
+        if not session.filling.exists():
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
         yield Step("note what is about to be done", partial(note, session, planned))
@@ -251,16 +253,13 @@ def _restore(session: Session, target: Servers, planned: Restoring) -> None:
 
 def come_from(session: Session, planned: Restoring) -> None:
     """Have the machine look for backups of another cluster, if that is where they come from."""
-    if planned.system is None:
-        return
-    reach = session.platform.reach(planned.machine)
-    if planned.origin is not None:
-        file, name = planned.origin
-        with open_session(Path(file)) as origin:
-            machine = origin.machine(only_target(origin, name).machines[0])
-            found = next(one for one in machine.software.files if one.path == CONFIGURATION)
-        reach.push(replace(found, path=f"{NOTES}/source.conf"))
-    reach.push(File(f"{NOTES}/source", f"{planned.system}\n", owner="postgres"))
+    file, name = planned.origin or (None, planned.target)
+    with open_session(Path(file)) if file else nullcontext(session) as owner:
+        place = places.wanted(owner) if file else None
+        if planned.place is not None:
+            place = places.remembered(owner)[planned.place]
+        folder = places.folder_name(owner, only_target(owner, name))
+    point_to(session, planned.machine, planned.source, place, folder)
 
 
 def _recover(session: Session, target: Servers, planned: Restoring) -> None:
@@ -318,6 +317,7 @@ class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
                 hint="`pgstead restore --latest` restores to the end of the WAL archive",
             ) from error
         call(self.session, first, "back", f"{KEPT}{keep}")
+        point_to(self.session, first, Source(), None, "")
         others = [one for one in self.target.machines if one != first]
         lead(self.session, self.target, first)
         for machine in others:

@@ -8,7 +8,6 @@ in the state, so that a run that was killed is finished by the next.
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,17 +19,21 @@ from typing import Any
 from pgstead import spec
 from pgstead.clusters.backups.catalog import targets
 from pgstead.clusters.backups.etcd_snapshots import clusters, look
+from pgstead.clusters.servers import Servers
 from pgstead.engine.secrets.keys import passing_key
-from pgstead.engine.state.export import check_empty, put_content, read_export, read_passphrase
+from pgstead.engine.state.export import put_content, read_passphrase
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
-from pgstead.operations.backups.restore import Restored, carry_out, come_from, note, unfinished
+from pgstead.operations.backups import inventory, places
+from pgstead.operations.backups.inventory import Found
+from pgstead.operations.backups.restore import Restored, carry_out, note, unfinished
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, source
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
+from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
-from pgstead.operations.stored_state import fetch, store, system_of
+from pgstead.operations.stored_state import store, system_of
 from pgstead.operations.up import up
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
@@ -100,63 +103,151 @@ def _plans(session: Session, wanted: Wanted) -> Iterator[Restoring]:
     for target in targets(session, wanted.target):
         planned = make_plan(session, replace(wanted, target=target.name, overwrite=True))
         origin = (str(session.file.absolute()), target.name)
-        yield replace(planned, system=system_of(session, target), origin=origin)
+        yield replace(planned, system=planned.system or system_of(session, target), origin=origin)
 
 
-# -- everything, after a total loss ----------------------------------------------------------
+# -- another cluster's data, and everything after a total loss -------------------------------
+
+
+def of_cluster(
+    file: Path, wanted: Wanted, cluster: str, place: str | None, passphrase_file: Path | None
+) -> Wanted:
+    """What is wanted of a stack that is up, with the backups of the cluster with that id."""
+    with open_session(file, command=RESTORE) as session:
+        found, _ = inventory.search(session, place, read_passphrase(passphrase_file))
+        chosen = inventory.named_cluster(found, cluster)
+        target = _target_of(session, chosen, wanted.target)
+        _check_version(session, target, chosen)
+        if chosen.cluster.state == "in use":
+            return replace(wanted, target=target.name)
+        number = places.number_of(session, chosen.place)
+        return replace(wanted, target=target.name, system=chosen.cluster.system, place=number)
+
+
+def is_up(file: Path) -> bool:
+    """Whether the stack has machines, other than those that still wait for their data."""
+    with open_session(file) as session:
+        waits = session.filling.exists() and not session.restoring.exists()
+        return bool(session.state.recorded()) and not waits
 
 
 def bring_back(
     file: Path,
-    place: str,
+    place: str | None,
     wanted: Wanted,
     accept: Callable[[Mapping[str, Any]], bool],
     talk: Talk,
     *,
     given: bool,
     passphrase_file: Path | None = None,
+    chosen: Sequence[str] = (),
 ) -> tuple[Restored, ...]:
-    """Make a lost stack again from its file and the repository of its backups.
+    """Make a lost or destroyed stack again, from the backups in `place` or in its own repositories.
 
-    `accept` gets the state as it was stored. Where the machines are there already, only their data
-    is brought: up to what is `wanted` if that was `given`, else as before. Raises `StateError` if
-    there is no stored state or one is here, and `Refused` if machines of the stack are still there.
+    `chosen` are ids of clusters, needed where several could be meant. `accept` gets the state as it
+    was stored; its lists are empty if the state is still here. Where the machines are there
+    already, only their data is brought: up to what is `wanted` if that was `given`, else as before.
+    Raises `Refused` if it is not clear what to restore, or if the stack still has machines or data.
     """
-    if is_filling(file):
+    if is_filling(file) and not chosen:
         if given:
             with open_session(file, command=RESTORE) as session:
-                moment, point = wanted.moment, wanted.point
-                _write(session, [replace(p, moment=moment, point=point) for p in _read(session)])
+                goal: dict[str, Any] = {"moment": wanted.moment, "point": wanted.point}
+                goal["backup"] = wanted.backup or ""
+                _write(session, [replace(one, **goal) for one in _read(session)])
         return finish(file, talk)
-    stack = spec.load(file)
-    _check_lost(stack, file)
-    with tempfile.TemporaryDirectory() as folder:
-        export = Path(folder) / "state"
-        found = fetch(stack, place, export)
-        try:
-            content = read_export(export, stack.name, passphrase=read_passphrase(passphrase_file))
-        except StateError as error:
-            message = error.message.replace(str(export), f"the state in {place}")
-            raise StateError(message, hint=error.hint) from None
-    _check_gone(stack, file, content["stack_id"])
+    with open_session(file) as session:
+        _check_has_backups(session)
+        found, unread = inventory.search(session, place, read_passphrase(passphrase_file))
+        talk.asking.warn(unread)
+        _check_empty(session, found)
+        picked = _pick(session, found, wanted.target, chosen, place or "its repository")
+        stack, is_lost = session.stack, not session.state.materials()
+    content: Mapping[str, Any] = {"stack": stack.name, "resources": [], "applies": []}
+    if is_lost:
+        content = _newest_state(found, next(iter(picked.values())))
+        _check_gone(stack, file, content["stack_id"])
+    for name, one in picked.items():
+        talk.say(f"{name} gets the data of cluster {one.cluster.id}: {one.cluster.in_words}")
     if not accept(content):
         return ()
-    with open_session(file, command="state import") as session:
-        put_content(session.state, {**content, "resources": []})
-    with open_session(file) as session:
-        _write(session, tuple(_lost(session, wanted, found)))
+    if is_lost:
+        with open_session(file, command="state import") as session:
+            put_content(session.state, {**content, "resources": []})
+    with open_session(file, command=RESTORE) as session:
+        lost = (
+            _lost(session, name, one, wanted, named=bool(chosen)) for name, one in picked.items()
+        )
+        _write(session, tuple(lost))
     return finish(file, talk)
 
 
-def _check_lost(stack: spec.Stack, file: Path) -> None:
-    state = open_state(url_of(stack.state.url, file, stack.name), stack.name, create=False)
-    try:
-        check_empty(state)
-    except StateError as error:
-        hint = "to go back in time, leave out --from"
-        raise StateError(f"{error.message}, so it is not lost", hint=hint) from None
-    finally:
-        state.close()
+def _check_has_backups(session: Session) -> None:
+    if session.stack.backup is None:
+        hint = f"a restore needs `backup` in {session.file}"
+        raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
+
+
+def _check_empty(session: Session, found: Sequence[Found]) -> None:
+    """Raise `Refused` if the stack has data, running or kept."""
+    name, file = session.stack.name, session.file
+    if session.filling.exists():
+        return
+    if session.state.recorded():
+        there = f"; there are backups of:{inventory.listed(found)}" if found else ""
+        raise Refused(
+            f"the stack {name} is up, so it is not lost{there}",
+            hint="to replace its data by a cluster's, add --cluster ID and --latest;"
+            " to go back in time, leave out --from",
+        )
+    if session.state.materials() and session.platform.kept():
+        raise Refused(
+            f"the data of {name} was kept when it was destroyed",
+            hint=f"`pgstead up {file}` starts it again; then you can restore",
+        )
+
+
+def _pick(
+    session: Session, found: Sequence[Found], only: str | None, chosen: Sequence[str], where: str
+) -> dict[str, Found]:
+    """The cluster whose data each target gets."""
+    named = (inventory.named_cluster(found, one) for one in chosen)
+    picked = {_target_of(session, one, only).name: one for one in named}
+    for target in targets(session, only):
+        if target.name not in picked:
+            folder = places.folder_name(session, target)
+            picked[target.name] = inventory.only_cluster(found, folder, where)
+    return picked
+
+
+def _target_of(session: Session, found: Found, only: str | None) -> Servers:
+    for target in targets(session, only):
+        if places.folder_name(session, target) == found.cluster.target:
+            return target
+    raise SpecError(
+        f"the cluster {found.cluster.id} was called {found.cluster.target}",
+        hint=f"give a cluster or server that name in {session.file}",
+    )
+
+
+def _check_version(session: Session, target: Servers, found: Found) -> None:
+    runs, needs = major_of(session, session.machine(target.machines[0])), found.cluster.version
+    if runs and needs and runs != needs:
+        raise Refused(
+            f"the cluster {found.cluster.id} is of PostgreSQL {needs}, but {target.name} is set up"
+            f" for {runs}",
+            hint=f"restore it into a stack that is not up, with `version: {needs}` in its file",
+        )
+
+
+def _newest_state(found: Sequence[Found], chosen: Found) -> Mapping[str, Any]:
+    """The last stored state of a cluster's stack, which may be in a later repository."""
+    if chosen.state is None:
+        words = f"no state that is stored in {chosen.cluster.place} opens with this passphrase"
+        raise StateError(words, hint=inventory.ITS_PASSPHRASE)
+    stack_id = chosen.state["stack_id"]
+    own = (one.state for one in found if one.state and one.state["stack_id"] == stack_id)
+    return max(own, key=lambda one: [each["started"] for each in one["applies"][-1:]])
 
 
 def _check_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
@@ -173,26 +264,34 @@ def _check_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
         )
 
 
-def _lost(session: Session, wanted: Wanted, found: Path | None) -> Iterator[Restoring]:
-    """What each server lost. Which backup has it is asked once there are machines to ask."""
-    keep = stamp()
-    for target in targets(session, wanted.target):
-        system = session.materials.recall(f"system/{target.name}")
-        if system is None:
-            raise Refused(f"{target.name} had no data yet when the state was stored")
-        yield Restoring(
-            target=target.name,
-            machine="",
-            backup="",
-            backup_end=0.0,
-            size=0,
-            timeline="",
-            moment=wanted.moment,
-            point=wanted.point,
-            keep=keep,
-            system=system,
-            folder=str(found) if found else None,
-        )
+def _lost(session: Session, name: str, found: Found, wanted: Wanted, *, named: bool) -> Restoring:
+    """What a server lost. Which backup has it is asked once there are machines to ask."""
+    _check_version(session, only_target(session, name), found)
+    own, place = places.wanted(session), found.place
+    assert own is not None  # noqa: S101 - the stack has backups
+    # pgstead's own folder on a new computer gets a copy: the servers' user may not read the other.
+    copied = (
+        session.stack.backup is not None
+        and session.stack.backup.repository is None
+        and (place.kind, place.key) == ("folder", own.key)
+        and not Path(own.folder).exists()
+    )
+    # A former repository is found by itself, together with the WAL that follows in the present one.
+    former = any(place.is_same(one) and one.until for one in places.remembered(session))
+    return Restoring(
+        target=name,
+        machine="",
+        backup=wanted.backup or "",
+        backup_end=0.0,
+        size=0,
+        timeline="",
+        moment=wanted.moment,
+        point=wanted.point,
+        keep=stamp(),
+        system=found.cluster.system,
+        folder=place.folder if copied else None,
+        place=None if copied or (former and not named) else places.number_of(session, place),
+    )
 
 
 # -- both ------------------------------------------------------------------------------------
@@ -230,14 +329,16 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
             if planned is None and not plans:
                 break
             if planned is None:
-                planned, plans = _planned(session, plans[0]), plans[1:]
+                planned = _planned(session, plans[0])
                 note(session, planned)  # from here on, an ordinary restore finishes it
-                _write(session, plans)
+                _write(session, plans[1:])
+            else:
+                plans = (replace(planned, backup=planned.backup if planned.origin else ""), *plans)
             try:
                 done.append(carry_out(session, planned, say=talk.say, tell=talk.tell, began=began))
             except NotReady:
                 if not session.restoring.exists():  # the new machines are as empty as before
-                    _write(session, (planned, *plans))
+                    _write(session, plans)
                 raise
     with open_session(file, command=RESTORE) as session:
         session.filling.clear()
@@ -260,8 +361,8 @@ def _planned(session: Session, lost: Restoring) -> Restoring:
     found = replace(lost, machine=source(target))
     if lost.folder is not None and session.stack.backup and not session.stack.backup.repository:
         _bring_backups(session, Path(lost.folder))
-    come_from(session, found)
-    return make_plan(session, Wanted(lost.moment, lost.point, target.name), found)
+    wanted = Wanted(lost.moment, lost.point, target.name, backup=lost.backup or None)
+    return make_plan(session, wanted, found)
 
 
 def _bring_backups(session: Session, folder: Path) -> None:

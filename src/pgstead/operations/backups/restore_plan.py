@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
 from pgstead.clusters.backups.calls import follow
-from pgstead.clusters.backups.catalog import archived_timelines, call, taken_backups
+from pgstead.clusters.backups.catalog import call, taken_backups
 from pgstead.clusters.backups.timelines import Choice, check_label, choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.machine import path
-from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups.restore_outcome import survey
+from pgstead.operations.backups.restore_source import Source, about, holding, reading, timelines_in
 from pgstead.operations.backups.take import only_target, points
 from pgstead.operations.session import Session
 from pgstead.platforms.base import stamp
@@ -38,6 +37,9 @@ class Wanted:
     """Whether the data that is there may go: then no room is needed for another copy."""
     backup: str | None = None
     """The label of the backup to begin with; by default the newest one that leads there."""
+    system: str | None = None
+    place: int | None = None
+    """Another cluster's backups to restore, as in `restore_source.Source`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,8 @@ class Restoring:
 
     What cannot come back: the unread changes of `slots`, and the rows of `unlogged` tables, which
     is None where no server could tell. `notes` are sentences for the user.
+
+    `place` and `continues` are as in `restore_source.Source`; with `origin`, in that stack's state.
     """
 
     target: str
@@ -83,12 +87,19 @@ class Restoring:
     slots: tuple[str, ...] = ()
     unlogged: tuple[str, ...] | None = None
     notes: tuple[str, ...] = ()
+    place: int | None = None
+    continues: bool = False
 
     def __post_init__(self) -> None:
         """Turn the lists of a plan that was read from JSON into tuples."""
         for one in fields(self):
             if isinstance(value := getattr(self, one.name), list):
                 object.__setattr__(self, one.name, tuple(value))
+
+    @property
+    def source(self) -> Source:
+        """Whose backups it reads."""
+        return Source(self.system, self.place, self.continues)
 
     @property
     def goal(self) -> str:
@@ -108,11 +119,15 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     if wanted.moment is not None and wanted.moment > now:
         raise SpecError(f"{shown(wanted.moment)} is in the future")
     machine = before.machine if before else source(target)
-    other = {"stanza_of": before.system} if before and before.system else {}
-    if other and session.platform.reach(machine).read(f"{NOTES}/source.conf"):
-        other["conf"] = path(f"{NOTES}/source.conf")
-    search = _Search(session, target, machine, other, wanted, running=before is None)
-    choice, stop = search.goal(now)
+    read = before.source if before and not wanted.system else Source(wanted.system, wanted.place)
+    around = wanted.moment or points(session).get(f"{target.name}/{wanted.point}") or now
+    read = holding(session, machine, target, read, around)
+    with reading(session, machine, target, read) as other:
+        search = _Search(session, target, machine, other, wanted, running=before is None)
+        choice, stop = search.goal(now)
+    if read.place is not None and choice.timeline == "latest":  # the other repository has more
+        own = choice.number == choice.backup.timeline
+        choice = replace(choice, timeline="current" if own else str(choice.number))
     slots, unlogged = (before.slots, before.unlogged) if before else survey(session, target)
     backup = choice.backup
     if before is None and not wanted.overwrite:
@@ -127,7 +142,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         moment=wanted.moment,
         point=wanted.point,
         keep=before.keep if before else "" if wanted.overwrite else stamp(),
-        system=before.system if before else None,
+        system=read.system,
         origin=before.origin if before else None,
         timeline_number=choice.number,
         wal=choice.wal,
@@ -138,7 +153,9 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         dropping=stop.dropping,
         slots=slots,
         unlogged=unlogged,
-        notes=stop.notes,
+        notes=(*about(session, read), *stop.notes),
+        place=read.place,
+        continues=read.continues,
     )
 
 
@@ -178,7 +195,7 @@ class _Search:
             raise Refused(f"{name} has no backup yet", hint="`pgstead backup` takes one")
         if self.wanted.backup is not None:
             check_label(self.wanted.backup, taken)
-        timelines = archived_timelines(self.session, self.machine, self.other)
+        timelines = timelines_in(self.session, self.machine, self.other)
         chosen = partial(choose, taken, timelines, label=self.wanted.backup)
         if self.wanted.point is not None:
             made, position = self._point(self.wanted.point)

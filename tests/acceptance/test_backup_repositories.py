@@ -1,0 +1,188 @@
+"""Backups outlive their stack, their state and a change of repository."""
+
+import re
+import shutil
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.backup_server import USER
+from support.backups import backed_up, catalog
+from support.stack import Stack, stack_in
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
+]
+
+SERVER = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+
+
+@pytest.fixture
+def stack(own_folder: Path) -> Iterator[Stack]:
+    """One server, whose table `notes` has the row `first`, with backups in the folder `old`."""
+    own_folder.chmod(0o755)
+    with stack_in(own_folder, "t-places") as made:
+        for name in ("old", "new"):
+            (own_folder / name).mkdir(mode=0o700)
+            shutil.chown(own_folder / name, USER)
+        write(made, "old")
+        assert "is new and empty" not in str(made.up()["left_to_do"])
+        sql(made, "CREATE TABLE notes AS SELECT 'first' AS note")
+        backed_up(made)
+        yield made
+
+
+def write(stack: Stack, repository: str | None, **passwords: Any) -> None:
+    backup = {"verify": False, "repository": {"folder": f"{stack.folder}/{repository}"}}
+    stack.write(
+        certificate_authorities={"own": {}},
+        modules={"db": SERVER},
+        **({"backup": backup} if repository else {}),
+        **({"passwords": passwords} if passwords else {}),
+    )
+
+
+def sql(stack: Stack, statement: str) -> list[Any]:
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        done = session.execute(statement.encode())
+        return [row[0] for row in done.fetchall()] if done.description else []
+
+
+def notes(stack: Stack) -> list[str]:
+    return sql(stack, "SELECT note FROM notes ORDER BY 1")
+
+
+def clusters(stack: Stack, *words: str) -> list[dict[str, Any]]:
+    return list(stack.json("backups", "--all", *words))
+
+
+def test_backups_outlive_their_stack_and_its_state(stack: Stack) -> None:
+    destroy_names_the_way_back(stack)
+    first = up_beside_older_backups_names_the_command(stack)
+    without_a_state_nothing_is_chosen_in_silence(stack, first)
+
+
+def destroy_names_the_way_back(stack: Stack) -> None:
+    sql(stack, "INSERT INTO notes VALUES ('last')")
+    said = stack.run("destroy", "--yes", "--delete-data").stdout
+    assert f"Backups kept in {stack.folder}/old/{stack.name}-" in said
+    assert "--latest` brings the stack back" in said
+    assert "--all` lists" in stack.run("backups", code=1).stderr
+    (stack.folder / "passphrase").write_text(stack.run("state", "passphrase").stdout)
+    stack.run("restore", "--latest", "--yes")
+    assert notes(stack) == ["first", "last"]
+
+
+def up_beside_older_backups_names_the_command(stack: Stack) -> str:
+    stack.run("destroy", "--yes", "--delete-data")
+    (told,) = (one for one in stack.up()["left_to_do"] if "is new and empty" in one)
+    (command,) = re.findall(r"pgstead (restore .*)", told)
+    backed_up(stack)
+    real = [one for one in clusters(stack) if one["state"] != "placeholder"]
+    assert [one["state"] for one in real] == ["former", "in use"]
+    assert real[0]["size"] > 0
+    said = stack.run("restore", "--from", f"{stack.folder}/old", "--yes", code=1).stderr
+    assert all(one["id"] in said for one in real)
+    stack.run(*command.split(), "--yes")
+    assert notes(stack) == ["first", "last"]
+    return str(real[0]["id"])
+
+
+def without_a_state_nothing_is_chosen_in_silence(stack: Stack, first: str) -> None:
+    stack.destroy()
+    shutil.rmtree(stack.folder / ".pgstead")
+    source, secret = ("--from", f"{stack.folder}/old"), ("--passphrase-file", "passphrase")
+    locked = clusters(stack, *source)
+    assert all(one["locked"] and one["version"] for one in locked)
+    assert not any(one["locked"] for one in clusters(stack, *source, *secret) if one["backups"])
+    said = stack.run("restore", *source, *secret, "--yes", code=1).stderr
+    assert "several clusters" in said
+    assert first in said
+    assert not stack.processes()
+
+    # A new state has another id, key and passphrase.
+    assert f"--cluster {first} --latest --passphrase-file" in str(stack.up()["left_to_do"])
+    words = ("restore", "--cluster", first, "--latest", "--yes")
+    assert "passphrase is missing or wrong" in stack.run(*words, code=1).stderr
+    stack.run(*words, *secret)
+    assert notes(stack) == ["first", "last"]
+    stack.run("backup")
+
+
+def test_a_former_repository_stays_restorable(stack: Stack) -> None:
+    a_repository_that_cannot_be_written_changes_nothing(stack)
+    an_unavailable_repository_holds_up_no_repair(stack)
+    moments = the_plan_explains_the_change(stack)
+    moments_before_and_during_the_change_are_restored(stack, *moments)
+
+
+def a_repository_that_cannot_be_written_changes_nothing(stack: Stack) -> None:
+    (stack.folder / "closed").mkdir(mode=0o555)
+    write(stack, "closed")
+    said = stack.run("up", "--yes", code=1).stderr
+    assert "cannot be written" in said
+    assert "Permission denied" in said
+    write(stack, "old", backup={"value": "another key"})
+    assert "encrypted with another passwords.backup" in stack.run("plan", code=1).stderr
+    write(stack, "old")
+    assert stack.plan() == {}
+
+
+def an_unavailable_repository_holds_up_no_repair(stack: Stack) -> None:
+    stack.run("stop", "--yes")
+    (stack.folder / "old").chmod(0)
+    try:
+        assert "was not stored" in str(stack.up()["left_to_do"])
+        assert notes(stack) == ["first"]
+    finally:
+        (stack.folder / "old").chmod(0o700)
+
+
+def the_plan_explains_the_change(stack: Stack) -> tuple[str, str]:
+    stack.run("backup", "verify")
+    before = datetime.now(UTC).isoformat()
+    sql(stack, "INSERT INTO notes VALUES ('old')")
+    write(stack, "new")
+    said = " ".join(stack.plan()["machine.db"]["reasons"])
+    assert f"WAL goes to {stack.folder}/new/" in said
+    assert f"stay in {stack.folder}/old/" in said
+    # Until the first backup there has ended, a moment needs the WAL of both repositories.
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        stack.up()
+        session.execute("INSERT INTO notes VALUES ('new')")
+        during = datetime.now(UTC).isoformat()
+        session.execute("INSERT INTO notes VALUES ('too late')")
+    stack.run("backup", "--full")
+    assert catalog(stack)["verified"] is None
+    assert [one["state"] for one in clusters(stack)] == ["former", "in use"]
+    return before, during
+
+
+def moments_before_and_during_the_change_are_restored(
+    stack: Stack, before: str, during: str
+) -> None:
+    stack.run("restore", "--to", during, "--yes")
+    assert notes(stack) == ["first", "new", "old"]
+    stack.run("restore", "--to", before, "--yes")
+    assert notes(stack) == ["first"]
+    # The former repository knows nothing of the timeline of the first restore.
+    assert sql(stack, "SELECT timeline_id FROM pg_control_checkpoint()") == [3]
+    stack.run("backup", "verify")
+
+
+@pytest.mark.exhaustive
+def test_the_key_outlives_a_stack_file_without_backups(stack: Stack) -> None:
+    write(stack, None)
+    assert "backups end" in str(stack.plan()["machine.db"]["reasons"])
+    stack.up()
+    (found,) = clusters(stack)
+    assert not found["locked"]
+    write(stack, "old")
+    stack.up()
+    assert len(stack.json("backup", "--full")[0]["taken"]) > 1
