@@ -78,8 +78,10 @@ def test_kept_data_and_backups_are_named(root: Path) -> None:
     assert done.stdout.splitlines()[:3] == [
         f"Deleted the data kept in {data}",
         f"Backups kept in {backups}; `--delete-backups` deletes them",
-        "`pgstead restore pgstead.yaml --latest` brings the stack back with its data;"
-        " `up` starts an empty one.",
+        (
+            "`pgstead restore pgstead.yaml --latest` brings the stack back with its data;"
+            " `up` starts an empty one."
+        ),
     ]
     said = json.loads(destroy("--delete-backups", "--yes", "--format", "json").stdout)
     assert said["deleted"] == {"machines": [], "old_data": [], "backups": str(backups)}
