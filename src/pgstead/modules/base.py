@@ -68,10 +68,14 @@ _FIXED_ADDRESSES = {
 
 @dataclass(frozen=True, slots=True)
 class Backups:
-    """Backups as the stack file wants them; `place` is the stack's own folder of the repository."""
+    """Backups as the stack file wants them; `place` is the stack's own folder of the repository.
+
+    `in_user_data` is whether a machine's files must fit into OpenStack's user data.
+    """
 
     settings: Backup
     place: str
+    in_user_data: bool = False
 
 
 class Materials(Protocol):

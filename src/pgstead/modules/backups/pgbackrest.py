@@ -24,6 +24,7 @@ from pgstead.machine import (
     path,
 )
 from pgstead.modules.backups import sftp as ssh
+from pgstead.modules.backups.resident import resident
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script, word
@@ -155,6 +156,7 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
     check = Command(
         "pgbackrest-has-sftp", call("pgbackrest", "has_sftp"), f"{NOTES}/has-sftp", user="postgres"
     )
+    text = resident(program()) if context.backups.in_user_data else program()
     return Software(
         packages=tuple(map(Package, packages)) if install else (),
         directories=(
@@ -166,7 +168,7 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
             *_configuration(context, server, settings),
             *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
             _program_settings(server, context.backups, s3),
-            File(PROGRAM, program(), mode=0o644, on_change=OnChange.RELOAD),
+            File(PROGRAM, text, mode=0o644, on_change=OnChange.RELOAD),
             _script(context, server, context.backups, s3),
         ),
         setup=(check,) if sftp else (),
@@ -272,7 +274,7 @@ def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
         "processes": settings.processes or 0,
         "full": seconds(settings.full),
         "incremental": seconds(settings.incremental),
-        "verify": seconds(settings.verify) if settings.verify else 0,
+        "verify": seconds(settings.verify) if settings.verify and not backups.in_user_data else 0,
     }
     text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"
     return File(PROGRAM_SETTINGS, text, owner="postgres", on_change=OnChange.RELOAD)
