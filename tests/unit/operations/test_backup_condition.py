@@ -64,7 +64,7 @@ def test_a_damaged_page_is_a_problem_that_names_its_table() -> None:
     found = Backups("db", (replace(taken(0), damaged=True),), 0, damaged=files)
     assert (
         "page in table public.orders of database shop, index items_pkey of table public.items of"
-        " database shop, file base/5/3 of database shop. It can be restored"
+        " database shop, file base/5/3 of database shop. Rebuild"
     ) in dict(_wrong(found, Backup()))["damaged"]
 
 

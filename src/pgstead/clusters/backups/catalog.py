@@ -347,9 +347,8 @@ def warnings(found: Backups) -> dict[str, str]:
     if found.taken and found.taken[-1].damaged:
         places = ", ".join(dict.fromkeys(map(_place_of_damage, found.damaged))) or "the database"
         said["damaged"] = (
-            f"the newest backup found a damaged page in {places}. It can be restored, with that"
-            " damage. Repair it (REINDEX an index; restore a table from an earlier backup with"
-            " `pgstead restore --preview`), then run `pgstead backup`"
+            f"the newest backup found a damaged page in {places}. Rebuild an index with REINDEX;"
+            " get a table back with `pgstead restore --preview`"
         )
     if found.verified and found.verified.damaged:
         said["corrupt"] = (
