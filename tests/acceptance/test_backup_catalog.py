@@ -204,9 +204,12 @@ def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) 
     assert seen(server).verified is None
     at = int(time.time())
     old.write_text(f"1 {at}\nready after 4 s\ninvalid page = 7\n")
+    (server.notes / "failed").write_text("WARN: slow\nERROR: no space\nHINT: make some\n")
+    assert seen(server).failed == "ERROR: no space"
     with schedule(server) as service:
         soon(lambda: not old.exists(), "the old note to be taken over")
         idle_looks(server, service)
+    assert not (server.notes / "failed").exists()
     unreadable = server.folder("/var/lib/postgresql/data/closed")
     unreadable.chmod(0)
     with pytest.raises(calls.Failed, match="Permission denied"):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pgstead.agent.backups.copies import alone, throwaway_copy
+from pgstead.agent.backups.listing import read_stanza
 from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
 from pgstead.agent.backups.server import Failure, Server, reason_of, run_program
 from pgstead.agent.backups.watch import Watch
@@ -73,11 +74,10 @@ def check(server: Server, *, label: str = "") -> CheckResult:
 
 
 def _newest_label(server: Server) -> str:
-    stanzas = json.loads(server.backrest("--output=json", "info", seconds=60))
-    labels = [one["label"] for stanza in stanzas for one in stanza.get("backup", ())]
-    if not labels:
+    taken = read_stanza(server, seconds=60).taken
+    if not taken:
         raise Failure("there is no backup yet")
-    return str(labels[-1])
+    return taken[-1].label
 
 
 def _check_copy(server: Server, result: CheckResult, said: list[str]) -> None:

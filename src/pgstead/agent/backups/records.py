@@ -8,9 +8,12 @@ machine holds them until the repository takes them.
 from __future__ import annotations
 
 import json
+import time
 from contextlib import suppress
+from dataclasses import asdict
 from typing import Any
 
+from pgstead.agent.backups.due import FailedBackup
 from pgstead.agent.backups.listing import place_of, read_note, runs_as_leader, write_note
 from pgstead.agent.backups.server import Failure, Server, read_text
 from pgstead.agent.backups.timelines import Stanza
@@ -76,7 +79,17 @@ def take_over_old_check(server: Server) -> None:
 
 
 def _own_record(server: Server, name: str) -> dict[str, Any]:
-    return read_note(server, f"{name}.json") or (_old_check(server) if name == "check" else {})
+    """Until `up`, a machine may still run the shell script of an earlier release."""
+    old = _old_check(server) if name == "check" else _old_failure(server)
+    return max(read_note(server, f"{name}.json"), old, key=lambda one: one.get("at", 0))
+
+
+def _old_failure(server: Server) -> dict[str, Any]:
+    lines, age = (read_text(server.note("failed")) or "").splitlines(), server.age("failed")
+    if not lines or age is None:
+        return {}
+    said = next((one for one in lines if one.startswith("ERROR")), lines[-1])
+    return {**asdict(FailedBackup(round(time.time() - age), said)), "place": place_of(server)}
 
 
 def _old_check(server: Server) -> dict[str, Any]:

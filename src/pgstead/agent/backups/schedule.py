@@ -26,7 +26,7 @@ from pgstead.agent.backups.survey import Survey, survey
 from pgstead.agent.backups.take import record_failed_backup
 from pgstead.agent.backups.timelines import Stanza, is_cut_off
 
-_FORMER_NOTES = ("begun", "failed", "restored", "searched", "timelines")
+_FORMER_NOTES = ("begun", "failed", "restored", "searched", "timelines", "verifying", "written")
 """What the shell script of earlier releases left, and nothing reads."""
 
 _HANDED_ON = "PGSTEAD_BACKUP_JOBS"
