@@ -102,7 +102,6 @@ MODULES = {
     "operations.recovering": "operations.state.recover_secrets",
     "operations.restore": "operations.backups.restore",
     "operations.restore_elsewhere": "operations.backups.restore_elsewhere",
-    "operations.sftp_check": "operations.preflight",
     "operations.standing_in": "operations.placeholders",
     "operations.stopping": "operations.interruption",
     "operations.transfer": "operations.state.transfer",
@@ -176,6 +175,12 @@ NAMES = {
         " LOGIN_FILES CHANGE_SECONDS Target Looked targets of_scope of_machine resource_of"
         " given_parameters PostgresProvider earlier_passwords shut_out connected changing"
         " NotInEffect read_back disagreements find_primary wait_primary wait_answers"
+    },
+    "operations.preflight": {
+        "operations.backups.pgbackrest_release": "check_sftp=check_pgbackrest"
+    },
+    "operations.sftp_check": {
+        "operations.backups.pgbackrest_release": "check_sftp=check_pgbackrest"
     },
     "drills.fault": {"drills.cluster": "Scene=DrilledCluster"},
     "drills.ground": {"drills.setup": "AFTER Stop Clients Rows Ground=DrillSetup"},

@@ -92,6 +92,6 @@ def test_a_pgbackrest_without_sftp_is_refused_before_anything_changes(own_folder
     with sftp(own_folder / "sftp") as server, stack_in(own_folder, "t-sftp-old") as stack:
         write(stack, server, {"pgbackrest": str(old)})
         said = stack.run("up", str(stack.file), "--yes", code=None).stderr
-        assert "pgBackRest 2.45 is too old for an SFTP repository" in said
-        assert "nothing was changed" in said
+        assert "error: db: pgBackRest 2.45 is too old for an SFTP repository" in said
+        assert "Nothing was changed" in said
         assert not stack.processes()

@@ -1,5 +1,6 @@
 """An etcd that serves others than Patroni: what was deleted comes back, and so do its users."""
 
+import os
 import shutil
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -14,6 +15,7 @@ from pgstead.clients.etcd import EtcdClient, EtcdError, alarms, encoded
 from support.backups import backed_up
 from support.debian import programs
 from support.members import kill, mains, members
+from support.s3 import answering
 from support.stack import Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -239,6 +241,29 @@ def test_where_etcd_does_not_start_with_it_the_former_data_serves_again(own_fold
         assert "refuses restored data" in said
         assert values(app(stack)) == {"/app/kept": "later"}
         assert stack.plan() == {}
+
+
+REDIRECT = """<?xml version="1.0" encoding="UTF-8"?>
+<Error><Code>PermanentRedirect</Code><Message>Use the specified endpoint.</Message></Error>"""
+
+
+def test_a_bucket_that_stores_nothing_is_a_problem(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    words = "answers 301: PermanentRedirect: Use the specified endpoint."
+    with stack_in(own_folder, "t-etcd-redirected") as stack:
+        with answering(own_folder / "forgetful", 200, "<ListBucketResult/>") as s3:
+            stack.write(**document(MEMBERS[:1], backup={"repository": {"s3": s3}}))
+            stack.up()
+            os.utime(stack.machine("etcd-1") / "etc/etcd/backup/passphrase", (0, 0))
+            assert stack.status()["problems"] == []  # there is nothing to save
+            put(members(stack).etcd, "/first", "key")
+            assert "there is none, although etcd has data" in str(stack.status()["problems"])
+        with answering(own_folder / "elsewhere", 301, REDIRECT) as s3:
+            stack.write(**document(MEMBERS[:1], backup={"repository": {"s3": s3}}))
+            stack.run("up", str(stack.file), "--yes", code=None)
+            said = stack.run("backup", str(stack.file), code=1).stderr
+            assert words in " ".join(said.split())
+            assert words in str(stack.status()["problems"])
 
 
 def passwords(stack: Stack) -> Any:

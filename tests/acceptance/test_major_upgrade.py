@@ -542,7 +542,7 @@ def test_a_server_of_its_own(both: Path) -> None:
         stack.up()
         write(17, backup=backup)
         refused = stack.run("upgrade", str(stack.file), "--yes", code=1).stderr
-        assert "its pgBackRest cannot back the new version up" in refused
+        assert "is too old for PostgreSQL 17, 2.53.1 or newer is needed" in refused
         write(15)
         stack.up()
         (disk,) = give_wal_its_own_disks(stack)

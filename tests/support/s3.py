@@ -8,6 +8,7 @@ import secrets
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,10 +16,13 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 from typing import Any
 
 from pgstead.certificates import CertificateRequest, issue, make_authority
+from pgstead.run import run
 from pgstead.waiting import wait
 
 WEED = shutil.which("weed", path=f"{sys.prefix}/bin:{os.environ['PATH']}")
@@ -111,3 +115,49 @@ def s3(folder: Path, address: str = ADDRESS) -> Iterator[Bucket]:
         server.send_signal(signal.SIGCONT)
         server.terminate()
         server.wait(30)
+
+
+@contextmanager
+def answering(
+    folder: Path, status: int, body: str = "", *, address_as_name: bool = True
+) -> Iterator[dict[str, Any]]:
+    """The settings of a bucket whose server has one answer to everything.
+
+    Without `address_as_name`, its certificate has the address as most authorities write it.
+    """
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self) -> None:
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        do_PUT = do_DELETE = do_GET  # noqa: N815 - the names that the class looks for
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    folder.mkdir()
+    names = f"IP:{ADDRESS}" + (f",DNS:{ADDRESS}" if address_as_name else "")
+    made = ("req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=s3")
+    files = ("-keyout", str(folder / "key"), "-out", str(folder / "crt"))
+    run(["openssl", *made, *files, "-addext", f"subjectAltName={names}"])
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(folder / "crt", folder / "key")
+    with ThreadingHTTPServer((ADDRESS, 0), Handler) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        Thread(target=server.serve_forever).start()
+        try:
+            yield {
+                "bucket": "backups",
+                "endpoint": f"https://{ADDRESS}:{server.server_port}",
+                "key": "tests",
+                "secret": "of the tests",
+                "ca_certificate": (folder / "crt").read_text(),
+            }
+        finally:
+            server.shutdown()

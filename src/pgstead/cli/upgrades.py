@@ -57,8 +57,8 @@ def upgrade(
     Upgrades all servers at once to the version in the stack file, with a write outage of some
     seconds. If anything fails before the new version leads, pgstead rolls back to the old one.
 
-    With `--packages`, installs security patches of PostgreSQL, Patroni, etcd and HAProxy: one
-    server at a time, and only while all others are healthy.
+    With `--packages`, installs newer packages of PostgreSQL, Patroni, etcd, HAProxy, PgBouncer and
+    pgBackRest: one server at a time, and only while all others are healthy.
     """
     if packages + check + back + finish > 1:
         raise SpecError(
@@ -163,7 +163,7 @@ def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
     def accept(older: tuple[str, ...]) -> bool:
         for sentence in older:
             err().print(sentence, markup=False)
-        question = "Upgrade these, one server at a time? The leader's role moves once."
+        question = "Upgrade these, one server at a time? A leader hands over before it restarts."
         return confirm(question, yes=yes)
 
     with telling():

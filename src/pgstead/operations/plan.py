@@ -51,10 +51,10 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     _check_locales(made)
     _check_slots(made)
     _check_rollback(session, made)
-    if session.stack.backup and session.stack.backup.sftp:
-        from pgstead.operations.preflight import check_sftp  # noqa: PLC0415 - seldom
+    if session.stack.backup and made.pending and not made.refused:
+        from pgstead.operations.backups import pgbackrest_release  # noqa: PLC0415 - start-up time
 
-        check_sftp(session, made)
+        pgbackrest_release.check_pgbackrest(session, made)
     if made.pending and not made.refused and _has_servers(session):
         preflight.check_roles(session, made)
         preflight.check_extensions(session, made)

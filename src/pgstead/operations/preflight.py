@@ -1,4 +1,4 @@
-"""Checks before anything changes: settings, roles, extensions and the backup repository.
+"""Checks before anything changes: settings, roles and extensions.
 
 Wrong names and values are found in a table of parameters (`check_written`). If a change could keep
 a server from starting, PostgreSQL itself tries the new settings, with an empty data folder
@@ -14,16 +14,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
-from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.plan import EXTENSIONS, MACHINE, PACKAGE, SETUP, Action, Change, Plan
-from pgstead.errors import ClientError, MissingSoftware, PgsteadError, PlatformError, SpecError
-from pgstead.machine import binary
+from pgstead.errors import ClientError, MissingSoftware, PlatformError, SpecError
 from pgstead.membership import PostgresAccess
-from pgstead.modules.backups.pgbackrest import NEWER, WITH_SFTP, too_old
 from pgstead.modules.parts.extensions import KNOWN, package_of
-from pgstead.modules.parts.software import numbers
 from pgstead.modules.server_settings import ServerSettings, Written, problems
 from pgstead.operations.session import Session
 from pgstead.parallel import together
@@ -394,26 +390,3 @@ def _not_to_be_had(session: Session, server: ServerSettings) -> Iterator[tuple[s
     for name, package in coming.items():
         if package in unknown:
             yield name, f"cannot install {name}: its sources have no package {package}"
-
-
-def check_sftp(session: Session, plan: Plan) -> None:
-    """Raise `MissingSoftware` if a machine that changes could not reach the SFTP repository.
-
-    One that has no pgBackRest yet checks that itself, when it is set up.
-    """
-    for where, version in _versions(session, plan):
-        if () < numbers(version) < numbers(WITH_SFTP):
-            raise MissingSoftware(f"{where}: {too_old(version)}; nothing was changed", hint=NEWER)
-
-
-def _versions(session: Session, plan: Plan) -> Iterator[tuple[str, str]]:
-    actions = {change.address: change.action for change in plan.pending}
-    for machine in filter(has_backups, session.machines):
-        action = actions.get(f"{MACHINE}.{machine.name}")
-        if action is not None and session.platform.kind == "local":
-            found = session.local_platform.binaries.require("pgbackrest")
-            yield str(found.path), found.version
-        elif action is Action.UPDATE and session.platform.kind != "memory":
-            with suppress(PgsteadError):
-                said = session.platform.reach(machine.name).run((binary("pgbackrest"), "version"))
-                yield machine.name, said.stdout.strip().rpartition(" ")[2]

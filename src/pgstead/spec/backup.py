@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult, urlsplit
 
@@ -109,12 +112,21 @@ class S3(Model):
         if not self.path_style and not _BUCKET.fullmatch(self.bucket):
             words = "must have 3 to 63 lower-case letters, digits, dots and hyphens"
             raise Problems([(("bucket",), f"{words}, to be part of a host's name")])
+        if not self.path_style and self.is_at_an_address:
+            raise Problems([(("path_style",), "must be true: the endpoint is an IP address")])
         return self
 
     @property
     def server(self) -> SplitResult:
         """The parts of the server's address."""
         return _server(self.endpoint)
+
+    @property
+    def is_at_an_address(self) -> bool:
+        """Whether `endpoint` has an IP address instead of a name."""
+        with suppress(ValueError):
+            return ip_address(self.server.hostname or "") is not None
+        return False
 
 
 _HOST_KEY = re.compile(
@@ -233,6 +245,13 @@ class Backup(Model):
     def sftp(self) -> Sftp | None:
         """The repository, if it is on an SFTP server."""
         return self.repository.sftp if self.repository else None
+
+    def cautions(self) -> Iterator[tuple[tuple[str, ...], str]]:
+        """What is allowed and may be a mistake, each with its key."""
+        s3 = self.repository.s3 if self.repository else None
+        if s3 and s3.server.path.strip("/"):
+            words = f"its path {s3.server.path} is ignored; use `bucket` and `prefix`"
+            yield ("repository", "s3", "endpoint"), words
 
     @model_validator(mode="after")
     def _covers(self) -> Backup:

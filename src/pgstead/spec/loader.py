@@ -14,6 +14,7 @@ from pydantic import BaseModel, SecretStr
 
 from pgstead.errors import SpecError
 from pgstead.spec import expansion, scalars
+from pgstead.spec.backup import Backup
 from pgstead.spec.cluster import Cluster, risks, unshared_virtual_ip
 from pgstead.spec.interpolation import NotHere, Reference, gather, interpolate, references
 from pgstead.spec.nearest import suggestion
@@ -127,7 +128,7 @@ def _stack(tree: dict[str, Tree], source: SourceMap, environ: Mapping[str, str] 
         passwords=MappingProxyType(content.passwords),
         modules=MappingProxyType(content.modules),
         cluster=content.cluster,
-        warnings=tuple(_warnings(content.cluster, source)),
+        warnings=tuple(_warnings(content.cluster, settings.backup, source)),
         source=content.source,
         written=MappingProxyType(tree),
     )
@@ -316,7 +317,9 @@ def _check_references(stack: Stack) -> None:
         raise SpecError("\n".join(dict.fromkeys(lines)))
 
 
-def _warnings(cluster: Cluster | None, source: SourceMap) -> Iterator[str]:
+def _warnings(cluster: Cluster | None, backup: Backup | None, source: SourceMap) -> Iterator[str]:
+    for keys, words in backup.cautions() if backup else ():
+        yield source.line(("backup", *keys), words)
     if cluster is not None:
         for path, words in risks(cluster):
             yield source.line((*_AT, *path), words)

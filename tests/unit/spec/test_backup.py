@@ -44,6 +44,21 @@ def test_buckets_of_all_servers_are_taken(bucket: str) -> None:
     from_tree(repository(bucket), folder=Path("/nowhere"), environ={})
 
 
+def test_a_path_in_the_endpoint_is_warned_of() -> None:
+    def warnings(endpoint: str) -> str:
+        tree = repository("shop", endpoint=endpoint)
+        return str(from_tree(tree, folder=Path("/nowhere"), environ={}).warnings)
+
+    assert "s3.endpoint: its path /shop is ignored" in warnings("https://s3.example.org/shop")
+    assert "endpoint" not in warnings("https://s3.example.org/")
+
+
+def test_a_bucket_cannot_be_put_before_an_address() -> None:
+    tree = repository("shop", endpoint="https://192.0.2.1", path_style=False)
+    with pytest.raises(SpecError, match="path_style: must be true: the endpoint is an IP address"):
+        from_tree(tree, folder=Path("/nowhere"), environ={})
+
+
 def with_sftp(**others: Any) -> Stack:
     sftp = {
         "host": "backups.example.org",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -20,6 +21,9 @@ from pgstead.waiting import waiting_for
 
 LONGEST = 3600.0
 """Seconds for a snapshot of the largest etcd, of 8 GiB, to be taken or restored."""
+
+FIRST = 15 * 60
+"""Seconds after which the first snapshot is late. It is begun once etcd has a key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +145,18 @@ def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tu
             Problem(f"{name}: {words}", f"{cluster.name} backups {what}")
             for what, words in _wrong(found, settings)
         )
+        if not (found.taken or found.failed) and _age(session, cluster) > FIRST:
+            words = "there is none, although etcd has data; `pgstead backup` shows why"
+            problems.append(Problem(f"{name}: {words}", f"{cluster.name} backups late"))
     return tuple(sentences), tuple(problems)
+
+
+def _age(session: StackView, cluster: EtcdCluster) -> int:
+    """For how many seconds snapshots have been set up; 0 if there is nothing to save."""
+    for machine in cluster.members:
+        with suppress(PgsteadError, ValueError):  # an older script lacks this verb
+            return int(call(session, machine, "age").strip() or 0)
+    return 0
 
 
 def _in_words(found: Snapshots) -> str:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pgstead import agent
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import Login, connect
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.condition import in_time
 from pgstead.clusters.groups import status_of
 from pgstead.errors import PgsteadError
@@ -27,9 +28,9 @@ SECONDS = 5.0
 """For all machines together; one that has not answered by then is left out."""
 
 POSTGRESQL, PATRONI, ETCD, HAPROXY = "PostgreSQL", "Patroni", "etcd", "HAProxy"
-PGBOUNCER = "PgBouncer"
+PGBOUNCER, PGBACKREST = "PgBouncer", "pgBackRest"
 
-_FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy"}
+_FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy", PGBACKREST: "pgbackrest"}
 """The programs' names in the facts of the local platform."""
 
 _HAPROXY_SOCKET = path("/run/haproxy/admin.sock")
@@ -141,6 +142,8 @@ def _programs(machine: Machine) -> dict[str, tuple[str, ...]]:
     if isinstance(member, PatroniMember) or commands.get("postgres") == binary("postgres"):
         major = machine.postgresql
         found[POSTGRESQL] = (f"postgresql-{major}", f"postgresql-client-{major}", "libpq5")
+        if has_backups(machine):
+            found[PGBACKREST] = ("pgbackrest",)
     if isinstance(member, PatroniMember):
         found[PATRONI] = ("patroni",) if commands.get("patroni") == binary("patroni") else ()
     if isinstance(member, EtcdMember) and commands.get("etcd") == binary("etcd"):

@@ -12,7 +12,6 @@ from pgstead.agent.postgres.pgoptions import PINNED_SINCE, UNCONVERTED, pgoption
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
-    Command,
     Directory,
     File,
     OnChange,
@@ -24,10 +23,13 @@ from pgstead.machine import (
     path,
 )
 from pgstead.modules.backups import sftp as ssh
+from pgstead.modules.backups import versions
 from pgstead.modules.backups.resident import resident
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script, word
+from pgstead.modules.parts.postgresql import PackageSource, from_postgresql
+from pgstead.modules.parts.scripts import DONE, FOLDER, call, folders, python, script, step, word
+from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.backup import DAY, S3, Backup, Repository, Sftp, seconds
 from pgstead.spec.source import TreePath
@@ -36,14 +38,13 @@ __all__ = [
     "ACCESS_FILES",
     "ARCHIVING",
     "CONFIGURATION",
-    "NEWER",
+    "FROM_POSTGRESQL",
     "NOTES",
     "PROGRAM",
     "PROGRAM_SETTINGS",
     "SCRIPT",
     "SERVICE",
     "STATE",
-    "WITH_SFTP",
     "Server",
     "access",
     "archive_command",
@@ -53,7 +54,6 @@ __all__ = [
     "passfile",
     "program",
     "restore_command",
-    "too_old",
 ]
 
 SCRIPT = f"{FOLDER}/pgbackrest"
@@ -87,10 +87,8 @@ STATE = "state"
 ARCHIVING = {"archive_mode": "always", "archive_timeout": "60s"}
 """PostgreSQL's parameters. A standby keeps what the leader has not archived yet."""
 
-WITH_SFTP = "2.48"
-"""SFTP came with 2.46, and the check of a server's keys against a list with 2.48."""
-
-NEWER = "install pgbackrest from Debian 13 or PostgreSQL's apt repository, or use a folder or S3"
+FROM_POSTGRESQL = "pgbackrest-from-postgresql"
+"""The setup command that installs pgBackRest from PostgreSQL's apt repository."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +118,6 @@ def check_parameters(context: Context, names: Iterable[str], place: TreePath) ->
 _ARCHIVES = frozenset({"archive_mode", "archive_command", "archive_library", "restore_command"})
 
 
-def too_old(version: str) -> str:
-    """Why that version cannot keep backups on an SFTP server."""
-    return f"pgBackRest {version} is too old for an SFTP repository, {WITH_SFTP} or newer is needed"
-
-
 def program() -> str:
     """The text of the backup program."""
     return agent.source("backups/main.py")
@@ -145,19 +138,32 @@ def copy_command() -> str:
     return f"/bin/sh {word(path(SCRIPT))} copy"
 
 
-def backup_software(context: Context, server: Server, *, install: bool) -> Software:
-    """Everything for backups of that server; nothing where the stack has none."""
+def backup_software(
+    context: Context,
+    server: Server,
+    *,
+    install: bool,
+    source: PackageSource = "distribution",
+    major: str | None = None,
+) -> Software:
+    """Everything for backups of that server; nothing where the stack has none.
+
+    `source` and `major` are those of its PostgreSQL.
+    """
     if context.backups is None:
         return Software()
     settings = context.backups.settings
     s3 = settings.repository.s3 if settings.repository else None
     sftp = settings.sftp
     packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
-    check = Command(
-        "pgbackrest-has-sftp", call("pgbackrest", "has_sftp"), f"{NOTES}/has-sftp", user="postgres"
-    )
     text = resident(program()) if context.backups.in_user_data else program()
-    return Software(
+    if s3 and "." in s3.bucket and not s3.path_style:
+        raise SpecError(
+            f"pgBackRest cannot use the bucket {s3.bucket} with `path_style: false`: TLS does not"
+            " allow its dots in a host's name",
+            hint="set `path_style: true`, or use a bucket without dots",
+        ).about("backup.repository.s3.bucket")
+    software = Software(
         packages=tuple(map(Package, packages)) if install else (),
         directories=(
             *folders(),
@@ -171,11 +177,30 @@ def backup_software(context: Context, server: Server, *, install: bool) -> Softw
             File(PROGRAM, text, mode=0o644, on_change=OnChange.RELOAD),
             _script(context, server, context.backups, s3),
         ),
-        setup=(check,) if sftp else (),
         services=(
             Service(SERVICE, call("pgbackrest", "schedule"), user="postgres", stop_seconds=20),
         ),
     )
+    if install and source == "postgresql" and not context.facts.shares_kernel:
+        # By itself: on a running machine, the script for PostgreSQL would also upgrade that.
+        newer = from_postgresql(context, (Package("pgbackrest"),), name=FROM_POSTGRESQL)
+        software = combine(software, newer)
+    if context.facts.alone and (needs := versions.needs(settings, major)):
+        software = combine(software, _release_check(needs[0]))
+    return software
+
+
+def _release_check(need: versions.Need) -> Software:
+    """Fails the setup of a virtual machine, whose image `plan` could not ask."""
+    done = f"{DONE}/pgbackrest-{need.release}"
+    check = script(
+        "backups/check-pgbackrest.sh.j2",
+        program=binary("pgbackrest"),
+        least=need.release,
+        reason=need.refusal("$found"),
+        hint=versions.ADVICE.replace("`", '"'),
+    )
+    return Software(files=(check,), setup=(step("check-pgbackrest", path(done), creates=done),))
 
 
 _FOLDERS = ("", "/notes", "/spool", "/locks", "/logs")
@@ -298,8 +323,6 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         cluster=server.cluster,
         bucket=s3 is not None,
         sftp=settings.sftp is not None,
-        with_sftp=WITH_SFTP,
-        too_old=f"{too_old('$found')}: {NEWER}",
         programs=directory_of("postgresql"),
         pgbackrest=binary("pgbackrest"),
         push=archive_command(),

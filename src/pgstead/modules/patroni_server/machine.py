@@ -129,7 +129,13 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         _slot_check(variables),
         lost_clients_software(server_timings(variables.postgres), context.facts, address),
         way_back_software(context, _server(variables)) if fallback else Software(),
-        backup_software(context, _server(variables), install=variables.install_dependencies),
+        backup_software(
+            context,
+            _server(variables),
+            install=variables.install_dependencies,
+            source=variables.package_source,
+            major=major.runs,
+        ),
         monitoring_software(
             context,
             _server(variables),

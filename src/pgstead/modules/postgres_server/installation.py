@@ -125,6 +125,8 @@ def from_packages(
             context,
             Server(variables.name, DATA, SOCKETS, variables.postgres_user, password, TLS),
             install=variables.install_dependencies,
+            source=variables.package_source,
+            major=major.runs,
         ),
     )
 

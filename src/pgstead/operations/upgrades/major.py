@@ -50,6 +50,7 @@ from pgstead.modules.parts.scripts import FOLDER, python
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations import plan as planning
+from pgstead.operations.backups import pgbackrest_release
 from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
 from pgstead.operations.connect import for_first_write
 from pgstead.operations.first_write import FirstWrite
@@ -302,6 +303,12 @@ class Upgrade:
         note = self.note
         self.say(f"check whether PostgreSQL {note.new} can take the data")
         self.wanted = self._built(note.new)
+        machines = map(self.session.machine, self.everyone)
+        if unfit := pgbackrest_release.too_old(self.session, machines):
+            self._built(note.old)
+            self.send()
+            reasons = (*unfit, pgbackrest_release.advice(self.session))
+            return Checked(self.target.name, note.old, note.new, reasons, (), WRITES_STOP)
         self._install()
         check_start(self.session, {one: self._programs(note.new) for one in self.everyone})
         self._built(note.old)

@@ -16,7 +16,7 @@ from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
-from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, PGBOUNCER, Program
+from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, PGBACKREST, PGBOUNCER, Program
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
@@ -228,7 +228,7 @@ class _Upgrade:
         if new:
             what = ", ".join(f"{one.name} {one.available}" for one in new)
             yield Step(f"install {what} on {name}", partial(self._install, name, new))
-        if others := [one for one in behind if one.name != PGBOUNCER]:
+        if others := [one for one in behind if one.name not in (PGBOUNCER, PGBACKREST)]:
             yield from self._restart(machine, others)
         if pooler := [one for one in behind if one.name == PGBOUNCER]:
             restart = partial(self.session.platform.restart, name, pgbouncer.SERVICE)

@@ -21,7 +21,7 @@ SECONDS = 60.0
 MEETING_SECONDS = 4
 """For all connections between the hosts to be made; a firewall that drops packets takes it all."""
 
-DOWNLOADS = ("postgresql-packages", "download-", "pull")
+DOWNLOADS = ("postgresql-packages", "pgbouncer-from-", "download-", "pull")
 """How the names of setup commands begin that download something which is no package."""
 
 PROGRAMS = {

@@ -1,0 +1,66 @@
+"""Where pgBackRest comes from, and which release a server needs."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pgstead.errors import SpecError
+from pgstead.machine import Software, binary
+from pgstead.modules.backups.pgbackrest import FROM_POSTGRESQL, Server, backup_software
+from pgstead.modules.base import Backups, Context, Facts
+from pgstead.modules.fake import FakeMaterials
+from pgstead.spec.backup import Backup
+
+S3 = {"bucket": "shop", "endpoint": "s3.example.org", "key": "a", "secret": "b"}
+
+
+def software(platform: str, s3: dict[str, Any] = S3, **given: Any) -> Software:
+    backups = Backups(Backup.model_validate({"repository": {"s3": s3}}), "/pgstead/shop")
+    context = Context(Facts(platform), FakeMaterials(), backups=backups)
+    server = Server("main", "/data", "/run", "postgres", "secret", "/tls")
+    return backup_software(context, server, **{"install": True, **given})
+
+
+def setup(platform: str, **given: Any) -> list[str]:
+    return [one.name for one in software(platform, **given).setup]
+
+
+def test_it_comes_from_where_postgresql_comes_from() -> None:
+    newer: dict[str, Any] = {"source": "postgresql", "major": "17"}
+    assert setup("hosts", **newer) == [FROM_POSTGRESQL]
+    assert setup("libvirt", **newer) == [FROM_POSTGRESQL, "check-pgbackrest"]
+    assert setup("libvirt", **newer, install=False) == ["check-pgbackrest"]
+    assert setup("local", **newer) == []
+    assert setup("libvirt", major="15") == []
+
+
+@pytest.mark.parametrize(
+    ("bucket", "release", "words"),
+    [
+        ("shop", "2.53", "pgBackRest 2.53 is too old for PostgreSQL 17, 2.53.1 or newer is needed"),
+        ("shop", "2.53.1", ""),
+        ("shop.example.org", "2.55.1", "too old for a bucket with dots in its name, 2.58 or"),
+        ("shop.example.org", "2.58.0", ""),
+    ],
+)
+def test_a_virtual_machine_checks_its_release(
+    tmp_path: Path, bucket: str, release: str, words: str
+) -> None:
+    program, done = tmp_path / "pgbackrest", tmp_path / "done"
+    program.write_text(f"#!/bin/sh\necho pgBackRest {release}\n")
+    program.chmod(0o755)
+    files = software("libvirt", {**S3, "bucket": bucket}, major="17").files
+    (check,) = (one.content for one in files if one.path.endswith("/check-pgbackrest"))
+    argv = ["sh", "-c", check.replace(binary("pgbackrest"), str(program)), "check", str(done)]
+    ended = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert words in ended.stderr
+    assert done.exists() == (ended.returncode == 0) == (not words)
+
+
+def test_no_release_takes_dots_in_a_host_name() -> None:
+    with pytest.raises(SpecError, match=r"bucket a\.b\.org with `path_style: false`"):
+        software("hosts", {**S3, "bucket": "a.b.org", "path_style": False})
