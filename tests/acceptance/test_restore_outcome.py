@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ import psycopg
 import pytest
 
 from support.backups import backed_up, catalog
-from support.members import eventually, kill, members
+from support.members import eventually, kill, mains, members
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
@@ -148,21 +149,36 @@ def test_a_slot_that_is_invalid_or_not_on_the_new_leader_is_not_replaced(own_fol
         up(CDC)
         servers, first = members(stack), stack.leader()
         (second,) = set(servers.postgres) - {first}
+        ask(stack, "CREATE TABLE unread AS SELECT 42 AS n")
         for _ in range(5):
             ask(stack, "SELECT txid_current(), pg_switch_wal()")
             ask(stack, "CHECKPOINT")
         assert "slot cdc is invalid" in str(stack.status(code=1))
-        stack.run("switchover", str(stack.file), "--yes")
         with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
             ask(stack, READ)
+        # Patroni has several rounds meanwhile. The standby's copy may still have its WAL.
+        stack.run("switchover", str(stack.file), "--yes")
+        with suppress(psycopg.errors.ObjectNotInPrerequisiteState, psycopg.errors.UndefinedFile):
+            assert "n[integer]:42" in str(ask(stack, READ))
         up({"cdc": {"drop": True}})
         up(CDC)
-        eventually(lambda: servers.one(first, f"SELECT count(*) FROM ({SLOTS}) AS s") == 1, 60)
+
+        def copied() -> bool:
+            with suppress(psycopg.OperationalError):  # Patroni restarts the standby for that
+                return servers.one(first, f"SELECT count(*) FROM ({SLOTS}) AS s") == 1
+            return False
+
+        eventually(copied, 60)
         stack.becomes_whole(120)
 
         # As a standby that was rebuilt a moment ago: Patroni copies a slot only from a leader.
-        kill(stack, second)
-        servers.execute(first, "SELECT pg_drop_replication_slot('cdc')")
+        (patroni,) = mains(stack, first, "patroni")
+        os.kill(patroni, signal.SIGSTOP)
+        try:
+            servers.execute(first, "SELECT pg_drop_replication_slot('cdc')")
+            kill(stack, second)
+        finally:
+            os.kill(patroni, signal.SIGCONT)
         eventually(servers.api(first).leads, 120)
         eventually(lambda: servers.one(first, "SELECT pg_is_in_recovery()") is False, 60)
         stack.run("up", str(stack.file), "--yes")

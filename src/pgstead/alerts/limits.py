@@ -19,7 +19,7 @@ from pgstead.clients.http import Https
 from pgstead.clients.tls import client_context
 from pgstead.clusters.condition import Disk, Problem, in_time, in_words
 from pgstead.clusters.groups import group
-from pgstead.clusters.patroni.slots import is_subscribers
+from pgstead.clusters.patroni.slots import invalid_words, is_subscribers
 from pgstead.clusters.postgres.problems import UNREAD
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
@@ -190,11 +190,15 @@ def _uncopied(
 
 
 def unread(page: str, leader: str) -> Iterator[str]:
-    """Slots that nobody reads, and for which the leader keeps much WAL, by its numbers."""
+    """Slots that nobody reads, and for which the leader keeps much WAL or none, by its numbers."""
     found = [one for one in samples(page) if one.name.startswith("pg_replication_slots_")]
     read = {one.labels["slot_name"] for one in found if one.name.endswith("_active") and one.value}
+    keeping = {one.labels["slot_name"] for one in found if one.name.endswith("_pg_wal_lsn_diff")}
     for one in found:
         slot = one.labels["slot_name"]
+        # PostgreSQL takes the position from a slot that it invalidates.
+        if one.labels.get("slot_type") == "logical" and slot not in keeping | read:
+            yield Problem(f"{leader}: {invalid_words(slot)}", f"{leader} slot {slot}")
         if one.name.endswith("_pg_wal_lsn_diff") and one.value >= UNREAD and slot not in read:
             words = (
                 f"{leader}: replication slot {slot} is inactive, and {in_words(one.value)} of WAL"

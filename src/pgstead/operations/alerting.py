@@ -18,12 +18,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.alerts import limits, service
 from pgstead.alerts.limits import Filling
 from pgstead.alerts.news import LEADER
 from pgstead.alerts.notifier import Teller, Turn, log
 from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import Groups, group, never
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import StackView
@@ -116,6 +119,7 @@ def of_conditions(view: StackView, filling: Filling) -> tuple[str, ...]:
         *seen.overdue,
         *limits.running_out(view.platform, view.machines, _leader(seen, groups), view.file),
         *_unread(groups),
+        *_lost_slots(groups),
         *_ways_back(view, groups),
     )
 
@@ -145,6 +149,13 @@ def _unread(groups: Groups) -> Iterator[str]:
         with suppress(ClientError), postgres.connected(target, machine, never) as server:
             for words in postgres_problems.unread(machine, server):
                 yield Problem(words, words.partition(",")[0])  # without the figures behind it
+
+
+def _lost_slots(groups: Groups) -> Iterator[str]:
+    for scope in groups.patroni.values():
+        if slots.possible(scope.first.settings):
+            for name, reason in lost_slots.noted(patroni_view.config(scope) or {}).items():
+                yield Problem(slots.lost_words(name, reason), f"{scope.name} slot {name}")
 
 
 def _groups(view: StackView) -> Groups:

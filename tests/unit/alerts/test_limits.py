@@ -81,6 +81,9 @@ def test_slots_that_nobody_reads_are_told_of() -> None:
     (found,) = unread(PAGE, "db")
     assert found.startswith("db: replication slot gone is inactive, and 3 GB of WAL are kept")
     assert about(found) == "db slot gone"
+    invalid = 'pg_replication_slots_active{slot_name="cdc",slot_type="logical"} 0\n'
+    (found,) = unread(invalid, "db")
+    assert "replication slot cdc is invalid" in found
 
 
 class Platform:

@@ -23,7 +23,7 @@ from pgstead.spec.stack import MemoryPlatform
 STACK = """
 name: shop
 platform: {kind: memory}
-cluster: {postgres: {version: 17}}
+cluster: {postgres: {version: 17, slots: {cdc: {database: app}}}}
 backup:
   repository:
     s3: {bucket: shop, endpoint: "https://s3.example.org", key: a, secret: b}

@@ -17,7 +17,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 LOST = "pgstead_lost_slots"
-BY_RESTORE, BY_FAILOVER = "a restore", "a failover"
+BY_RESTORE, BY_FAILOVER, BY_ROLLBACK = "a restore", "a failover", "a rollback"
 
 
 def listed(config: Mapping[str, Any]) -> dict[str, Any]:

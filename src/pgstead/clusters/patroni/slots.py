@@ -89,6 +89,14 @@ def lost_words(name: str, reason: str) -> str:
     )
 
 
+def invalid_words(name: str) -> str:
+    """What `status` says of a slot whose WAL is gone."""
+    return (
+        f"replication slot {name} is invalid, so its subscriber has missed changes:"
+        f" {how_to_drop(name)}; then copy the subscriber's data again"
+    )
+
+
 def refusals(
     there: Sequence[LogicalSlot], access: PostgresAccess, *, logical: bool
 ) -> Iterator[str]:

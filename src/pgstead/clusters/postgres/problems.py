@@ -99,10 +99,7 @@ def unread(machine: str, server: PostgresClient) -> Iterator[str]:
     """Slots that nobody can read, or that fill a primary's disk. Raises `ClientError`."""
     for slot in server.logical_slots():
         if slot.lost and slots.is_subscribers(slot.name):
-            yield (
-                f"replication slot {slot.name} is invalid, so its subscriber has missed changes:"
-                f" {slots.how_to_drop(slot.name)}; then copy the subscriber's data again"
-            )
+            yield slots.invalid_words(slot.name)
         elif not slot.active and slot.retained >= UNREAD:
             how = "" if slot.name.startswith(OWN_SLOTS) else f" ({slots.how_to_drop(slot.name)})"
             yield (

@@ -17,6 +17,7 @@ from math import ceil
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.backups.catalog import LONGEST
@@ -777,6 +778,8 @@ class Upgrade:
             wanted = settings.parameters(scope.first.settings)
             needed = {name: wanted[name] for name in upgrades.LOGICAL if name in wanted}
             config = settings.with_parameters(config, settings.parameters(config) | needed)
+        if way and leader == way.follower:  # logical replication has carried no slots there
+            config = lost_slots.given_up(config, (), lost_slots.BY_ROLLBACK)
         forget(client, scope.prefix)
         if not paused:  # without a lease; Patroni puts its own on the key in its first round
             client.put(f"{scope.prefix}leader", scope.members[leader].name)
