@@ -275,13 +275,18 @@ def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
     member.install(verify=False)
     leader = f"host='{server.place('/run')}' user=postgres"
     copy = ("/bin/sh", str(member.place(SCRIPT)), "copy", "--scope=a", f"--connstring={leader}")
-    assert "the folder of a tablespace is not empty" in member.run(copy).stderr
-    assert not member.data.exists()
+    # On the leader's own host, it gets folders of its own.
+    member.folder("/var/lib/postgresql")
+    done = member.run(copy)
+    assert done.code == 0, done.stderr
+    own = [one.resolve() for one in member.data.glob("pg_tblspc/*")]
+    assert [one.parent for one in own] == [member.data.with_name("data.tablespaces")] * 2
+    assert all(list(one.glob("PG_*/*/*")) for one in own)
+    shutil.rmtree(member.data)
 
     own_disks = f"mount -t tmpfs -o mode=777 tmpfs {disks} && echo there && exec sleep 1000"
     with holding(["unshare", "--mount", "sh", "-c", own_disks]) as pid:
         inside = ("nsenter", "--mount", f"--target={pid}", "runuser", "-u", USER, "--")
-        member.folder("/var/lib/postgresql")
         done = member.run((*inside, *copy))
         assert done.code == 0, done.stderr
         assert (member.data / "pg_wal").readlink() == disks / "wal"

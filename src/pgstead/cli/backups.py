@@ -333,11 +333,12 @@ def _show_plan(planned: Restoring, *, keeps: bool) -> None:
         lost = "what was written after that point"
     else:
         lost = "nothing that is archived; a leader that runs archives its last writes first"
+    stops = " only at the end" if keeps else " at the end, or first if space is short"
     for line in (
         f"Restore {planned.target} to {planned.goal}:",
         f"  backup    {planned.backup} of {shown(planned.backup_end)}, {_size(planned.size)}",
         f"  timeline  {planned.timeline_number}{left}; up to {_size(planned.wal)} of archived WAL",
-        f"  takes     about {_span(planned.seconds)}; PostgreSQL is stopped meanwhile",
+        f"  takes     about {_span(planned.seconds)}; PostgreSQL stops{stops}",
         f"  lost      {lost}",
         *(f"            {one}" for one in _not_restored(planned)),
         f"  old data  {'kept beside the new data' if keeps else 'deleted'}",

@@ -44,11 +44,11 @@ def set_link(data: str, key: str, folder: str) -> None:
 
 def remember_disks(server: Server) -> dict[str, str]:
     """The server's links. They are noted, for the time when its data is lost or copied again."""
-    noted: dict[str, str] = json.loads(read_text(server.note("disks")) or "{}")
+    noted = read_text(server.note("disks"))
     if not all(os.path.exists(f"{server.data}/{one}") for one in ("global/pg_control", "base")):
-        return noted
+        return dict(json.loads(noted or "{}"))
     found = links_of(server.data)
-    if found != noted:
+    if json.dumps(found) != noted:
         with suppress(OSError):
             write_text(server.note("disks"), json.dumps(found))
     return found

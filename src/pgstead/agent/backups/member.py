@@ -1,27 +1,49 @@
-"""Makes a new member's data from the newest backup. Where this fails, Patroni copies the leader."""
+"""A standby's data: how it is made from the newest backup, and where its disks are.
+
+Where `copy_member` fails, Patroni copies the leader, but knows nothing of this member's disks.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import tempfile
+import time
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from pgstead.agent.backups.copies import DATA_KEY, postmaster_of
+from pgstead.agent.backups.disks import (
+    PG_WAL,
+    aside,
+    bytes_in,
+    check_free_space,
+    move_files,
+    names_in,
+    own_tablespace,
+    remember_disks,
+    remove_path,
+    server_files,
+    set_link,
+    tablespace_home,
+)
 from pgstead.agent.backups.listing import THOROUGH, backup_details, list_archive, read_stanza
+from pgstead.agent.backups.replacement import clear_data
 from pgstead.agent.backups.server import (
     Failure,
     Server,
-    read_text,
     reason_of,
     run_program,
     write_text,
 )
 from pgstead.agent.backups.timelines import TakenBackup, is_cut_off, position
+from pgstead.agent.backups.watch import Watch
 
 
 def copy_member(server: Server) -> str:
-    """Restore the newest backup as a standby, and tell its label.
+    """Restore the newest backup as a standby, and tell its label; none if it copied the leader.
 
     Patroni's arguments are in the variable PGSTEAD_COPY, one on each line.
     """
@@ -37,24 +59,114 @@ def copy_member(server: Server) -> str:
     system, timeline, at, *_ = done.stdout.split("|")
     write_text(server.note("stanza"), f"{system}\n")
     server = replace(server, stanza_of=system)
-    backup = _backup_to_copy(server, int(timeline), position(at))
-    details = backup_details(server, backup.label)
+    own, locations = _cleared(server), _leaders_tablespaces(server, leader)
+    try:
+        backup = _backup_to_copy(server, int(timeline), position(at))
+        details = backup_details(server, backup.label)
+        backed_up = {str(oid): folder for oid, folder in details.tablespaces.items()}
+        homes = _standby_homes(server, {**backed_up, **locations}, own)
+        _check_replayable(locations.keys() - backed_up.keys(), locations, homes)
+    except Failure:
+        if not locations and PG_WAL not in own:
+            raise
+        homes = _standby_homes(server, locations, own)
+        _copy_leader(server, leader, locations, homes, _wal_folder_for_copy(server, own, None))
+        return ""
     # Replay stops at a tablespace that was created since, unless its folder is there.
-    for folder in {*details.tablespaces.values(), *_leaders_tablespaces(server, leader)}:
-        if os.path.isabs(folder):
-            os.makedirs(folder, 0o700, exist_ok=True)
-            if os.listdir(folder):
-                raise Failure(f"the folder of a tablespace is not empty: {folder}")
+    for folder in (server.data, *homes.values()):
+        os.makedirs(folder, 0o700, exist_ok=True)
     server.touch("copying")
-    os.makedirs(server.data, 0o700, exist_ok=True)
-    server.backrest("--type=standby", f"--set={backup.label}", "restore")
-    if disk := _wal_folder_for_copy(server, details.links.get("pg_wal")):
+    maps = (f"--tablespace-map={oid}={homes[oid]}" for oid in backed_up)
+    server.backrest("--type=standby", f"--set={backup.label}", *maps, "restore")
+    if disk := _wal_folder_for_copy(server, own, details.links.get(PG_WAL)):
         wal = f"{server.data}/pg_wal"
         for name in os.listdir(wal):
             shutil.move(f"{wal}/{name}", disk)
         os.rmdir(wal)
         os.symlink(disk, wal)
     return backup.label
+
+
+def _check_replayable(
+    newer: Iterable[str], locations: Mapping[str, str], homes: Mapping[str, str]
+) -> None:
+    """Replay links a tablespace that is `newer` than the backup to the leader's location."""
+    if any(homes[oid] != os.path.realpath(locations[oid]) for oid in newer):
+        raise Failure("a tablespace that is newer than the backup needs another folder here")
+
+
+def _cleared(server: Server) -> dict[str, str]:
+    """Where this member had its WAL and its tablespaces, which are now free.
+
+    Patroni cannot remove data whose WAL is on a mount point, and calls this program all the same.
+    If the data folder is empty, what the other disks hold may still be wanted.
+    """
+    own = remember_disks(server)
+    if own:
+        stamp = time.strftime(".kept-%Y%m%dT%H%M%SZ", time.gmtime())
+        clear_data(server, keep="" if server_files(server.data) else stamp)
+    return own
+
+
+def _standby_homes(
+    server: Server, locations: Mapping[str, str], own: Mapping[str, str]
+) -> dict[str, str]:
+    """Where this member has, or is to have, the tablespaces that the leader has at `locations`."""
+    return {
+        oid: tablespace_home(server, oid, own.get(oid) or location, own.values())
+        for oid, location in locations.items()
+        if oid != PG_WAL
+    }
+
+
+def _copy_leader(
+    server: Server,
+    leader: str,
+    locations: Mapping[str, str],
+    homes: Mapping[str, str],
+    wal: str | None,
+) -> None:
+    """As Patroni would, but to this member's folders. pg_basebackup takes only empty ones."""
+    places = {**homes, **({PG_WAL: wal} if wal else {})}
+    first = {key: aside(folder, ".copying") for key, folder in places.items()}
+    words = [server.program("pg_basebackup"), "-D", server.data, "-d", leader, "-Xstream", "-cfast"]
+    words += [f"--waldir={first[PG_WAL]}"] if wal else []
+    for oid, location in locations.items():
+        words += ["-T", "=".join(one.replace("=", "\\=") for one in (location, first[oid]))]
+    for folder in first.values():
+        remove_path(folder)
+    done = Watch(server).run(words, {**os.environ, "PGOPTIONS": ""}, lambda: "copying the leader")
+    if done.returncode != 0:
+        raise Failure(reason_of(done))
+    for key, folder in places.items():
+        move_files(first[key], folder, names_in(first[key]))
+        set_link(server.data, key, folder)
+        os.rmdir(first[key])
+
+
+def standby_room(server: Server, *, sizes: Mapping[str, int], homes: Mapping[str, str]) -> None:
+    """Raise `Failure` unless the leader's restored data fits here, in place of the present one."""
+    own = remember_disks(server)
+    places = {**_standby_homes(server, homes, own), DATA_KEY: server.data}
+    needs = {folder: -bytes_in(folder) for folder in (server.data, *own.values())}
+    for key in places.keys() & sizes.keys():
+        needs[places[key]] = needs.get(places[key], 0) + sizes[key]
+    check_free_space(needs)
+
+
+def link_tablespaces(server: Server, *, homes: Mapping[str, str]) -> None:
+    """Link the restored leader's tablespaces that a stopped standby lacks.
+
+    pg_rewind would link the leader's folder, which may be missing here, or be the leader's own.
+    """
+    if server.major() and not postmaster_of(server.data):
+        own = remember_disks(server)
+        for oid, folder in _standby_homes(server, homes, own).items():
+            if oid not in own:
+                # A tablespace that the restore takes away may still be in that folder.
+                home = own_tablespace(server, oid) if folder in own.values() else folder
+                os.makedirs(home, 0o700, exist_ok=True)
+                set_link(server.data, oid, home)
 
 
 def _backup_to_copy(server: Server, timeline: int, at: int) -> TakenBackup:
@@ -70,33 +182,27 @@ def _backup_to_copy(server: Server, timeline: int, at: int) -> TakenBackup:
     return backup
 
 
-def _leaders_tablespaces(server: Server, leader: str) -> list[str]:
-    """Their folders. None, if the leader does not let the superuser in from here."""
+def _leaders_tablespaces(server: Server, leader: str) -> dict[str, str]:
+    """Their folders, by OID. None, if the leader does not let the superuser in from here."""
     login = f"{leader} dbname=postgres user={server.role}"
-    query = "SELECT pg_catalog.pg_tablespace_location(oid) FROM pg_catalog.pg_tablespace"
-    words = [server.program("psql"), "-XqAtw0", login, "-c", query]
-    return run_program(words, server.environment(), 60).stdout.split("\0")
+    query = "SELECT json_object_agg(oid, pg_tablespace_location(oid)) FROM pg_tablespace"
+    words = [server.program("psql"), "-XqAtw", login, "-c", query]
+    found = json.loads(run_program(words, server.environment(), 60).stdout or "{}")
+    return {oid: folder for oid, folder in found.items() if os.path.isabs(folder)}
 
 
-def note_wal_folder(server: Server) -> None:
-    """Remember where this machine keeps its WAL, for when its data is made again."""
-    wal = f"{server.data}/pg_wal"
-    folder = os.path.realpath(wal) if os.path.islink(wal) else ""
-    if read_text(server.note("wal-folder")) != folder:
-        with suppress(OSError):
-            write_text(server.note("wal-folder"), folder)
-
-
-def _wal_folder_for_copy(server: Server, leaders: str | None) -> str | None:
+def _wal_folder_for_copy(
+    server: Server, disks: Mapping[str, str], leaders: str | None
+) -> str | None:
     """An empty folder where this machine had its WAL, else where the leader has it, if any."""
-    own = read_text(server.note("wal-folder"))
+    own = None if server.age("disks") is None else disks.get(PG_WAL, "")
     folder = leaders if own is None else own
     if not folder or not os.path.isabs(folder):
         return None
     with suppress(OSError):
         if not os.path.isdir(folder):
             os.mkdir(folder, 0o700)
-        if set(os.listdir(folder)) <= {"lost+found"} and os.access(folder, os.W_OK):
+        if not server_files(folder) and os.access(folder, os.W_OK):
             return folder
         if own and not os.path.ismount(folder):  # data that Patroni moved aside still needs it
             return tempfile.mkdtemp(prefix=f"{os.path.basename(own)}.", dir=os.path.dirname(own))

@@ -245,8 +245,9 @@ def clear_data(server: Server, *, keep: str = "") -> None:
     """Take the stopped server's files away, so that it is copied again. `keep` as in a restore."""
     _check_stopped(server)
     journal = RestoreJournal("", former=remember_disks(server), keep=keep, major=_major(server))
-    if keep and not os.path.exists(aside(os.path.realpath(server.data), keep)):
+    if keep:
         _keep_files(server, journal)
+        return
     for folder, prefix in _server_folders(server, journal):
         for name in server_files(folder, prefix):
             remove_path(f"{folder}/{name}")

@@ -17,9 +17,9 @@ from itertools import takewhile
 from typing import Any
 
 from pgstead.agent.backups.damaged_pages import was_repaired
+from pgstead.agent.backups.disks import remember_disks
 from pgstead.agent.backups.due import FailedBackup, Situation, backup_due, check_due, was_restored
 from pgstead.agent.backups.listing import ROUTINE, THOROUGH, read_note, write_note
-from pgstead.agent.backups.member import note_wal_folder
 from pgstead.agent.backups.records import is_clean, note_record, store_records, take_over_old_check
 from pgstead.agent.backups.server import Ended, Failure, Server
 from pgstead.agent.backups.survey import Survey, survey
@@ -143,7 +143,7 @@ def _look_once(server: Server, jobs: _Jobs) -> bool:
     except Failure:
         time.sleep(1)
         return False
-    note_wal_folder(server)
+    remember_disks(server)
     take_over_old_check(server)
     if own["streams"] or own["segment"]:
         server.forget("copying")

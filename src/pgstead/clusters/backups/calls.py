@@ -125,12 +125,12 @@ def follow(
     try:
         with waiting_for(what, LONGEST) as shown:
             while not _within(answered, _PROGRESS_SECONDS):
-                if report := _report(platform, machine, job):
+                if report := report_of(platform, machine, job):
                     shown.reason = report["progress"]
                     watch(report)
     except BaseException:
         if not goes_on:
-            _end(platform, machine, job, answered)
+            end(platform, machine, job, answered)
         raise
     return answer.result()
 
@@ -144,13 +144,14 @@ def _within(event: threading.Event, seconds: float) -> bool:
     return False
 
 
-def _report(platform: Platform, machine: str, job: str) -> Mapping[str, Any]:
+def report_of(platform: Platform, machine: str, job: str) -> Mapping[str, Any]:
+    """What a job has reported last; empty if nothing."""
     with suppress(PgsteadError, ValueError):
         return dict(json.loads(platform.reach(machine).read(f"{NOTES}/job-{job}") or "{}"))
     return {}
 
 
-def _end(platform: Platform, machine: str, job: str, answered: threading.Event) -> None:
+def end(platform: Platform, machine: str, job: str, answered: threading.Event) -> None:
     """End a job, which may not have begun yet."""
     with suppress(PgsteadError), waiting_for(f"the work on {machine} to stop", 150):
         for _ in range(5):

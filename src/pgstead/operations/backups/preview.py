@@ -5,21 +5,24 @@ A copy is opened beside the data, for reading, and removed afterwards.
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from pgstead.clusters.backups.catalog import LONGEST, call
+from pgstead.clusters.backups import calls
+from pgstead.clusters.backups.calls import LONGEST
 from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES
-from pgstead.operations.backups.restore import postgres_of, push_passwords
-from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
+from pgstead.operations.backups.restore import come_from, postgres_of, push_passwords, request_of
+from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan
+from pgstead.operations.backups.restore_source import Source, point_to
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file
@@ -69,33 +72,59 @@ def preview(
             role.password,
         )
         write_file(connection.passfile, connection.passfile_lines())
-        with _opened(session, planned, address):
+        with _from_source(session, planned), _opened(session, planned, address, say):
             return look(planned, connection.uri())
 
 
 @contextmanager
-def _opened(session: Session, planned: Restoring, address: str) -> Iterator[None]:
-    reach, machine = session.platform.reach(planned.machine), planned.machine
+def _from_source(session: Session, planned: Restoring) -> Iterator[None]:
+    """Have the machine read another cluster or a former repository, if the backup is there."""
+    if planned.system is None:
+        yield
+        return
+    try:
+        come_from(session, planned)
+        yield
+    finally:
+        point_to(session, planned.machine, Source(), None, "")
+
+
+@contextmanager
+def _opened(
+    session: Session, planned: Restoring, address: str, say: Callable[[str], None]
+) -> Iterator[None]:
+    machine, job = planned.machine, os.urandom(8).hex()
+    reach = session.platform.reach(machine)
     over = threading.Event()
+    report: dict[str, Any] = {}
 
     def touch() -> None:
         while not over.wait(TOUCH):
             with suppress(PgsteadError):
-                reach.run(("touch", path(NOTE)))
+                reach.run(("touch", "-c", path(NOTE)))
 
+    def is_open() -> bool:
+        report.update(calls.report_of(session.platform, machine, job))
+        return copy.done() or "open" in report
+
+    request = {**request_of(planned), "address": address, "port": PORT, "server": {"job": job}}
     with ThreadPoolExecutor(2, thread_name_prefix="preview") as pool:
-        words = ("preview", address, str(PORT), *options(planned))
-        copy = pool.submit(call, session, machine, *words, seconds=LONGEST)
+        copy = pool.submit(calls.ask, session, machine, "preview", timeout=LONGEST, **request)
+        copy.add_done_callback(lambda _: over.set())
         try:
             wait(
-                lambda: copy.done() or reach.read(NOTE) is not None,
+                is_open,
                 deadline=LONGEST,
                 what="the copy to be restored",
+                error=lambda: report.get("progress"),
+                interval=(0.2, 1.0),
             )
             if copy.done():
                 copy.result()
+            for remark in report.get("remarks", ()):
+                say(remark)
             pool.submit(touch)
             yield
         finally:
+            calls.end(session.platform, machine, job, over)
             over.set()
-            call(session, machine, "end")

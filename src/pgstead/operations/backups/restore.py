@@ -1,8 +1,8 @@
 """Take a cluster or a server back to an earlier moment, in its place.
 
-Nothing but one server's data is touched before that moment is reached. What is being done is noted
-in the state first, so that a run that was killed is finished by the next; until then no other
-command changes the stack.
+The data is restored and recovered beside one server's own, while the cluster serves; that stops
+only for the exchange. What is being done is noted in the state first, so that a run that was killed
+is finished by the next; until then no other command changes the stack.
 """
 
 from __future__ import annotations
@@ -10,15 +10,17 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext, suppress
-from dataclasses import asdict, dataclass, replace
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
-from pgstead.clusters.backups.catalog import LONGEST, call
+from pgstead.clusters.backups import calls
+from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, group, status_of
@@ -26,9 +28,9 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres.lost_password import literal
-from pgstead.clusters.servers import Servers
+from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.resource import Step
-from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
+from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
@@ -50,7 +52,7 @@ FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
 """Keys of Patroni's that name a leader, or a position, which nobody has any more."""
 
 REWINDS, STARTS = 1800.0, 120.0
-"""Seconds for a member to be rewound, and then to start, before it is copied again."""
+"""Seconds for a member to be rewound, and then to replay more WAL, before it is copied again."""
 
 FOLLOWS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
@@ -72,6 +74,25 @@ class Restored:
     unlogged: tuple[str, ...] = ()
     invalid: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+
+
+@dataclass
+class _Run:
+    """One run of a restore, and what it has found out.
+
+    `stopped` tells that the servers may be stopped, also by an earlier run.
+    """
+
+    session: Session
+    target: Servers
+    planned: Restoring
+    stopped: bool
+    kept: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def others(self) -> list[str]:
+        return [one for one in self.target.machines if one != self.planned.machine]
 
 
 def restore(
@@ -97,6 +118,8 @@ def restore(
                     "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
                 )
             planned = make_plan(session, wanted, planned)
+            if planned.system is None:  # else the machine first needs access to the backups
+                _check_room(session, only_target(session, planned.target), planned)
             if not accept(planned):
                 return None
         return carry_out(session, planned, say=say, tell=tell, began=began)
@@ -112,19 +135,29 @@ def carry_out(
 ) -> Restored:
     """Do what is planned, or what is left of it. Seconds are counted from `began`."""
     target = only_target(session, planned.target)
-    notes: list[str] = []
-    run_steps(
-        session,
-        RESTORE,
-        f"postgres.{target.name}",
-        _steps(session, target, planned, notes),
-        say=say,
-        message=f"interrupted: {target.name} is not restored yet, and does not serve",
-        hint=f"`pgstead restore {session.file}` continues from here",
-        tell=tell,
-    )
-    kept = f"{planned.machine}: {_kept(session, planned)}" if planned.keep else None
-    lacks = asdict(outcome(session, target, planned, notes))
+    run = _Run(session, target, planned, stopped=session.restoring.exists())
+    try:
+        run_steps(
+            session,
+            RESTORE,
+            f"postgres.{target.name}",
+            _steps(run),
+            say=say,
+            message=f"interrupted: {target.name} is not restored yet, and may not serve",
+            hint=f"`pgstead restore {session.file}` continues from here",
+            tell=tell,
+        )
+    except Interrupted:
+        if run.stopped:
+            raise
+        _take_back(run)
+        session.restoring.clear()
+        raise Interrupted(
+            f"interrupted: nothing was stopped, and {target.name} is as it was",
+            hint="run the same command again to restore it",
+        ) from None
+    kept = f"{planned.machine}: {', '.join(run.kept)}" if run.kept else None
+    lacks = asdict(outcome(session, target, planned, run.notes))
     return Restored(target.name, planned.goal, kept, time.monotonic() - began, **lacks)
 
 
@@ -140,42 +173,100 @@ def note(session: Session, planned: Restoring) -> None:
     session.restoring.write(asdict(planned))
 
 
-def _steps(
-    session: Session, target: Servers, planned: Restoring, notes: list[str]
-) -> Iterator[Step]:
+def _steps(run: _Run) -> Iterator[Step]:
+    session, target, planned = run.session, run.target, run.planned
     first = planned.machine
-    others = [one for one in target.machines if one != first]
     if not planned.recovered:
         if not session.filling.exists():
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
         yield Step("note what is about to be done", partial(note, session, planned))
-        yield Step("stop PostgreSQL, standbys first", partial(_stop, session, target, others))
-        title = f"restore {first} from the backup of {shown(planned.backup_end)}"
-        yield Step(title, partial(_restore, session, target, planned))
-        yield Step(f"recover to {planned.goal}", partial(_recover, session, target, planned))
-        if planned.system and others:  # what they hold belongs to a cluster that is gone
-            yield Step("clear the others", partial(_clear, session, planned, others))
+        yield from _steps_of_data(run)
+        if planned.system and run.others:  # what they hold belongs to a cluster that is gone
+            yield Step("clear the others", partial(_clear, run))
         done = replace(planned, recovered=True)
         yield Step("note that the data is there", partial(note, session, done))
+    yield Step("prepare the members for the restored data", partial(_confirm, run))
     if target.scope is not None:
         yield Step("have etcd forget who led", partial(_forget, session, target, planned))
     yield Step(f"start {first}", partial(lead, session, target, first))
-    if others:
-        yield Step("have the others follow", partial(follow, session, target, others))
+    if run.others:
+        yield Step("have the others follow", partial(follow, session, target, run.others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
-    yield Step("set roles as the stack file says", partial(settle, session, target, planned, notes))
+    title = "set roles as the stack file says"
+    yield Step(title, partial(settle, session, target, planned, run.notes))
+    cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
+    yield Step("remove what is no longer needed", cleaning)
     yield Step("note that it is done", session.restoring.clear)
 
 
-def _stop(session: Session, target: Servers, others: list[str]) -> None:
+def _steps_of_data(run: _Run) -> Iterator[Step]:
+    """Bring the data to one machine. The servers stop first only if it needs their space."""
+    planned = run.planned
+    with _undone(run):
+        come_from(run.session, planned)
+        stop_first = _check_room(run.session, run.target, planned)
+    stop = Step("stop PostgreSQL, standbys first", partial(_stop, run))
+    if stop_first:
+        yield stop
+    title = f"restore {planned.machine} from the backup of {shown(planned.backup_end)}"
+    yield Step(title, partial(_work, run, "restore", "the data to be copied"))
+    yield Step(f"recover to {planned.goal}", partial(_work, run, "recover", "the recovery"))
+    if not stop_first:
+        yield stop
+    title = "put the restored data in place"
+    yield Step(title, partial(_work, run, "replace", "the data to be exchanged"))
+
+
+def request_of(planned: Restoring) -> dict[str, Any]:
+    """What the machine is told: `RestoreRequest` of `agent/backups/replacement.py`."""
+    given = dict(one.partition("=")[::2] for one in options(planned))
+    target = {}
+    if "--target" in given:
+        target[f"recovery_target_{given['--type']}"] = given["--target"]
+        target["recovery_target_inclusive"] = "off" if "--target-exclusive" in given else "on"
+    return {
+        "labels": [planned.backup, *planned.older],
+        "timeline": planned.timeline,
+        "target": target,
+        "keep": _end_of_name(planned),
+        "wal": planned.wal,
+        "apart": planned.origin is not None,
+    }
+
+
+def _check_room(session: Session, target: Servers, planned: Restoring) -> bool:
+    """Raise `Refused` unless each member can hold the data. Whether they have to stop first."""
+    what = "the disks to be checked"
+    try:
+        found = calls.follow(session, planned.machine, "room", what=what, **request_of(planned))
+        needs = {"sizes": found["sizes"], "homes": found["homes"]}
+        others = {one: one for one in target.machines if one != planned.machine}
+        together(lambda one: calls.ask(session, one, "standby-room", **needs), others)
+    except calls.Failed as error:
+        hint = error.hint or "nothing was stopped; `pgstead backups` shows what can be restored"
+        if error.kind == "no room":
+            hint = "free disk space"
+            hint += ", or give --overwrite, which deletes the current data" if planned.keep else ""
+        raise Refused(error.message, hint=error.hint or hint) from None
+    return bool(found["stop_first"])
+
+
+def _stop(run: _Run) -> None:
+    session, target, planned = run.session, run.target, run.planned
+    if not run.stopped and not request_of(planned)["target"]:
+        with _undone(run):  # it has served since, and all that it wrote is wanted
+            flush(session, target, planned)
+    last = planned.machine
+    with suppress(NotReady):
+        last = leading(target)
+    run.stopped = True
+
     def stop(machine: str) -> None:
         stop_servers(session, machine, target.service)
 
-    together(stop, {one: one for one in others})
-    for machine in target.machines:
-        if machine not in others:
-            stop(machine)
+    together(stop, {one: one for one in target.machines if one != last})
+    stop(last)
 
 
 def lead(session: Session, target: Servers, machine: str) -> None:
@@ -218,37 +309,50 @@ def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]
 
     A member that was rewound may wait for one more record than an idle leader writes: `write` does.
     """
-    state, since = "", time.monotonic()
-    with waiting_for(f"{member.name} to follow", LONGEST):
+    seen, since = ("", 0), time.monotonic()
+    with waiting_for(f"{member.name} to follow", LONGEST) as shown:
         while True:
             view = patroni_view.look(scope)
             node = view.node(member.name) if view else None
             if node is not None and node.serving:
                 return False
             status = status_of(member)
-            now = status.state if status else ""
-            if now != state:
-                state, since = now, time.monotonic()
-            if time.monotonic() - since > (STARTS if state == "starting" else REWINDS):
+            now = (status.state, status.position) if status else ("", 0)
+            if now != seen:
+                seen, since, shown.reason = now, time.monotonic(), now[0]
+            started = seen[0] in ("starting", "running")
+            if time.monotonic() - since > (STARTS if started else REWINDS):
                 return True
             write()
             pause(0.25)
 
 
-def _clear(session: Session, planned: Restoring, machines: list[str]) -> None:
-    for machine in machines:
-        call(session, machine, "clear", _end_of_name(planned))
+def _clear(run: _Run) -> None:
+    for machine in run.others:
+        what = f"the data of {machine} to be cleared"
+        calls.follow(run.session, machine, "clear", what=what, keep=_end_of_name(run.planned))
+
+
+def _confirm(run: _Run) -> None:
+    run.stopped = True
+    done = calls.ask(run.session, run.planned.machine, "confirm", keep=_end_of_name(run.planned))
+    run.kept += done["kept"]
+    run.notes += done["remarks"]
+    if done["homes"].keys() - {"pg_wal"}:
+        for machine in run.others:
+            calls.ask(run.session, machine, "standby-links", homes=done["homes"])
 
 
 def _end_of_name(planned: Restoring) -> str:
     return f"{KEPT}{planned.keep}" if planned.keep else ""
 
 
-def _restore(session: Session, target: Servers, planned: Restoring) -> None:
-    come_from(session, planned)
-    with _undone(session, target, planned), waiting_for("the data to be copied", LONGEST):
-        words = ("restore", _end_of_name(planned), *options(planned))
-        call(session, planned.machine, *words, seconds=LONGEST)
+def _work(run: _Run, verb: str, what: str) -> None:
+    machine = run.planned.machine
+    with _undone(run):
+        if verb != "restore":
+            push_passwords(run.session, run.target, machine)
+        calls.follow(run.session, machine, verb, what=what, **request_of(run.planned))
 
 
 def come_from(session: Session, planned: Restoring) -> None:
@@ -260,13 +364,6 @@ def come_from(session: Session, planned: Restoring) -> None:
             place = places.remembered(owner)[planned.place]
         folder = places.folder_name(owner, only_target(owner, name))
     point_to(session, planned.machine, planned.source, place, folder)
-
-
-def _recover(session: Session, target: Servers, planned: Restoring) -> None:
-    words = ["recover", *(["copy"] if planned.origin else [])]
-    with _undone(session, target, planned), waiting_for("PostgreSQL to recover", LONGEST):
-        push_passwords(session, target, planned.machine)
-        call(session, planned.machine, *words, seconds=LONGEST)
 
 
 def push_passwords(session: Session, target: Servers, machine: str) -> None:
@@ -294,39 +391,43 @@ def postgres_of(session: Session, target: Servers) -> postgres.Target:
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 
-class _undone:  # noqa: N801 - read as a word of the sentence that it stands in
+@contextmanager
+def _undone(run: _Run) -> Iterator[None]:
     """Where the data cannot be restored, have all serve again as before, and say why.
 
     Data that was overwritten can only be restored again.
     """
-
-    def __init__(self, session: Session, target: Servers, planned: Restoring) -> None:
-        self.session, self.target, self.planned = session, target, planned
-
-    def __enter__(self) -> None:
-        """Nothing is to be done yet."""
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        """Bring the former data back."""
-        if not isinstance(error, NotReady):
-            return
-        first, keep = self.planned.machine, self.planned.keep
-        if not keep:
+    session, target = run.session, run.target
+    try:
+        yield
+    except (NotReady, Refused) as error:
+        if not _take_back(run):
             raise NotReady(
-                f"{self.target.name} was not restored, and does not serve: {error.message}",
+                f"{target.name} was not restored, and does not serve: {error.message}",
                 hint="`pgstead restore --latest` restores to the end of the WAL archive",
             ) from error
-        call(self.session, first, "back", f"{KEPT}{keep}")
-        point_to(self.session, first, Source(), None, "")
-        others = [one for one in self.target.machines if one != first]
-        lead(self.session, self.target, first)
-        for machine in others:
-            start_servers(self.session, machine, self.target.service)
-        self.session.restoring.clear()
+        state = "nothing was stopped, and it serves as before"
+        if run.stopped:
+            state = "it serves as before"
+            try:
+                lead(session, target, run.planned.machine)
+            except NotReady:
+                state = "it was started with its former data, and has no leader yet"
+            for machine in run.others:
+                start_servers(session, machine, target.service)
+        session.restoring.clear()
         raise NotReady(
-            f"{self.target.name} was not restored, and serves as before: {error.message}",
-            hint="`pgstead backups` shows what can be restored",
+            f"{target.name} was not restored; {state}: {error.message}",
+            hint=error.hint or "`pgstead backups` shows what can be restored",
         ) from error
+
+
+def _take_back(run: _Run) -> bool:
+    """Whether the machine has its former data again."""
+    machine, keep = run.planned.machine, _end_of_name(run.planned)
+    whole = bool(calls.follow(run.session, machine, "back", what="the copy to go", keep=keep))
+    point_to(run.session, machine, Source(), None, "")
+    return whole
 
 
 def _forget(session: Session, target: Servers, planned: Restoring) -> None:
@@ -357,11 +458,3 @@ def forget(client: EtcdClient, prefix: str) -> None:
     for key in FORGOTTEN:
         client.delete_key(f"{prefix}{key}")
     client.delete_prefix(f"{prefix}members/")
-
-
-def _kept(session: Session, planned: Restoring) -> str:
-    machine = session.machine(planned.machine)
-    data = next(one.path for one in machine.software.directories if one.data)
-    if session.platform.kind == "local":
-        data = str(session.local_platform.reach(machine.name).place(data))
-    return f"{data}{KEPT}{planned.keep}"

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from pgstead.clusters.backups.calls import follow
-from pgstead.clusters.backups.catalog import call, taken_backups
+from pgstead.clusters.backups.catalog import taken_backups
 from pgstead.clusters.backups.timelines import Choice, check_label, choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
@@ -130,8 +130,6 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         choice = replace(choice, timeline="current" if own else str(choice.number))
     slots, unlogged = (before.slots, before.unlogged) if before else survey(session, target)
     backup = choice.backup
-    if before is None and not wanted.overwrite:
-        _check_room(session, machine)
     return Restoring(
         target=target.name,
         machine=machine,
@@ -263,14 +261,6 @@ class _Search:
 
     def _flush(self) -> bool:
         return self.running and _flushed(self.session, self.target, self.wanted)
-
-
-def _check_room(session: Session, machine: str) -> None:
-    try:
-        call(session, machine, "room")
-    except NotReady as error:
-        hint = "free disk space, or give --overwrite, which deletes the current data"
-        raise Refused(error.message, hint=hint) from None
 
 
 def source(target: Servers) -> str:
