@@ -13,6 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from support import killed_restore, lived_in
 from support.backups import backed_up, catalog
 from support.members import eventually, kill, mains, members
 from support.stack import SMALL, Stack, stack_in
@@ -79,6 +80,8 @@ def test_what_was_dropped_comes_back_and_stays(own_folder: Path, kind: str) -> N
         stack.run("backup", file)
         ask(stack, "CREATE TABLE precious AS SELECT 43 AS n", "busy")
         ask(stack, "CREATE UNLOGGED TABLE staging AS SELECT 1; CREATE UNLOGGED TABLE empty ()")
+        verifier = "SELECT rolpassword FROM pg_authid WHERE rolname = 'gone'"
+        password = ask(stack, verifier)
         moment = during_drop(stack, "busy")
         roles = {"reader": {"member_of": []}, "gone": {"drop": True}}
         write(databases={"shop": {"drop": True}, "later": {}}, roles=roles)
@@ -101,7 +104,7 @@ def test_what_was_dropped_comes_back_and_stays(own_folder: Path, kind: str) -> N
         assert ask(stack, "SELECT n FROM precious", "busy") == [43]
         ask(stack, "TABLE meanwhile")
         assert ask(stack, "SELECT pg_has_role('reader', 'pg_read_all_data', 'member')") == [True]
-        assert ask(stack, "SELECT 'gone'::regrole::text") == ["gone"]
+        assert ask(stack, verifier) == password
         with pytest.raises(psycopg.errors.UndefinedObject):
             ask(stack, READ)
         assert "slot cdc was lost in a restore" in str(stack.status(code=1)["problems"])
@@ -117,7 +120,7 @@ def test_what_was_dropped_comes_back_and_stays(own_folder: Path, kind: str) -> N
 
 
 @pytest.mark.exhaustive
-def test_a_database_that_is_invalid_after_a_restore_is_an_error(own_folder: Path) -> None:
+def test_a_new_goal_is_reached_and_an_invalid_database_is_an_error(own_folder: Path) -> None:
     with stack_in(own_folder, "t-invalid") as stack:
         server = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
         backup = {"verify": False}
@@ -125,10 +128,22 @@ def test_a_database_that_is_invalid_after_a_restore_is_an_error(own_folder: Path
         stack.up()
         backed_up(stack)
         ask(stack, "CREATE DATABASE shop")
+        lived_in.before_backup(stack.dsn("--admin"), slot=False)
+        before = lived_in.contents(stack.dsn("--admin"))
         stack.run("backup", str(stack.file))
         moment = now(stack)  # nothing is committed between the backup and DROP DATABASE
         ask(stack, "DROP DATABASE shop")
-        stack.run("restore", str(stack.file), "--to", moment, "--yes")
+        # An interrupted restore to another goal does not take the place of this one.
+        points, last = stack.folder / "points", ""
+        program = partial(killed_restore.main, points)
+        while last != "after note that the data is there":
+            words = ("restore", str(stack.file), "--latest", "--yes")
+            stack.run(*words, program=program, code=-signal.SIGKILL)
+            last = points.read_text().splitlines()[-1]
+        done = stack.json("restore", str(stack.file), "--to", moment, "--yes")
+        after = lived_in.contents(stack.dsn("--admin"))
+        assert lived_in.differences(before, after, unlogged=False) == []
+        assert done["invalid"] == []
         ask(stack, "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'shop'", "shop")
         ask(stack, "SELECT 1 FROM pg_create_restore_point('marked')")
         said = stack.run("restore", str(stack.file), "--to-point", "marked", "--yes", code=1)

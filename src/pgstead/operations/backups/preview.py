@@ -57,7 +57,7 @@ def preview(
         planned = make_plan(session, replace(wanted, overwrite=True))
         target = only_target(session, planned.target)
         flush(session, target, planned)
-        push_passwords(session, target, planned.machine)
+        push_passwords(session, target, planned.machine, planned.dropping)
         say(f"restoring {planned.goal} beside the data of {planned.machine}")
         found = postgres_of(session, target)
         address, _, ca = found.servers[planned.machine]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
@@ -112,6 +112,10 @@ def restore(
         session.must_exist()
         began = time.monotonic()
         planned = unfinished(session)
+        if planned and planned.recovered and wanted and not planned.is_for(wanted):
+            say(f"finishing the interrupted restore to {planned.goal} first")
+            carry_out(session, planned, say=say, tell=tell, began=began)
+            planned = None
         if planned is None or (wanted is not None and not planned.recovered):
             if wanted is None:
                 raise SpecError(
@@ -351,7 +355,7 @@ def _work(run: _Run, verb: str, what: str) -> None:
     machine = run.planned.machine
     with _undone(run):
         if verb != "restore":
-            push_passwords(run.session, run.target, machine)
+            push_passwords(run.session, run.target, machine, run.planned.dropping)
         calls.follow(run.session, machine, verb, what=what, **request_of(run.planned))
 
 
@@ -366,9 +370,16 @@ def come_from(session: Session, planned: Restoring) -> None:
     point_to(session, planned.machine, planned.source, place, folder)
 
 
-def push_passwords(session: Session, target: Servers, machine: str) -> None:
-    """Prepare what sets today's passwords: those of the backup may be older."""
-    text = "".join(map(_password, postgres_of(session, target).access.roles))
+def push_passwords(
+    session: Session, target: Servers, machine: str, dropping: Sequence[str] = ()
+) -> None:
+    """Prepare what sets today's passwords: those of the backup may be older.
+
+    It also makes the databases valid that a running DROP DATABASE had only marked (`dropping`).
+    """
+    roles = postgres_of(session, target).access.roles
+    text = "".join(_password(one) for one in roles if one.login and not one.drop)
+    text += "".join(_REVIVE.format(row=literal(row)) for row in dropping)
     text = f"SET default_transaction_read_only = off;\n{text}"
     file = File(f"{NOTES}/passwords.sql", text, mode=0o600, owner="postgres", secret=True)
     session.platform.reach(machine).push(file)
@@ -377,6 +388,11 @@ def push_passwords(session: Session, target: Servers, machine: str) -> None:
 _ALTER = """\
 SELECT format('ALTER ROLE %I LOGIN PASSWORD %L VALID UNTIL %L', rolname, {verifier}, 'infinity')
 FROM pg_catalog.pg_roles WHERE rolname = {name} \\gexec
+"""
+
+
+_REVIVE = """\
+UPDATE pg_catalog.pg_database SET datconnlimit = -1 WHERE ctid = {row} AND datconnlimit = -2;
 """
 
 

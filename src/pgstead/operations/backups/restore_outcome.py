@@ -91,17 +91,6 @@ def give_up_slots(client: EtcdClient, prefix: str, planned: Restoring) -> None:
                 client.put(key, json.dumps(changed))
 
 
-def finish_drops(server: PostgresClient, planned: Restoring) -> None:
-    """Make the databases valid that a DROP DATABASE had only marked when the recovery stopped."""
-    if planned.dropping:
-        server.rows("SET default_transaction_read_only = off")
-        server.rows(
-            "UPDATE pg_database SET datconnlimit = -1"
-            " WHERE ctid::text = ANY(%s) AND datconnlimit = -2",
-            list(planned.dropping),
-        )
-
-
 def settle(session: Session, target: Servers, planned: Restoring, notes: list[str]) -> None:
     """Set roles and databases as the stack file says, but remove nothing. Adds to `notes`."""
     access = spared.accesses(session.blueprint.machines)[target.name]
@@ -111,7 +100,6 @@ def settle(session: Session, target: Servers, planned: Restoring, notes: list[st
         # Patroni holds the leader lock a moment before PostgreSQL is promoted.
         what = f"{primary} to take writes"
         wait(lambda: not server.in_recovery(), deadline=postgres.SERVER_SECONDS, what=what)
-        finish_drops(server, planned)
         databases = server.databases()
         valid = [name for name, one in databases.items() if not one.invalid]
         kept = Spared.of(access, server.roles(), valid)

@@ -96,6 +96,11 @@ class Restoring:
             if isinstance(value := getattr(self, one.name), list):
                 object.__setattr__(self, one.name, tuple(value))
 
+    def is_for(self, wanted: Wanted) -> bool:
+        """Whether it goes where that is wanted."""
+        same = wanted.target in (None, self.target) and wanted.system in (None, self.system)
+        return same and (wanted.moment, wanted.point) == (self.moment, self.point)
+
     @property
     def source(self) -> Source:
         """Whose backups it reads."""
@@ -123,7 +128,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     around = wanted.moment or points(session).get(f"{target.name}/{wanted.point}") or now
     read = holding(session, machine, target, read, around)
     with reading(session, machine, target, read) as other:
-        search = _Search(session, target, machine, other, wanted, running=before is None)
+        search = _Search(session, target, machine, other, wanted)
         choice, stop = search.goal(now)
     if read.place is not None and choice.timeline == "latest":  # the other repository has more
         own = choice.number == choice.backup.timeline
@@ -173,17 +178,13 @@ class _Stop:
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """Finds what is wanted in a repository; `other` are the settings for another cluster's.
-
-    While the servers are `running`, they can archive their last writes for that.
-    """
+    """Finds what is wanted in a repository; `other` are the settings for another cluster's."""
 
     session: Session
     target: Servers
     machine: str
     other: Mapping[str, str]
     wanted: Wanted
-    running: bool
 
     def goal(self, now: float) -> tuple[Choice, _Stop]:
         """Raises `SpecError` and `Refused` where it cannot be reached."""
@@ -260,7 +261,10 @@ class _Search:
         return found["time"], found["position"]
 
     def _flush(self) -> bool:
-        return self.running and _flushed(self.session, self.target, self.wanted)
+        """Have the last writes archived; whether a server did that."""
+        return not self.session.filling.exists() and _flushed(
+            self.session, self.target, self.wanted
+        )
 
 
 def source(target: Servers) -> str:
