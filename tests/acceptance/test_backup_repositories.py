@@ -89,7 +89,9 @@ def up_beside_older_backups_names_the_command(stack: Stack) -> str:
     assert real[0]["size"] > 0
     said = stack.run("restore", "--from", f"{stack.folder}/old", "--yes", code=1).stderr
     assert all(one["id"] in said for one in real)
+    assert "--all` lists them" in stack.run("backups").stdout
     stack.run(*command.split(), "--yes")
+    assert "is new and empty" not in str(stack.up()["left_to_do"])
     assert notes(stack) == ["first", "last"]
     return str(real[0]["id"])
 
@@ -118,6 +120,7 @@ def without_a_state_nothing_is_chosen_in_silence(stack: Stack, first: str) -> No
 def test_a_former_repository_stays_restorable(stack: Stack) -> None:
     a_repository_that_cannot_be_written_changes_nothing(stack)
     an_unavailable_repository_holds_up_no_repair(stack)
+    a_stored_state_with_other_keys_is_never_overwritten(stack)
     moments = the_plan_explains_the_change(stack)
     moments_before_and_during_the_change_are_restored(stack, *moments)
 
@@ -142,6 +145,20 @@ def an_unavailable_repository_holds_up_no_repair(stack: Stack) -> None:
         assert notes(stack) == ["first"]
     finally:
         (stack.folder / "old").chmod(0o700)
+
+
+def a_stored_state_with_other_keys_is_never_overwritten(stack: Stack) -> None:
+    (stored,) = stack.folder.glob("old/*/state")
+    (stack.folder / ".pgstead" / stack.name / "stored-state").unlink()
+    stack.up()  # as a colleague would, who has the same keys
+    assert list(stored.parent.glob("state*")) == [stored]
+    (stack.folder / "another").write_text("another passphrase")
+    stack.run("state", "export", "-o", "export", "--passphrase-file", "another")
+    other = (stack.folder / "export").read_text()
+    stored.write_text(other)
+    stack.up()
+    assert [one.read_text() for one in stored.parent.glob("state-*")] == [other]
+    assert stored.read_text() != other
 
 
 def the_plan_explains_the_change(stack: Stack) -> tuple[str, str]:

@@ -112,6 +112,7 @@ def backups(
 ) -> None:
     """List backups, and the time range that can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.inventory import has_earlier  # noqa: PLC0415
     from pgstead.operations.backups.take import backups as run  # noqa: PLC0415
 
     if every or place is not None:
@@ -122,6 +123,9 @@ def backups(
     with telling():
         found = run(file)
     _tell(found, form)
+    if form is Format.TEXT and has_earlier(file):
+        words = f"There are earlier backups too: `pgstead backups {file} --all` lists them."
+        out().print(words, markup=False, soft_wrap=True)
 
 
 def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:

@@ -45,8 +45,8 @@ def store(session: Session) -> tuple[str, ...]:
     note = session.client_folder / STORED
     before = read_file(note)
     try:
-        places.update(session, systems={one.name: system_of(session, one) for one in chosen})
         write_file(note, _put(session, leading(chosen[0]), before or ""))
+        places.note_systems(session, [system_of(session, one) for one in chosen])
     except PgsteadError as error:
         words = f"The state was not stored beside the backups: {error.message}."
         return (f"{words} The next `up` tries again.",)

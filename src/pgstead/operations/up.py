@@ -89,14 +89,18 @@ def up(
             from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
 
             review(session)
-        told = _about_backups(session, made) if has_backups else ()
+        told = _about_backups(session, made, asking) if has_backups else ()
         return replace(done, left_to_do=(*done.left_to_do, *told), uses=uses)
 
 
-def _about_backups(session: Session, made: Plan) -> tuple[str, ...]:
-    """Try the repository, and store the state there; gives what the user should know."""
-    warnings = repository_change.confirm(session, made)
-    return (*warnings, *inventory.beside_new_clusters(session), *store(session))
+def _about_backups(session: Session, made: Plan, asking: Asking) -> tuple[str, ...]:
+    """Store the state in the repository, and try that; gives what the user should know."""
+    told = (*inventory.beside_new_clusters(session), *store(session))
+    try:
+        return (*repository_change.confirm(session, made), *told)
+    except NotReady:
+        asking.warn(told)
+        raise
 
 
 def _claim_addresses(session: Session) -> bool:

@@ -89,7 +89,8 @@ def choose(
     ]
     if not usable:
         raise Refused(
-            f"there is no backup from before {shown(moment)} that leads there", hint=WHAT_CAN
+            f"there is no backup from before {shown(moment)} that leads there",
+            hint=f"{WHAT_CAN}, and with --all the backups of earlier clusters",
         )
     for hole in holes(taken, known):
         if _is_in(hole, moment):

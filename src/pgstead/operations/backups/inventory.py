@@ -34,7 +34,6 @@ from pgstead.operations.backups import places
 from pgstead.operations.backups.places import Place
 from pgstead.operations.session import Session, open_session
 from pgstead.spec.backup import DAY
-from pgstead.spec.nearest import suggestion
 from pgstead.waiting import waiting_for
 
 ITS_PASSPHRASE = f"give its stack's passphrase with --passphrase-file FILE, or in {PASSPHRASE}"
@@ -286,10 +285,9 @@ def named_cluster(found: Sequence[Found], name: str) -> Found:
     """The cluster with that id or system identifier. Raises `SpecError` and `Refused`."""
     matching = [one for one in found if name in (one.cluster.id, one.cluster.system)]
     if not matching:
-        like = suggestion(name, (one.cluster.id for one in found))
         there = f"; there are:{listed(found)}" if found else ""
         hint = "for another repository, add --from"
-        raise SpecError(f"there is no cluster {name}{like}{there}", hint=hint)
+        raise SpecError(f"there is no cluster {name}{there}", hint=hint)
     return _usable(matching, f"the system {name} is in several places")
 
 
@@ -334,18 +332,17 @@ def listed(found: Iterable[Found]) -> str:
 
 def beside_new_clusters(session: Session) -> tuple[str, ...]:
     """After an `up`: how to get earlier data into clusters that it has created, in sentences."""
-    seen = {system for one in places.remembered(session) for system in one.systems.values()}
+    seen = {system for one in places.remembered(session) for system in one.systems}
     # The upper half of a system identifier is the time of initdb (BootStrapXLOG in xlog.c).
     new = {
         target: system
         for target, system in running_systems(session).items()
         if system and system not in seen and int(system) >> 32 > time.time() - DAY
     }
-    used = places.in_use(session)
-    if not new or used is None:
+    if not new:
         return ()
     if session.filling.exists():
-        places.update(session, placeholders=tuple({*used.placeholders, *new.values()}))
+        places.note_systems(session, new.values(), empty=True)
         return ()
     try:
         found, _ = search(session, None, None)
@@ -359,6 +356,12 @@ def beside_new_clusters(session: Session) -> tuple[str, ...]:
         if older:
             sentences.append(_beside(session, target.name, older))
     return tuple(sentences)
+
+
+def has_earlier(file: Path) -> bool:
+    """Whether `clusters` is known to have more than the backups of what runs now."""
+    with open_session(file) as session:
+        return places.has_earlier(session)
 
 
 def _beside(session: Session, target: str, older: Sequence[StoredCluster]) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import secrets
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any
 
 from pgstead import redaction
 from pgstead.agent.backups.storage import Storage, open_storage
+from pgstead.clusters.backups.catalog import servers
 from pgstead.clusters.servers import Servers
 from pgstead.engine.secrets.materials import BACKUP_KEY, BACKUP_PLACES
 from pgstead.errors import PgsteadError
@@ -38,8 +39,8 @@ class Place:
 
     `key` decrypts the backups. `until` is None for the place in use, else when that ended; 0 for
     another stack's, which this one only restores from. `checked` are the machines that could write
-    there. `systems` has the identifier of each cluster that last archived there, by name, and
-    `placeholders` those of the empty clusters that a restore started new machines with.
+    there. `systems` are the identifiers of the clusters that have archived there, and
+    `placeholders` those of the empty ones that a restore started new machines with.
     """
 
     folder: str
@@ -47,13 +48,13 @@ class Place:
     key: str = field(default="", repr=False)
     until: float | None = None
     checked: tuple[str, ...] = ()
-    systems: Mapping[str, str] = field(default_factory=dict)
+    systems: tuple[str, ...] = ()
     placeholders: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         """Turn the lists of a place that was read from JSON into tuples."""
-        object.__setattr__(self, "checked", tuple(self.checked))
-        object.__setattr__(self, "placeholders", tuple(self.placeholders))
+        for name in ("checked", "systems", "placeholders"):
+            object.__setattr__(self, name, tuple(getattr(self, name)))
 
     @property
     def kind(self) -> str:
@@ -121,10 +122,18 @@ def remember(session: Session, *changed: Place) -> None:
     session.materials.save()
 
 
-def update(session: Session, **changes: Any) -> None:
-    """Save something about the place in use, if there is one."""
+def note_systems(session: Session, systems: Iterable[str], *, empty: bool = False) -> None:
+    """Save that these clusters archive to the place in use; `empty` ones are placeholders."""
     if place := in_use(session):
-        remember(session, replace(place, **changes))
+        name = "placeholders" if empty else "systems"
+        both: dict[str, Any] = {name: tuple(dict.fromkeys((*getattr(place, name), *systems)))}
+        remember(session, replace(place, **both))
+
+
+def has_earlier(session: Session) -> bool:
+    """Whether the state knows of backups besides those of the stack's present clusters."""
+    known = remembered(session)
+    return len(known) > 1 or any(len(one.systems) > len(servers(session)) for one in known)
 
 
 def number_of(session: Session, place: Place) -> int | None:

@@ -84,12 +84,12 @@ def _configured(session: Session, machine: str) -> Place | None:
         name: reach.read(file) or "" for name, file in ACCESS_FILES.items() if name in access
     }
     machines = tuple(name for one in every_server(session) for name in one.machines)
-    folder, _, name = options["path"].rpartition("/")
+    folder = options["path"].rpartition("/")[0]
     place = Place(folder, access, options.get("cipher-pass", ""), checked=machines)
     wanted = places.wanted(session)
     if wanted is not None and wanted.identity == place.identity:  # a key that differs is drift
         place = replace(place, key=wanted.key)
-    return replace(place, systems={name: (reach.read(f"{NOTES}/stanza") or "").strip()})
+    return replace(place, systems=tuple((reach.read(f"{NOTES}/stanza") or "").split()))
 
 
 def prepare(session: Session, plan: Plan) -> None:
@@ -156,6 +156,7 @@ def confirm(session: Session, plan: Plan) -> tuple[str, ...]:
         members = [one for one in _on(session, target) if f"{MACHINE}.{one}" not in away]
         if set(members) <= set(place.checked):
             continue
+        once_could = not set(members).isdisjoint(place.checked)
         problems, good = _try_out(session, members, None)
         place = replace(place, checked=tuple(sorted({*place.checked, *good})))
         places.remember(session, place)
@@ -163,7 +164,7 @@ def confirm(session: Session, plan: Plan) -> tuple[str, ...]:
             continue
         hint = "the servers run, but without backups; correct that, and run `pgstead up` again"
         error = _unwritable(place, problems, hint)
-        is_outage = bool(place.systems) and not good and _UNSHARED not in error.message
+        is_outage = once_could and not good and _UNSHARED not in error.message
         if not is_outage and not session.filling.exists():
             raise error
         warnings.append(error.message)

@@ -120,6 +120,7 @@ def of_cluster(
         _check_version(session, target, chosen)
         if chosen.cluster.state == "in use":
             return replace(wanted, target=target.name)
+        places.note_systems(session, [chosen.cluster.system])
         number = places.number_of(session, chosen.place)
         return replace(wanted, target=target.name, system=chosen.cluster.system, place=number)
 
