@@ -20,6 +20,7 @@ QUICK = "not real or quick"
 
 LONGEST_FIRST = (
     "acceptance/test_hosts",
+    "acceptance/test_hosts_backup",
     "acceptance/test_backup",
     "openstack",
     "acceptance/test_sentinel",
