@@ -263,7 +263,7 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     assert tried["taken"][-1]["begin"] > before - 1
     assert tried["verified"]["ok"], tried
     label = tried["taken"][-1]["label"]
-    (folder,) = (stack.root / "backups").glob(f"*/backup/*/{label}/pg_data/base")
+    (folder,) = (stack.root / "backups").glob(f"*/backup/*/{label}/bundle")
     damaged = max(
         (one for one in folder.rglob("*") if one.is_file()), key=lambda one: one.stat().st_size
     )
@@ -272,7 +272,7 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack) -> None:
     try:
         (tried,) = stack.json("backup", str(stack.file), "--verify", code=1)
         assert not tried["verified"]["ok"]
-        assert f"base/{damaged.parent.name}/{damaged.stem}" in tried["verified"]["said"]
+        assert f"invalid checksum '{label}/" in tried["verified"]["said"]
         assert any("could not be restored" in one for one in stack.status()["problems"])
     finally:
         damaged.write_bytes(whole)

@@ -299,12 +299,14 @@ def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
     if found.failed:
         yield "failed", f"the last one failed: {found.failed.splitlines()[0]}"
     if found.behind:
+        limit = (
+            f"{settings.queue} MiB" if settings.queue < Backup().queue else "the free disk space"
+        )
         yield (
             "archive",
             (
                 f"{found.waiting} files of WAL wait for the repository, the oldest for"
-                f" {found.waiting_seconds // 60} minutes; beyond {settings.queue} MiB,"
-                " WAL is dropped"
+                f" {found.waiting_seconds // 60} minutes; beyond {limit}, WAL is dropped"
             ),
         )
     if found.hole:
