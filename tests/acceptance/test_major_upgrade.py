@@ -224,7 +224,10 @@ def test_it_is_upgraded_while_clients_write_and_a_subscriber_reads(both: Path) -
         (found,) = stack.json("upgrade", str(stack.file), "--check", code=1)
         assert sorted(one.split()[2] for one in found["problems"]) == ["feed", lived_in.SLOT]
         assert "would lose the changes" in found["problems"][0]
-        ask(stack, f"SELECT pg_drop_replication_slot('{lived_in.SLOT}')", lived_in.DATABASE)
+        slots = SLOTS["slots"] | {lived_in.SLOT: {"drop": True}}
+        write(stack, 15, parameters=LIMITS, slots=slots)
+        stack.up()
+        write(stack, 17, parameters=LIMITS, slots=slots)
         before = contents(stack.dsn("--admin", "--with-password"))
         with subscriber(stack) as got, never_copied(stack):
             (found,) = stack.json("upgrade", str(stack.file), "--check")

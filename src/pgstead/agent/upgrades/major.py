@@ -752,8 +752,8 @@ def _shrinks(left: Callable[[], int], patience: float) -> bool:
 
 def _unread(slot: str) -> str:
     return (
-        f"replication slot {slot} would lose the changes that it holds:"
-        " connect its subscriber and let it catch up, or drop the slot"
+        f"replication slot {slot} would lose the changes that it holds: connect its subscriber and"
+        f" let it catch up, or remove the slot with `{slot}: {{drop: true}}` in `slots`"
     )
 
 
