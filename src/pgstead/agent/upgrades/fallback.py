@@ -521,11 +521,6 @@ class WayBack(major.Upgrade):
 
     # -- going back
 
-    def stop_new(self) -> dict[str, Any]:
-        """A clean stop waits until the follower has confirmed everything, if it is connected."""
-        self._stop(self.new, self.data)
-        return {}
-
     def applied(self) -> dict[str, Any]:
         """Where the last transaction ends that the follower has on disk, by slot."""
         return {

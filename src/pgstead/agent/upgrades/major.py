@@ -567,6 +567,11 @@ class Upgrade:
         version = version_of(self.data)
         return bool(version) and version == self._major(self.new)
 
+    def stop_new(self) -> dict[str, Any]:
+        """A clean stop waits until the subscribers that are connected have confirmed everything."""
+        self._stop(self.new, self.data)
+        return {}
+
     def written(self) -> dict[str, Any]:
         """Whether the new version has taken a transaction, as far as that is known."""
         if not self._has_new():

@@ -835,7 +835,7 @@ class Upgrade:
         scope = self.scope
         member = scope.members[self.note.leader]
         wait(lambda: status_of(member), deadline=PAUSE_SECONDS, what=f"{member.name} to answer")
-        if patroni_view.leader(scope) is None:
+        if api(member).config().get("pause") and patroni_view.leader(scope) is None:
             api(member).restart(timeout=int(LEADS))
             with suppress(NotReady):  # it has become a standby since an earlier run started it
                 wait(
@@ -969,8 +969,11 @@ class Upgrade:
             if self._has_written():
                 raise too_late(self.session, self.note)
         together(lambda one: stop_servers(self.session, one, service), everyone)
+        self._call_all("stop_new")  # a paused Patroni leaves PostgreSQL running
         if self._has_written():
             together(lambda one: start_servers(self.session, one, service), everyone)
+            if self.target.scope is not None:
+                self._start_primary()
             raise too_late(self.session, self.note)
 
     def _has_written(self) -> bool:
