@@ -220,6 +220,10 @@ NAMES = {
     },
     "operations.session": {"clusters.servers": "Wanted=StackSummary StackView"},
     "operations.stored_state": {"_compat": "fetch=fetch_state"},
+    "operations.upgrades.major": {
+        "operations.upgrades.checks": "WRITES_STOP",
+        "operations.upgrades.members": "PART",
+    },
     "spec.cluster": {"_compat": "Identifier"},
     "spec.collecting": {"spec.parser": "T Collected"},
     "spec.guests": {"spec.expansion": "Guests"},

@@ -20,8 +20,9 @@ from pgstead.alerts.service import watched
 from pgstead.errors import NotReady
 from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.session import open_session
+from pgstead.operations.upgrades.checks import Checked
 from pgstead.operations.upgrades.fallback import back
-from pgstead.operations.upgrades.major import Checked, upgrade
+from pgstead.operations.upgrades.major import upgrade
 from pgstead.waiting import wait
 from support import lived_in
 from support.awkward_settings import awkward_settings

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from pgstead.clusters.upgrades.fallback import Following
-    from pgstead.operations.upgrades.major import Checked, Upgraded
+    from pgstead.operations.upgrades.checks import Checked
+    from pgstead.operations.upgrades.major import Upgraded
 
 UP_TO_DATE = (
     "PostgreSQL has the major version that the stack file asks for: raise `version` there for"

@@ -34,11 +34,11 @@ from pgstead.operations.upgrades.major import (
     STOP_SECONDS,
     Upgrade,
     Upgraded,
-    Upgrading,
     ignoring,
     too_late,
     unfinished,
 )
+from pgstead.operations.upgrades.members import Upgrading
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import waiting_for

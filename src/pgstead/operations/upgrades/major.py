@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import cached_property, partial
-from math import ceil
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,47 +20,39 @@ from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.backups.catalog import LONGEST
-from pgstead.clusters.backups.full_wal import has_backups
-from pgstead.clusters.condition import in_words
-from pgstead.clusters.groups import PatroniScope, api, status_of
+from pgstead.clusters.groups import api, status_of
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.servers import Servers, every_server, leading
+from pgstead.clusters.servers import leading
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
-from pgstead.clusters.upgrades.standbys import Layout, refusals
-from pgstead.connection import passfile_line
+from pgstead.clusters.upgrades.standbys import Layout
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
 from pgstead.errors import (
     ClientError,
     Interrupted,
-    MissingSoftware,
     NotReady,
     PgsteadError,
     PlatformError,
     Refused,
 )
-from pgstead.machine import File, OnChange, binary, path
-from pgstead.membership import PostgresAccess
+from pgstead.machine import OnChange
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
-from pgstead.modules.parts.scripts import FOLDER, python
-from pgstead.modules.patroni_server.credentials import FOLDER as TLS
-from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations import plan as planning
-from pgstead.operations.backups import pgbackrest_release
 from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
 from pgstead.operations.connect import for_first_write
 from pgstead.operations.first_write import FirstWrite
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
-from pgstead.operations.preflight import check_start
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
+from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do
+from pgstead.operations.upgrades.members import Upgrading, targets
 from pgstead.parallel import together
 from pgstead.waiting import latest, wait, waiting_for
 
@@ -82,55 +73,6 @@ CATCHES_UP, NEAR = 60.0, 16 << 20
 
 OF_VERSION = ("file:", "service:")
 """Prefixes of attributes that name the folder of PostgreSQL's programs."""
-
-PART = 2 << 20
-"""Bytes in one answer of a machine: libvirt passes on 4 MiB of a guest agent's, as base64."""
-
-WRITES_STOP = 7.0
-"""Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
-
-
-@dataclass(frozen=True, slots=True)
-class Upgrading:
-    """An upgrade that is planned, or under way.
-
-    `owner` is whose data it is: `patroni.NAME`, or `machine.NAME`. `system` is the old cluster's
-    identifier; `converted` is the new one's, once the leader's data is there. `serving` tells that
-    the new version takes writes, and everybody follows. Until it is `stopping`, any member may
-    lead. Once it is `undoing`, the old version has to come back before anything else.
-
-    When `returning` by the `way` back, `converted` and `serving` tell of the old version. Once that
-    is known to lack nothing, `kept` is how the name of the new version's folder will end.
-    """
-
-    owner: str
-    old: str
-    new: str
-    leader: str
-    standbys: tuple[str, ...] = ()
-    system: str = ""
-    converted: str = ""
-    serving: bool = False
-    stopping: bool = False
-    undoing: bool = False
-    way: WayBack | None = None
-    returning: bool = False
-    kept: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Checked:
-    """What an upgrade would do. With `problems`, none is begun; `notes` are what it changes.
-
-    Writes stop for about so many `seconds`.
-    """
-
-    name: str
-    old: str
-    new: str
-    problems: tuple[str, ...]
-    notes: tuple[str, ...]
-    seconds: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +165,7 @@ def unfinished(session: Session) -> Upgrading | None:
 
 def _wanted(session: Session) -> Iterator[Upgrading]:
     """Upgrades that the stack file asks for."""
-    for owner, target in _targets(session).items():
+    for owner, target in targets(session).items():
         machines = [session.machine(name) for name in target.machines]
         wanted = next((one.next_postgresql for one in machines if one.next_postgresql), None)
         if wanted is None and (refused := machines[0].refused):
@@ -232,14 +174,8 @@ def _wanted(session: Session) -> Iterator[Upgrading]:
             yield Upgrading(owner, old, wanted, leader=machines[0].name)
 
 
-def _targets(session: Session) -> dict[str, Servers]:
-    """PostgreSQL's clusters and servers, by the owner of their data."""
-    found = every_server(session)
-    return {one.scope.address if one.scope else f"machine.{one.name}": one for one in found}
-
-
 @dataclass
-class Upgrade:
+class Upgrade(Checks):
     """One upgrade; `note` is where it is."""
 
     session: Session
@@ -249,293 +185,15 @@ class Upgrade:
     seconds: float | None = None
     first: FirstWrite | None = None
     wanted: dict[str, Resource] = field(default_factory=dict)
-    """The machines with the new version."""
     position: str = ""
     """Where the leader's old data ends."""
     packed: str = ""
     """What standbys need of the leader's new data."""
     behind: frozenset[str] = frozenset()
-    """Standbys that cannot link their files: they copy all data."""
     started: set[str] = field(default_factory=set)
     """Machines on which this run has started the new version."""
     layouts: dict[str, Layout] = field(default_factory=dict)
     left_to_do: tuple[str, ...] = ()
-
-    @cached_property
-    def target(self) -> Servers:
-        return _targets(self.session)[self.note.owner]
-
-    @property
-    def access(self) -> PostgresAccess:
-        scope, server = self.target.scope, self.target.server
-        held = scope or server
-        assert held is not None  # noqa: S101 - a target is one of both
-        return held.access
-
-    @property
-    def scope(self) -> PatroniScope:
-        assert self.target.scope is not None  # noqa: S101 - for steps that only clusters take
-        return self.target.scope
-
-    @property
-    def linked(self) -> tuple[str, ...]:
-        """The standbys whose files become the new version's."""
-        way = self.note.way
-        return tuple(one for one in self.note.standbys if way is None or one != way.follower)
-
-    @property
-    def everyone(self) -> tuple[str, ...]:
-        return (self.note.leader, *self.note.standbys)
-
-    def _setting(self, name: str) -> Any:
-        """One of Patroni's settings; None for a standalone server."""
-        return self.target.scope and self.target.scope.first.settings.get(name)
-
-    # -- before anything stops
-
-    def checked(self) -> Checked:
-        """Prepare the upgrade, and see whether it would work."""
-        self.find_leader("be upgraded")
-        if seen := fallback.look(self.session.platform, self.everyone):
-            raise Refused(
-                f"{self.target.name} still keeps PostgreSQL {seen.way.old} of the last upgrade",
-                hint="`pgstead upgrade --finish` removes it",
-            )
-        note = self.note
-        self.say(f"check whether PostgreSQL {note.new} can take the data")
-        self.wanted = self._built(note.new)
-        machines = map(self.session.machine, self.everyone)
-        if unfit := pgbackrest_release.too_old(self.session, machines):
-            self._built(note.old)
-            self.send()
-            reasons = (*unfit, pgbackrest_release.advice(self.session))
-            return Checked(self.target.name, note.old, note.new, reasons, (), WRITES_STOP)
-        self._install()
-        check_start(self.session, {one: self._programs(note.new) for one in self.everyone})
-        self._built(note.old)
-        self.send()
-        with waiting_for(f"pg_upgrade's checks on {note.leader}", LONGEST):
-            found = self._call(note.leader, "prepare")
-        problems, notes = self._plan_way_back()
-        of_standbys, copies = self._plan_links(found)
-        return Checked(
-            self.target.name,
-            note.old,
-            note.new,
-            (*found["problems"], *of_standbys, *(f"upgrade.fallback: {one}" for one in problems)),
-            (*self._notes(found), *copies, *notes),
-            WRITES_STOP + found["seconds"],
-        )
-
-    def _plan_links(self, of_leader: Mapping[str, Any]) -> tuple[list[str], list[str]]:
-        """Find the standbys that could not link their files now; gives problems and notes."""
-        standbys, way = self.note.standbys, self.note.way
-        found = self._call_all("inspect", standbys)
-        problems = [f"{name}: {why}" for name, one in found.items() for why in one["problems"]]
-        self.layouts = {
-            name: Layout(tuple(one["tablespaces"]), one["wal_disk"])
-            for name, one in {**found, self.note.leader: of_leader}.items()
-        }
-        if of_leader["problems"]:
-            return problems, []
-        first = self._compared(standbys)
-        # A table that is dropped or truncated meanwhile differs only once.
-        again = self._compared([name for name, files in first.items() if files])
-        unlinked = {
-            name: why for name, files in again.items() for key, why in files.items()
-            if key in first[name]
-        }  # fmt: skip
-        if way and way.follower in unlinked:
-            problems.append(f"upgrade.fallback: {way.follower}: {unlinked.pop(way.follower)}")
-        self.behind = frozenset(unlinked)
-        return [*problems, *self._refusals(unlinked)], [_copies(*one) for one in unlinked.items()]
-
-    def _compared(self, standbys: Sequence[str]) -> dict[str, dict[str, str]]:
-        """What each of them lacks of the leader's files."""
-        if not standbys:
-            return {}
-        measured = self._call(self.note.leader, "measure")
-        sizes = self._fetch(measured["packed"])
-
-        def compare(machine: str) -> Any:
-            self._push(machine, "pack", sizes)
-            return self._call(machine, "compare", until=measured["position"])
-
-        with waiting_for("the standbys to compare their files with the leader's", LONGEST):
-            return together(compare, {one: one for one in standbys})
-
-    def _refusals(self, unlinked: Mapping[str, str]) -> Iterator[str]:
-        return refusals(
-            unlinked,
-            self.linked,
-            confirming=self._setting("synchronous_node_count") or 0,
-            leader=self.layouts[self.note.leader],
-            layouts=self.layouts,
-        )
-
-    def _plan_way_back(self) -> tuple[list[str], list[str]]:
-        """Choose the standby that keeps the old version; gives problems and notes."""
-        note, leader = self.note, self.session.machine(self.note.leader)
-        if not leader.fallback:
-            asked = "; see `upgrade.fallback`" if note.standbys else ""
-            return [], [f"no rollback is possible once the new version has taken writes{asked}"]
-        if not slots.possible(self.scope.first.settings):
-            return ["needs wal_level: logical"], []
-        least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
-        if len(self.everyone) < least:
-            return [f"needs {least} members, since one of them has to copy the data again"], []
-        way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
-        self.note = replace(note, way=way)
-        found, rooms = self._call(way.source, "survey"), self._call_all("room")
-        found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]
-        self.note = replace(note, way=replace(way, databases=found["databases"]))
-        problems, notes = fallback.findings(found)
-        span, room = f"{leader.fallback / 3600:.3g} h", rooms[way.follower]
-        if room["free"] < room["needed"]:
-            sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
-            problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
-        return problems, [
-            f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes",
-            *notes,
-        ]
-
-    def find_leader(self, purpose: str) -> None:
-        """Find the leader. Raises `Refused` where a member is missing, or does not follow."""
-        scope = self.target.scope
-        if scope is None:
-            return
-        view = patroni_view.look(scope)
-        trouble = view.trouble() if view else "no member answers"
-        leader = scope.machine_of(view.leader.name) if view and view.leader else None
-        if trouble or leader is None:
-            raise Refused(
-                f"{scope.name} cannot {purpose} now: {trouble or 'there is no leader'}",
-                hint="an upgrade needs all members: see `pgstead status`",
-            )
-        if etcd_of(self.session, scope) is None:
-            raise Refused(
-                f"{scope.name} keeps its leader key in an etcd that is not the stack's",
-                hint="dump the databases (pg_dumpall) and restore them into a new cluster",
-            )
-        standbys = tuple(one for one in scope.members if one != leader)
-        self.note = replace(self.note, leader=leader, standbys=standbys)
-
-    def _notes(self, found: Mapping[str, Any]) -> Iterator[str]:
-        if found["subscriptions"] and int(self.note.old) < 17:  # noqa: PLR2004 - it keeps them
-            names = fallback.some(found["subscriptions"])
-            yield f"its own subscriptions lose their position, and must be made again: {names}"
-        if (found["longest"] or 0) > 1:
-            yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
-        if found["altered"]:
-            yield f"settings made with ALTER SYSTEM are dropped: {', '.join(found['altered'])}"
-        yield from _left_to_do(found)
-
-    def _built(self, major: str) -> dict[str, Resource]:
-        """The machines as they are with that version."""
-        session = self.session
-        session.materials.remember(materials_key(self.note.owner), major)
-        session.begin_anew()
-        vars(self).pop("target", None)
-        return {one.address.removeprefix("machine."): one for one in session.desired}
-
-    def _programs(self, major: str) -> str:
-        """The folder of that version's programs."""
-        if self.session.platform.kind == "local":
-            return str(self.session.local_platform.binaries.folder("postgresql", major))
-        return f"/usr/lib/postgresql/{major}/bin"
-
-    def _changed(self, machine: str) -> tuple[dict[str, OnChange], dict[str, OnChange]]:
-        """What differs with the new version from what the state knows of a machine.
-
-        First packages and setup commands with their scripts, which disturb no server; then others.
-        """
-        known = self.session.state.recorded()[f"machine.{machine}"].values
-        attributes = self.wanted[machine].attributes
-        changed = {k: one.on_change for k, one in attributes.items() if known.get(k) != one.value}
-        setup = self.wanted[machine].body.software.setup
-        words = [word for one in setup if f"setup:{one.creates}" in changed for word in one.argv]
-        early = {
-            key: effect
-            for key, effect in changed.items()
-            if key.startswith(("package:", "setup:"))
-            or (key.startswith("file:") and any(key[5:] in word for word in words))
-        }
-        return early, {key: one for key, one in changed.items() if key not in early}
-
-    def _install(self) -> None:
-        """Install the new version beside the old one."""
-
-        def install(machine: str) -> None:
-            early, _ = self._changed(machine)
-            if early:
-                for step in self.session.platform.update(self.wanted[machine], early):
-                    step.run()
-            program = f"{self._programs(self.note.new)}/pg_upgrade"
-            if self.session.platform.reach(machine).run(["test", "-x", program]).code != 0:
-                raise MissingSoftware(
-                    f"{machine} has no {program}",
-                    hint=f"install postgresql-{self.note.new} on all members; pgstead does that"
-                    " only with `install_dependencies: true`",
-                )
-
-        together(install, {one: one for one in self.everyone})
-
-    def send(self) -> None:
-        """Send the programs, and the password with which they log in."""
-        role = self.access.superuser
-
-        def send(machine: str) -> None:
-            reach = self.session.platform.reach(machine)
-            reach.run(["sh", "-c", 'umask 022; mkdir -p "$0"', path(FOLDER)])
-            for program in upgrades.programs():
-                reach.push(program)
-            self._push(machine, "secret", role.password)
-            self._push(machine, "pgpass", passfile_line(role.name, role.password))
-
-        together(send, {one: one for one in self.everyone})
-
-    def _push(self, machine: str, ending: str, text: str) -> None:
-        place = f"{self._data(machine)}.upgrade.{ending}"
-        file = File(place, text, mode=0o600, owner="postgres", secret=True)
-        self.session.platform.reach(machine).push(file)
-
-    def _data(self, machine: str) -> str:
-        software = self.session.machine(machine).software
-        return next(one.path for one in software.directories if one.data)
-
-    def _call(self, machine: str, verb: str, **more: Any) -> Any:
-        """What the script on a machine answers. Raises `NotReady` with why it failed."""
-        session, data = self.session, self._data(machine)
-        options = {
-            "old": self._programs(self.note.old),
-            "new": self._programs(self.note.new),
-            "data": path(data),
-            "sockets": path(SOCKETS),
-            "port": PORT,
-            "user": self.access.superuser.name,
-            "pgbackrest": binary("pgbackrest") if has_backups(session.machine(machine)) else "",
-            **more,
-        }
-        program = upgrades.UPGRADE
-        if self.note.way is not None:
-            program = upgrades.WAY_BACK
-            options |= {
-                "way": asdict(self.note.way),
-                "machine": machine,
-                "passwords": path(upgrades.PASSWORDS),
-                "authority": path(f"{TLS}/ca.crt"),
-            }
-        words = [python(session.facts), "-B", path(program), verb, json.dumps(options)]
-        done = session.platform.reach(machine).run(words, timeout=LONGEST)
-        if done.code != 0:
-            raise NotReady(f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}")
-        return json.loads(done.stdout)
-
-    def _call_all(self, verb: str, machines: Iterable[str] | None = None, **more: Any) -> Any:
-        names = self.everyone if machines is None else machines
-        return together(lambda one: self._call(one, verb, **more), {one: one for one in names})
-
-    # -- the upgrade
 
     def run(self, tell: Tell) -> Upgraded:
         """Do it, or what is left of it; where it fails, bring the old version back."""
@@ -732,17 +390,7 @@ class Upgrade:
             raise NotReady("; ".join(refused))
         self.behind = frozenset(unlinked)
         for one in unlinked.items():
-            self.say(_copies(*one))
-
-    def _fetch(self, size: int) -> str:
-        """The archive that the leader has packed for the standbys."""
-        leader = self.note.leader
-        reach, file = self.session.platform.reach(leader), f"{self._data(leader)}.upgrade.pack"
-        words = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
-        text = "".join(reach.run([*words, f"skip={n}"]).stdout for n in range(ceil(size / PART)))
-        if len(text) != size:
-            raise NotReady(f"{leader}: could read only {len(text)} of {size} bytes of {file}")
-        return text
+            self.say(copies_all(*one))
 
     def _swap(self, machine: str) -> bool:
         """Put the new data in place; False for a standby that could not link its files."""
@@ -903,7 +551,7 @@ class Upgrade:
 
     def _finish(self) -> None:
         with waiting_for("the planner's statistics", LONGEST):
-            self.left_to_do = tuple(_left_to_do(self._call(leading(self.target), "finish")))
+            self.left_to_do = tuple(left_to_do(self._call(leading(self.target), "finish")))
 
     def clean(self) -> None:
         """Remove what the programs have made, and their password."""
@@ -992,17 +640,6 @@ class Upgrade:
         await_serving(self.session, self.everyone)
         self.clean()
         self.session.upgrading.clear()
-
-
-def _copies(machine: str, why: str) -> str:
-    return f"{machine} cannot link its files, and copies all data once the others follow: {why}"
-
-
-def _left_to_do(found: Mapping[str, Any]) -> Iterator[str]:
-    for one in found["outdated"]:
-        yield f"an extension keeps its version, since ALTER EXTENSION ... UPDATE fails: {one}"
-    for one in found.get("unanalyzed", ()):
-        yield f"a table has no statistics, since ANALYZE fails: {one}"
 
 
 def _of_version(machine: Resource) -> dict[str, OnChange]:

@@ -1,0 +1,199 @@
+"""Whether a major upgrade would work. All of this is done while the old version serves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from pgstead.clusters.backups.catalog import LONGEST
+from pgstead.clusters.condition import in_words
+from pgstead.clusters.patroni import slots
+from pgstead.clusters.upgrades import fallback
+from pgstead.clusters.upgrades.fallback import WayBack
+from pgstead.clusters.upgrades.standbys import Layout, refusals
+from pgstead.errors import (
+    MissingSoftware,
+    Refused,
+)
+from pgstead.operations.backups import pgbackrest_release
+from pgstead.operations.preflight import check_start
+from pgstead.operations.upgrades.members import Members
+from pgstead.parallel import together
+from pgstead.waiting import waiting_for
+
+WRITES_STOP = 7.0
+"""Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """What an upgrade would do. With `problems`, none is begun; `notes` are what it changes.
+
+    Writes stop for about so many `seconds`.
+    """
+
+    name: str
+    old: str
+    new: str
+    problems: tuple[str, ...]
+    notes: tuple[str, ...]
+    seconds: float
+
+
+class Checks(Members):
+    """Installs the new version, and tries on the schema and the files what the upgrade will do."""
+
+    say: Callable[[str], None]
+    behind: frozenset[str]
+    """Standbys that cannot link their files: they copy all data."""
+    layouts: dict[str, Layout]
+
+    def checked(self) -> Checked:
+        """Prepare the upgrade, and see whether it would work."""
+        self.find_leader("be upgraded")
+        if seen := fallback.look(self.session.platform, self.everyone):
+            raise Refused(
+                f"{self.target.name} still keeps PostgreSQL {seen.way.old} of the last upgrade",
+                hint="`pgstead upgrade --finish` removes it",
+            )
+        note = self.note
+        self.say(f"check whether PostgreSQL {note.new} can take the data")
+        self.wanted = self._built(note.new)
+        machines = map(self.session.machine, self.everyone)
+        if unfit := pgbackrest_release.too_old(self.session, machines):
+            self._built(note.old)
+            self.send()
+            reasons = (*unfit, pgbackrest_release.advice(self.session))
+            return Checked(self.target.name, note.old, note.new, reasons, (), WRITES_STOP)
+        self._install()
+        check_start(self.session, {one: self._programs(note.new) for one in self.everyone})
+        self._built(note.old)
+        self.send()
+        with waiting_for(f"pg_upgrade's checks on {note.leader}", LONGEST):
+            found = self._call(note.leader, "prepare")
+        problems, notes = self._plan_way_back()
+        of_standbys, copies = self._plan_links(found)
+        return Checked(
+            self.target.name,
+            note.old,
+            note.new,
+            (*found["problems"], *of_standbys, *(f"upgrade.fallback: {one}" for one in problems)),
+            (*self._notes(found), *copies, *notes),
+            WRITES_STOP + found["seconds"],
+        )
+
+    def _plan_links(self, of_leader: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+        """Find the standbys that could not link their files now; gives problems and notes."""
+        standbys, way = self.note.standbys, self.note.way
+        found = self._call_all("inspect", standbys)
+        problems = [f"{name}: {why}" for name, one in found.items() for why in one["problems"]]
+        self.layouts = {
+            name: Layout(tuple(one["tablespaces"]), one["wal_disk"])
+            for name, one in {**found, self.note.leader: of_leader}.items()
+        }
+        if of_leader["problems"]:
+            return problems, []
+        first = self._compared(standbys)
+        # A table that is dropped or truncated meanwhile differs only once.
+        again = self._compared([name for name, files in first.items() if files])
+        unlinked = {
+            name: why for name, files in again.items() for key, why in files.items()
+            if key in first[name]
+        }  # fmt: skip
+        if way and way.follower in unlinked:
+            problems.append(f"upgrade.fallback: {way.follower}: {unlinked.pop(way.follower)}")
+        self.behind = frozenset(unlinked)
+        return [*problems, *self._refusals(unlinked)], [
+            copies_all(*one) for one in unlinked.items()
+        ]
+
+    def _compared(self, standbys: Sequence[str]) -> dict[str, dict[str, str]]:
+        """What each of them lacks of the leader's files."""
+        if not standbys:
+            return {}
+        measured = self._call(self.note.leader, "measure")
+        sizes = self._fetch(measured["packed"])
+
+        def compare(machine: str) -> Any:
+            self._push(machine, "pack", sizes)
+            return self._call(machine, "compare", until=measured["position"])
+
+        with waiting_for("the standbys to compare their files with the leader's", LONGEST):
+            return together(compare, {one: one for one in standbys})
+
+    def _refusals(self, unlinked: Mapping[str, str]) -> Iterator[str]:
+        return refusals(
+            unlinked,
+            self.linked,
+            confirming=self._setting("synchronous_node_count") or 0,
+            leader=self.layouts[self.note.leader],
+            layouts=self.layouts,
+        )
+
+    def _plan_way_back(self) -> tuple[list[str], list[str]]:
+        """Choose the standby that keeps the old version; gives problems and notes."""
+        note, leader = self.note, self.session.machine(self.note.leader)
+        if not leader.fallback:
+            asked = "; see `upgrade.fallback`" if note.standbys else ""
+            return [], [f"no rollback is possible once the new version has taken writes{asked}"]
+        if not slots.possible(self.scope.first.settings):
+            return ["needs wal_level: logical"], []
+        least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
+        if len(self.everyone) < least:
+            return [f"needs {least} members, since one of them has to copy the data again"], []
+        way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
+        self.note = replace(note, way=way)
+        found, rooms = self._call(way.source, "survey"), self._call_all("room")
+        found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]
+        self.note = replace(note, way=replace(way, databases=found["databases"]))
+        problems, notes = fallback.findings(found)
+        span, room = f"{leader.fallback / 3600:.3g} h", rooms[way.follower]
+        if room["free"] < room["needed"]:
+            sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
+            problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
+        return problems, [
+            f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes",
+            *notes,
+        ]
+
+    def _notes(self, found: Mapping[str, Any]) -> Iterator[str]:
+        if found["subscriptions"] and int(self.note.old) < 17:  # noqa: PLR2004 - it keeps them
+            names = fallback.some(found["subscriptions"])
+            yield f"its own subscriptions lose their position, and must be made again: {names}"
+        if (found["longest"] or 0) > 1:
+            yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
+        if found["altered"]:
+            yield f"settings made with ALTER SYSTEM are dropped: {', '.join(found['altered'])}"
+        yield from left_to_do(found)
+
+    def _install(self) -> None:
+        """Install the new version beside the old one."""
+
+        def install(machine: str) -> None:
+            early, _ = self._changed(machine)
+            if early:
+                for step in self.session.platform.update(self.wanted[machine], early):
+                    step.run()
+            program = f"{self._programs(self.note.new)}/pg_upgrade"
+            if self.session.platform.reach(machine).run(["test", "-x", program]).code != 0:
+                raise MissingSoftware(
+                    f"{machine} has no {program}",
+                    hint=f"install postgresql-{self.note.new} on all members; pgstead does that"
+                    " only with `install_dependencies: true`",
+                )
+
+        together(install, {one: one for one in self.everyone})
+
+
+def copies_all(machine: str, why: str) -> str:
+    """A sentence about a standby that is not linked."""
+    return f"{machine} cannot link its files, and copies all data once the others follow: {why}"
+
+
+def left_to_do(found: Mapping[str, Any]) -> Iterator[str]:
+    """Sentences about what the leader could not do, in the trial or after the upgrade."""
+    for one in found["outdated"]:
+        yield f"an extension keeps its version, since ALTER EXTENSION ... UPDATE fails: {one}"
+    for one in found.get("unanalyzed", ()):
+        yield f"a table has no statistics, since ANALYZE fails: {one}"
