@@ -38,10 +38,8 @@ GOLDEN = Path(__file__).parents[2] / "golden"
 ACCEPTED = {
     "backups/pgbackrest.sh.j2": {
         2015: "`A && B || C` means C unless both succeed",
-        2030: "that subshell has a `size` of its own",
+        2030: "that subshell has a `conf` of its own",
         2031: "the other half of 2030",
-        2034: "only a repository in a folder uses `repository`",
-        2174: "only the data folder itself must be private",
         3013: "dash has -nt",
     },
     "guests/first-boot.sh.j2": {

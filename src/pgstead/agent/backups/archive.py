@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from pgstead.agent.backups.repository import archive_ids, check_answers
 from pgstead.agent.backups.server import Failure, Server, read_text
+from pgstead.agent.backups.timelines import position, segment_begin
 
 FLUSH_PATIENCE = 170.0
 """Seconds without an archived file. After failures, PostgreSQL tries again once a minute."""
@@ -28,15 +29,6 @@ def _segment_bytes(server: Server) -> int:
     return int(server.control().get("Bytes per WAL segment", 0))
 
 
-def _segment_start(name: str, size: int) -> int:
-    return (int(name[8:16], 16) << 32) + int(name[16:], 16) * size
-
-
-def _lsn_bytes(text: str) -> int:
-    high, _, low = text.partition("/")
-    return (int(high, 16) << 32) + int(low, 16)
-
-
 def _local_segments(server: Server) -> list[str]:
     return sorted(filter(_SEGMENT_FILE.fullmatch, os.listdir(f"{server.data}/pg_wal")))
 
@@ -50,13 +42,13 @@ def _timeline_ends(server: Server) -> dict[int, int]:
     names = [one for one in os.listdir(f"{server.data}/pg_wal") if one.endswith(".history")]
     text = read_text(f"{server.data}/pg_wal/{max(names)}") if names else ""
     found = re.findall(r"^(\d+)\s+(\w+/\w+)", text or "", re.MULTILINE)
-    return {int(timeline): _lsn_bytes(at) for timeline, at in found}
+    return {int(timeline): position(at) for timeline, at in found}
 
 
 def _is_past_end(name: str, size: int, ends: dict[int, int]) -> bool:
     """Whether its timeline ended in the segment, or before: `ended` in the shell script."""
     end = ends.get(int(name[:8], 16))
-    return end is not None and _segment_start(name, size) + size > end
+    return end is not None and segment_begin(name, size) + size > end
 
 
 def _push_segment(server: Server, name: str) -> None:
@@ -142,8 +134,8 @@ def free_wal(server: Server, *, how: str) -> str:
     if "Latest checkpoint's REDO location" not in control:
         raise Failure("pg_controldata does not tell which WAL is needed")
     size, ends = _segment_bytes(server), _timeline_ends(server)
-    needed = min((_lsn_bytes(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
-    old = [one for one in _local_segments(server) if _segment_start(one, size) + size <= needed]
+    needed = min((position(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
+    old = [one for one in _local_segments(server) if segment_begin(one, size) + size <= needed]
     with open(server.note("delivering"), "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         how = how if _has_archive(server) else "drop"

@@ -1,4 +1,4 @@
-"""Backups by pgBackRest: its configuration, and the script through which all else calls it."""
+"""Backups by pgBackRest: its configuration, and the script and the program that call it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from math import ceil
 
 from pgstead import agent
-from pgstead.agent.postgres.pgoptions import PINNED_SINCE, UNCONVERTED, pgoptions
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
@@ -309,24 +308,15 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
     settings = backups.settings
     return script(
         "backups/pgbackrest.sh.j2",
-        script=path(SCRIPT),
         python=python(context.facts),
         program=path(PROGRAM),
         program_settings=path(PROGRAM_SETTINGS),
         conf=path(CONFIGURATION),
-        pgpass=path(PASSWORDS),
         notes=path(NOTES),
         data=path(server.data),
-        sockets=path(server.sockets),
-        place=backups.place,
-        cluster=server.cluster,
-        bucket=s3 is not None,
-        sftp=settings.sftp is not None,
+        folder=None if s3 or settings.sftp else f"{backups.place}/{server.cluster}",
         programs=directory_of("postgresql"),
         pgbackrest=binary("pgbackrest"),
-        role=server.superuser,
         queue=settings.queue,
         processes=settings.processes,
-        pgoptions=pgoptions(client_encoding=UNCONVERTED),
-        pinned_since=PINNED_SINCE,
     )

@@ -14,7 +14,7 @@ from functools import cache
 VERBS = ("backup", "closed", "copy", "missed", "ready", "schedule")
 
 _TABLE = re.compile(r"(?<=^VERBS: ).*?^}", re.MULTILINE | re.DOTALL)
-_ENTRY = re.compile(r'^    "(\w+)": .*\n', re.MULTILINE)
+_ENTRY = re.compile(r'^    "([\w-]+)": .*\n', re.MULTILINE)
 
 
 @cache
