@@ -89,6 +89,7 @@ def s3(folder: Path, address: str = ADDRESS) -> Iterator[Bucket]:
         "volume.port": volume,
         "filer.port": filer,
         "s3.port": port,
+        "s3.port.iceberg": 0,  # else a fixed one, and a second server does not start
         "master.telemetry": "false",
         "master.volumeSizeLimitMB": 64,
         "volume.max": 50,

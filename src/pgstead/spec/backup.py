@@ -91,8 +91,14 @@ class S3(Model):
         description="The server, e.g. https://s3.example.org, with a port where it has its own."
     )
     region: Line = Field("us-east-1", description="The region; many other servers take any.")
-    key: Secret = Field(description="The access key, best as ${env:NAME} or ${file:PATH}.")
-    secret: Secret = Field(description="Its secret, best as ${env:NAME} or ${file:PATH}.")
+    key: Secret | None = Field(
+        None,
+        description="The access key, best as ${env:NAME} or ${file:PATH}; required without "
+        "instance_role.",
+    )
+    secret: Secret | None = Field(
+        None, description="Its secret, best as ${env:NAME} or ${file:PATH}."
+    )
     prefix: Annotated[Line, Field(pattern=r"^/")] = Field(
         "/pgstead", description="The path in the bucket below which each stack has its own."
     )
@@ -106,6 +112,27 @@ class S3(Model):
         None,
         description="Certificate of the authority that the server's is checked against, in PEM.",
     )
+    token: Secret | None = Field(
+        None, description="The session token of a temporary key. Backups stop when it expires."
+    )
+    instance_role: bool = Field(
+        False,
+        description="Whether hosts on Amazon EC2 log in with their instance's role instead of a "
+        "key.",
+    )
+
+    @model_validator(mode="after")
+    def _can_log_in(self) -> S3:
+        given = {"key": self.key, "secret": self.secret, "token": self.token}
+        if self.instance_role:
+            words = "must be left out with instance_role"
+            wrong = [name for name, one in given.items() if one is not None]
+        else:
+            words = "is required, unless instance_role is true"
+            wrong = [name for name in ("key", "secret") if given[name] is None]
+        if wrong:
+            raise Problems([((name,), words) for name in wrong])
+        return self
 
     @model_validator(mode="after")
     def _is_a_host(self) -> S3:

@@ -1,4 +1,4 @@
-"""Where pgBackRest comes from, and which release a server needs."""
+"""Where pgBackRest comes from, which release a server needs, and how it logs in to S3."""
 
 from __future__ import annotations
 
@@ -8,11 +8,20 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.backups.server import Failure
+from pgstead.agent.backups.storage import open_storage, repository_options, signed_headers
 from pgstead.errors import SpecError
 from pgstead.machine import Software, binary
-from pgstead.modules.backups.pgbackrest import FROM_POSTGRESQL, Server, backup_software
+from pgstead.modules.backups.bucket import curl_files
+from pgstead.modules.backups.pgbackrest import (
+    CONFIGURATION,
+    FROM_POSTGRESQL,
+    Server,
+    backup_software,
+)
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.fake import FakeMaterials
+from pgstead.spec import backup
 from pgstead.spec.backup import Backup
 
 S3 = {"bucket": "shop", "endpoint": "s3.example.org", "key": "a", "secret": "b"}
@@ -64,3 +73,28 @@ def test_a_virtual_machine_checks_its_release(
 def test_no_release_takes_dots_in_a_host_name() -> None:
     with pytest.raises(SpecError, match=r"bucket a\.b\.org with `path_style: false`"):
         software("hosts", {**S3, "bucket": "a.b.org", "path_style": False})
+
+
+def options(s3: dict[str, Any]) -> dict[str, str]:
+    (conf,) = (one for one in software("hosts", s3).files if one.path == CONFIGURATION)
+    return repository_options(conf.content)
+
+
+def test_a_session_token_is_signed_and_sent() -> None:
+    temporary = {**S3, "token": "of the session"}
+    headers = signed_headers(options(temporary), ("GET", "s3.example.org", "/", ""), b"", 0)
+    assert headers["x-amz-security-token"] == options(temporary)["s3-token"] == "of the session"
+    assert "x-amz-date;x-amz-security-token," in headers["authorization"]
+    (of_etcd,) = curl_files(backup.S3.model_validate(temporary), "/s3", owner="etcd")
+    assert 'header = "x-amz-security-token: of the session"' in of_etcd.content
+
+
+def test_an_instance_role_is_for_postgresql_on_hosts() -> None:
+    role = {"bucket": "shop", "endpoint": "s3.example.org", "instance_role": True}
+    assert {k: v for k, v in options(role).items() if "s3-key" in k} == {"s3-key-type": "auto"}
+    with pytest.raises(Failure, match="only the hosts have the instance role"):
+        open_storage(options(role))
+    with pytest.raises(SpecError, match="platform local have no instance role"):
+        software("local", role)
+    with pytest.raises(SpecError, match="etcd cannot be stored with an instance role"):
+        list(curl_files(backup.S3.model_validate(role), "/s3", owner="etcd"))

@@ -59,6 +59,18 @@ def test_a_bucket_cannot_be_put_before_an_address() -> None:
         from_tree(tree, folder=Path("/nowhere"), environ={})
 
 
+@pytest.mark.parametrize(
+    ("others", "words"),
+    [
+        ({"secret": None}, "s3.secret: is required, unless instance_role is true"),
+        ({"instance_role": True}, "s3.key: must be left out with instance_role"),
+    ],
+)
+def test_a_bucket_needs_one_way_to_log_in(others: dict[str, Any], words: str) -> None:
+    with pytest.raises(SpecError, match=words):
+        from_tree(repository("shop", **others), folder=Path("/nowhere"), environ={})
+
+
 def with_sftp(**others: Any) -> Stack:
     sftp = {
         "host": "backups.example.org",

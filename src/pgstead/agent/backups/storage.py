@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import json
 import os
 import re
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from typing import Protocol
 from urllib.parse import quote
@@ -33,6 +34,7 @@ SSH_OPTIONS = {
 }
 """Only the stack file's keys count, and nobody is asked."""
 
+_METADATA = "169.254.169.254"
 _S3_SECONDS = {"GET": 10, "PUT": 60, "DELETE": 60}
 _S3_TRIES = 3
 
@@ -63,12 +65,43 @@ def storage_of(server: Server) -> Storage:
     conf = read_text(server.conf)
     if conf is None:
         raise Failure(f"cannot read {server.conf}")
-    return open_storage(repository_options(conf))
+    options = repository_options(conf)
+    if options.get("s3-key-type") == "auto":
+        options.update(_instance_keys())
+    return open_storage(options)
+
+
+def _instance_keys() -> dict[str, str]:
+    """The temporary key of this EC2 instance's role, by Amazon's IMDSv2, as pgBackRest gets it."""
+    import http.client  # noqa: PLC0415 - start-up time
+
+    def ask(method: str, path: str, headers: dict[str, str]) -> str:
+        with closing(http.client.HTTPConnection(_METADATA, timeout=10)) as service:
+            service.request(method, f"/latest/{path}", headers=headers)
+            answer = service.getresponse()
+            if answer.status != HTTPStatus.OK:
+                raise OSError(f"the metadata service answers {answer.status} for {path}")
+            return answer.read().decode().strip()
+
+    try:
+        session = ask("PUT", "api/token", {"x-aws-ec2-metadata-token-ttl-seconds": "60"})
+        headers = {"x-aws-ec2-metadata-token": session}
+        roles = "meta-data/iam/security-credentials/"
+        said = json.loads(ask("GET", roles + ask("GET", roles, headers), headers))
+        names = {"s3-key": "AccessKeyId", "s3-key-secret": "SecretAccessKey", "s3-token": "Token"}
+        return {option: said[name] for option, name in names.items()}
+    except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
+        raise Failure(f"cannot get a key from the role of this EC2 instance: {error}") from None
 
 
 def open_storage(options: Mapping[str, str]) -> Storage:
     """The repository that these options of pgBackRest's describe."""
     if options.get("type") == "s3":
+        if "s3-key" not in options:
+            raise Failure(
+                "only the hosts have the instance role: to read the bucket from this computer, give"
+                " `key` and `secret` instead of `instance_role`"
+            )
         return _S3Storage(options)
     return _SftpStorage(options) if options.get("type") == "sftp" else _FolderStorage()
 
@@ -203,6 +236,8 @@ def signed_headers(
     moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now))
     digest = hashlib.sha256(body).hexdigest()
     headers = {"host": host, "x-amz-content-sha256": digest, "x-amz-date": moment}
+    if "s3-token" in options:
+        headers["x-amz-security-token"] = options["s3-token"]
     lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
     canonical = "\n".join((method, path, query, lines, ";".join(headers), digest))
     scope = f"{moment[:8]}/{options['s3-region']}/s3/aws4_request"

@@ -1,10 +1,11 @@
-"""Single files in a bucket of S3, by curl; backups of PostgreSQL go there by pgBackRest."""
+"""etcd's snapshots in a bucket of S3, by curl; backups of PostgreSQL go there by pgBackRest."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from urllib.parse import quote
 
+from pgstead.errors import SpecError
 from pgstead.machine import File, OnChange, path
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.backup import S3
@@ -14,6 +15,11 @@ __all__ = ["address", "curl_files", "listing"]
 
 def curl_files(s3: S3, place: str, *, owner: str) -> Iterator[File]:
     """The configuration of curl at `place`. S3 wants a content's hash, or to be told of none."""
+    if s3.key is None or s3.secret is None:
+        raise SpecError(
+            "snapshots of a standalone etcd cannot be stored with an instance role",
+            hint="give `key` and `secret` instead, or put that etcd into a stack of its own",
+        ).about("backup.repository.s3.instance_role")
     authority = f"{place}-ca.crt"
     options = {
         "user": f"{reveal(s3.key)}:{reveal(s3.secret)}",
@@ -25,7 +31,9 @@ def curl_files(s3: S3, place: str, *, owner: str) -> Iterator[File]:
         **({"cacert": path(authority)} if s3.ca_certificate else {}),
     }
     lines = [f"{name} = {_quoted(value)}" for name, value in options.items()]
-    text = "\n".join(["silent", "show-error", "fail", "globoff", *lines, ""])
+    if s3.token is not None:
+        lines.append(f"header = {_quoted(f'x-amz-security-token: {reveal(s3.token)}')}")
+    text = "\n".join(["silent", "show-error", "globoff", *lines, ""])
     yield _secret(place, text, owner)
     if s3.ca_certificate:
         yield _secret(authority, s3.ca_certificate, owner)

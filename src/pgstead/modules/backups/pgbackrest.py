@@ -156,12 +156,8 @@ def backup_software(
     sftp = settings.sftp
     packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
     text = resident(program()) if context.backups.in_user_data else program()
-    if s3 and "." in s3.bucket and not s3.path_style:
-        raise SpecError(
-            f"pgBackRest cannot use the bucket {s3.bucket} with `path_style: false`: TLS does not"
-            " allow its dots in a host's name",
-            hint="set `path_style: true`, or use a bucket without dots",
-        ).about("backup.repository.s3.bucket")
+    if s3:
+        _check_bucket(context, s3)
     software = Software(
         packages=tuple(map(Package, packages)) if install else (),
         directories=(
@@ -187,6 +183,21 @@ def backup_software(
     if context.facts.alone and (needs := versions.needs(settings, major)):
         software = combine(software, _release_check(needs[0]))
     return software
+
+
+def _check_bucket(context: Context, s3: S3) -> None:
+    """Raise `SpecError` for what no release of pgBackRest can do on this platform."""
+    if "." in s3.bucket and not s3.path_style:
+        raise SpecError(
+            f"pgBackRest cannot use the bucket {s3.bucket} with `path_style: false`: TLS does not"
+            " allow its dots in a host's name",
+            hint="set `path_style: true`, or use a bucket without dots",
+        ).about("backup.repository.s3.bucket")
+    if s3.instance_role and not context.facts.shares_host:
+        raise SpecError(
+            f"machines of the platform {context.facts.platform} have no instance role",
+            hint="give `key` and `secret` instead; a role is for `hosts` on Amazon EC2",
+        ).about("backup.repository.s3.instance_role")
 
 
 def _release_check(need: versions.Need) -> Software:
@@ -244,8 +255,11 @@ def _s3(s3: S3) -> Iterator[tuple[str, str]]:
     yield "s3-bucket", s3.bucket
     yield "s3-endpoint", s3.server.hostname or ""
     yield "s3-region", s3.region
-    yield "s3-key", reveal(s3.key)
-    yield "s3-key-secret", reveal(s3.secret)
+    if s3.instance_role:
+        yield "s3-key-type", "auto"
+    for name, one in (("s3-key", s3.key), ("s3-key-secret", s3.secret), ("s3-token", s3.token)):
+        if one is not None:
+            yield name, reveal(one)
     yield "s3-uri-style", "path" if s3.path_style else "host"
     if s3.server.port:
         yield "storage-port", str(s3.server.port)

@@ -106,7 +106,7 @@ def parse_places(text: str | None) -> tuple[Place, ...]:
     for one in found:
         secret, private = one.access.get("s3-key-secret"), one.access.get("sftp-private-key-file")
         lines = (line for line in (private or "").splitlines() if not line.startswith("-----"))
-        redaction.remember(filter(None, (one.key, secret, *lines)))
+        redaction.remember(filter(None, (one.key, secret, one.access.get("s3-token"), *lines)))
     return found
 
 
