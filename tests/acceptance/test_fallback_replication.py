@@ -224,6 +224,7 @@ def test_a_lived_in_database_is_rolled_back_whole(open_folder: Path, old: int, n
         before = lived_in.contents(pair.uri())
 
         pair.upgrade()
+        pair.call("source", "finish")
         pair.sql(WRITES)
         written = lived_in.contents(pair.uri()).durable
         rows = {
@@ -254,7 +255,11 @@ def tables_that_cannot_be_followed_are_named(pair: Pair) -> None:
     assert [one.rpartition("IDENTITY ")[2] for one in of_18] == (
         ["DEFAULT (lived_in: public.whole)"] if pair.way.new == "18" else []
     )
-    pair.sql(f"DROP TABLE {', '.join(REFUSED)}")
+    if pair.way.new == "18":
+        pair.sql("CREATE PUBLICATION own FOR TABLE whole, whole_json, items")
+        (problem,) = pair.call("source", "prepare")["problems"]
+        assert "replica identity has a generated column (lived_in: public.whole):" in problem
+    pair.sql(f"DROP TABLE {', '.join(REFUSED)}; DROP PUBLICATION IF EXISTS own")
 
 
 def test_a_fallback_harms_no_application_and_no_subscriber(open_folder: Path) -> None:

@@ -132,6 +132,17 @@ OUTDATED = """
 SELECT quote_ident(name) || ' ' || installed_version FROM pg_available_extensions
 WHERE installed_version <> default_version"""
 
+# Since 18, a table whose updates are published must publish the generated columns of its replica
+# identity. An upgraded publication does not, so PostgreSQL refuses the table's updates and deletes.
+UNPUBLISHED_COLUMNS = """
+SELECT DISTINCT c.oid::regclass::text
+FROM pg_publication p, pg_get_publication_tables(pubname::text) AS published, pg_class c
+JOIN pg_attribute ON attrelid = c.oid AND attgenerated <> ''
+WHERE (pubupdate OR pubdelete) AND relkind = 'r'
+  AND c.oid IN (SELECT published.relid UNION SELECT relid FROM pg_partition_tree(published.relid))
+  AND (relreplident = 'f' OR EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid
+    AND attnum = ANY (indkey) AND (indisreplident OR (indisprimary AND relreplident = 'd'))))"""
+
 LINKED_FILES = """
 SELECT pg_relation_filepath(oid) FROM pg_class
 WHERE relpersistence = 'p' AND relkind IN ('r', 'm', 't', 'i') AND relfilenode <> 0
@@ -223,6 +234,14 @@ class Upgrade:
         version = self._run([self.new / "postgres", "--version"])
         if re.search(r"\) 17\.[0-5]\b", version) and facts["keep"] != "-1":
             yield "PostgreSQL 17.0 to 17.5 cannot upgrade with max_slot_wal_keep_size: use 17.6"
+        if version_of(self.data) < 18 <= self._major(self.new):  # noqa: PLR2004
+            for name in self._databases():
+                if tables := self._list(UNPUBLISHED_COLUMNS, name):
+                    yield (
+                        "PostgreSQL 18 would refuse updates of published tables whose replica"
+                        f" identity has a generated column ({name}: {', '.join(tables[:20])}):"
+                        " give them another REPLICA IDENTITY"
+                    )
 
     def _unread_slots(self) -> Iterator[str]:
         """Note the subscribers' slots. A server that stops sends everything to those that read."""
