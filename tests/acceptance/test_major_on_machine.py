@@ -237,8 +237,9 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
 
         convert(leader, standby)
         standby.call("lay")
-        assert leader.call("swap") == standby.call("swap") == {"new": True}
+        assert leader.call("swap", strict=True) == standby.call("swap") == {"new": True}
         leader.start()
+        assert leader.sql("SHOW synchronous_standby_names") == "*"
         standby.start(follows=leader)
         left = leader.call("finish")
         assert left["outdated"] == [outdated]
@@ -256,11 +257,8 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         standby.sql("SELECT pg_promote()")
         assert differences(contents(leader.admin), contents(standby.admin), unlogged=False) == []
         standby.sql("DROP TABLE broken")
-        standby.pg("pg_amcheck", "--install-missing", "--heapallindexed", _of(standby))
-
-
-def _of(member: Member) -> str:
-    return make_conninfo(member.admin, dbname=DATABASE)
+        database = make_conninfo(standby.admin, dbname=DATABASE)
+        standby.pg("pg_amcheck", "--install-missing", "--heapallindexed", database)
 
 
 def has_statistics(leader: Member) -> None:
