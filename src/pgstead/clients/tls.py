@@ -62,8 +62,9 @@ def _context(client: TlsClient) -> ssl.SSLContext:
         # another one begin again. Every TLS 1.3 server has it (RFC 8446, 9.1).
         context.set_ecdh_curve("prime256v1")
         context.load_verify_locations(cadata=client.ca)
-        with pem_file(f"{client.certificate}\n{client.key}") as path:
-            context.load_cert_chain(path)
+        if client.certificate or client.key:
+            with pem_file(f"{client.certificate}\n{client.key}") as path:
+                context.load_cert_chain(path)
     except (ssl.SSLError, ValueError) as error:
         raise ClientError(
             f"the operator's certificate cannot be used: {error}",

@@ -25,12 +25,13 @@ from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
 from pgstead.clusters.groups import PatroniScope, api, group, status_of
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.outside_etcd import as_patroni
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres.lost_password import literal
 from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.resource import Step
-from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError, Refused, SpecError
+from pgstead.errors import ClientError, Interrupted, NotReady, Refused, SpecError, Unreachable
 from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
@@ -122,6 +123,7 @@ def restore(
                     "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
                 )
             planned = make_plan(session, wanted, planned)
+            _check_etcd(session, only_target(session, planned.target))
             if planned.system is None:  # else the machine first needs access to the backups
                 _check_room(session, only_target(session, planned.target), planned)
             if not accept(planned):
@@ -450,12 +452,7 @@ def _forget(session: Session, target: Servers, planned: Restoring) -> None:
     """Keep the cluster's identity and settings only: nobody who is named there leads any more."""
     scope = target.scope
     assert scope is not None  # noqa: S101 - the caller looked
-    client = etcd_of(session, scope)
-    if client is None:
-        raise PgsteadError(
-            f"{target.name} keeps its leader key in an etcd that is not the stack's",
-            hint=f"delete {', '.join(FORGOTTEN)} there, and run `pgstead restore` again",
-        )
+    client = _etcd(session, scope)
     forget(client, scope.prefix)
     give_up_slots(client, scope.prefix, planned)
     if planned.system is not None:  # the identity of the data that came
@@ -467,6 +464,22 @@ def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:
     previous = session.materials.server_passwords
     cluster = group(session.machines, previous).etcd.get(scope.first.etcd_cluster or "")
     return None if cluster is None else as_root(cluster, previous)
+
+
+def _etcd(session: Session, scope: PatroniScope) -> EtcdClient:
+    return etcd_of(session, scope) or as_patroni(session.machine(next(iter(scope.members))))
+
+
+def _check_etcd(session: Session, target: Servers) -> None:
+    """Raise `Refused` unless etcd answers: the restored data could not lead without it."""
+    if target.scope is not None:
+        try:
+            _etcd(session, target.scope).range(f"{target.scope.prefix}leader")
+        except (ClientError, Unreachable) as error:
+            raise Refused(
+                f"a restore of {target.name} needs its etcd: {error.message}",
+                hint="this computer must reach it; `pgstead up` repairs the stack's own",
+            ) from None
 
 
 def forget(client: EtcdClient, prefix: str) -> None:
