@@ -125,7 +125,7 @@ def test_standbys_and_a_second_stack_have_folders_of_their_own(stack: Stack) -> 
     stack.up()
     assert not links(data_of(stack, "postgres-2")) & layout
 
-    # The standby is rewound to a tablespace that it has dropped.
+    # The standby must not get the folder of the leader for a tablespace that it has dropped.
     run(stack.dsn("--admin"), "DROP TABLE late")
     run(stack.dsn("--admin"), "DROP TABLESPACE late")
     stack.run("backup", str(stack.file))

@@ -135,7 +135,7 @@ def the_repository_and_the_file_bring_a_lost_stack_back(stack: Stack) -> None:
     assert "passphrase" in refused.stderr
     known = ("--passphrase-file", str(passphrase))
     failed = stack.run(*words, *known, "--to-point", "nowhere", code=1)
-    assert "was not restored" in failed.stderr
+    assert "has no restore point nowhere" in failed.stderr
     assert any("does not have all of its data" in one for one in stack.status()["problems"])
     process = stack.start(*words, *known, "--latest")
     assert process.stderr is not None

@@ -94,14 +94,15 @@ class Copy:
     """A copy's folders and what is known of it. It is stored in `root`, for the next command.
 
     `elsewhere` has folders on other disks, by key; all else is below `root`. `locations` says where
-    the original had each tablespace. `no_ops` has the WAL that was changed for replay: the former
-    bytes, by segment (without timeline) and offset.
+    the original had each tablespace, `created` where the WAL creates one. `no_ops` has the WAL that
+    was changed for replay: the former bytes, by segment (without timeline) and offset.
     """
 
     root: str
     elsewhere: dict[str, str] = field(default_factory=dict)
     label: str = ""
     locations: dict[str, str] = field(default_factory=dict)
+    created: dict[str, str] = field(default_factory=dict)
     no_ops: dict[str, dict[str, str]] = field(default_factory=dict)
 
     @classmethod
@@ -150,6 +151,7 @@ class Copy:
             set_link(self.data, oid, self.folder(oid))
             os.chmod(f"{self.data}/pg_tblspc", 0o500)
         self.locations.setdefault(oid, location)
+        self.created[oid] = location
 
     def keep_tablespaces(self, oids: Sequence[str]) -> None:
         """Unlink all others: they were dropped, or the WAL creates them after the target."""
@@ -204,7 +206,8 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
         with suppress(OSError):
             os.chmod(f"{copy.data}/pg_tblspc", 0o700)
         remove_path(f"{copy.data}/{name}")
-    copy.label, copy.locations, copy.no_ops = manifest.label, dict(manifest.locations), {}
+    copy.label, copy.locations = manifest.label, dict(manifest.locations)
+    copy.created, copy.no_ops = {}, {}
     copy.save()
     for folder in (*copy.folders, copy.data, *map(copy.folder, manifest.locations)):
         os.makedirs(folder, 0o700, exist_ok=True)

@@ -24,7 +24,7 @@ from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wa
 from pgstead.agent.backups.check import check
 from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
-from pgstead.agent.backups.member import copy_member, link_tablespaces, standby_room
+from pgstead.agent.backups.member import copy_member, prepare_standby, standby_room
 from pgstead.agent.backups.preview import open_preview
 from pgstead.agent.backups.replacement import (
     clean_up_restore,
@@ -91,7 +91,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "restore": restore_copy,
     "room": restore_room,
     "schedule": run_schedule,
-    "standby-links": link_tablespaces,
+    "standby-folders": prepare_standby,
     "standby-room": standby_room,
     "stanza": Server.stanza,
     "state": backups_state,

@@ -22,7 +22,6 @@ from pgstead.agent.backups.disks import (
     check_free_space,
     move_files,
     names_in,
-    own_tablespace,
     remember_disks,
     remove_path,
     server_files,
@@ -154,19 +153,26 @@ def standby_room(server: Server, *, sizes: Mapping[str, int], homes: Mapping[str
     check_free_space(needs)
 
 
-def link_tablespaces(server: Server, *, homes: Mapping[str, str]) -> None:
-    """Link the restored leader's tablespaces that a stopped standby lacks.
+def prepare_standby(
+    server: Server, *, homes: Mapping[str, str], created: Mapping[str, str]
+) -> None:
+    """Prepare a stopped standby for being rewound to a leader with tablespaces in `homes`.
 
-    pg_rewind would link the leader's folder, which may be missing here, or be the leader's own.
+    pg_rewind links one that it lacks as the leader does, and replay links one that was `created`
+    since the backup to its first location. Where those are not this member's folders, they may be
+    the leader's own: then its data is removed, so that it is copied again.
     """
-    if server.major() and not postmaster_of(server.data):
-        own = remember_disks(server)
-        for oid, folder in _standby_homes(server, homes, own).items():
-            if oid not in own:
-                # A tablespace that the restore takes away may still be in that folder.
-                home = own_tablespace(server, oid) if folder in own.values() else folder
-                os.makedirs(home, 0o700, exist_ok=True)
-                set_link(server.data, oid, home)
+    if not server.major() or postmaster_of(server.data):
+        return
+    own = remember_disks(server)
+    here = _standby_homes(server, {**homes, **created}, own)
+    replayed = all(here[oid] == os.path.realpath(location) for oid, location in created.items())
+    linked = all(oid in own or here[oid] == homes[oid] for oid in homes.keys() - {PG_WAL})
+    if replayed and linked:
+        for folder in here.values():
+            os.makedirs(folder, 0o700, exist_ok=True)
+    else:
+        clear_data(server)
 
 
 def _backup_to_copy(server: Server, timeline: int, at: int) -> TakenBackup:

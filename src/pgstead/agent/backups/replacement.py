@@ -223,7 +223,8 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
     Answers where the former files are, where the tablespaces are, and what the user should know.
     """
     with alone(server, "restoring"):
-        journal = RestoreJournal.of(Copy.of(server, _RESTORING))
+        copy = Copy.of(server, _RESTORING)
+        journal = RestoreJournal.of(copy)
         if journal.phase == _PLACED:
             journal.reach(_CONFIRMED)
         server.forget(*(one for one in os.listdir(server.notes) if one.startswith("source")))
@@ -231,6 +232,7 @@ def confirm_restore(server: Server, *, keep: str = "") -> dict[str, Any]:
         return {
             "kept": [one for one in kept if keep and os.path.isdir(one)],
             "homes": remember_disks(server),
+            "created": copy.created,
             "remarks": journal.remarks,
         }
 

@@ -344,9 +344,11 @@ def _confirm(run: _Run) -> None:
     done = calls.ask(run.session, run.planned.machine, "confirm", keep=_end_of_name(run.planned))
     run.kept += done["kept"]
     run.notes += done["remarks"]
-    if done["homes"].keys() - {"pg_wal"}:
+    folders = {"homes": done["homes"], "created": done["created"]}
+    if done["created"] or done["homes"].keys() - {"pg_wal"}:
         for machine in run.others:
-            calls.ask(run.session, machine, "standby-links", homes=done["homes"])
+            what = f"the tablespaces of {machine}"
+            calls.follow(run.session, machine, "standby-folders", what=what, **folders)
 
 
 def _end_of_name(planned: Restoring) -> str:
