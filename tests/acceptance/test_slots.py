@@ -58,3 +58,16 @@ def test_a_slot_that_is_not_declared_is_named_and_kept(stack: Stack) -> None:
     servers = members(stack)
     assert [servers.one(name, there) for name in servers.postgres] == [1, 1]
     assert stack.plan() == {}
+
+
+def test_a_slot_that_is_dropped_by_hand_is_not_recreated_in_silence(own_folder: Path) -> None:
+    with stack_in(own_folder, "t-slot-drop") as stack:
+        slots = {"cdc": {"database": "app", "plugin": "test_decoding"}}
+        stack.write({**SMALL, "postgres": {"members": 1, "slots": slots}})
+        stack.up()
+        ask(stack, "select pg_drop_replication_slot('cdc')")
+        lost = "slot cdc was lost in a drop on the primary"
+        eventually(lambda: lost in str(stack.status()["problems"]), 60)
+        eventually(lambda: ask(stack, "select from pg_replication_slots") == [], 60)
+        stack.up()
+        assert ask(stack, "select slot_name from pg_replication_slots") == []

@@ -126,7 +126,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _orphans(context),
-        _slot_check(variables),
+        _slot_check(variables, context, address, tls),
         lost_clients_software(server_timings(variables.postgres), context.facts, address),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
@@ -256,19 +256,27 @@ def _program(variables: PatroniServer, context: Context) -> str:
     return binary("patroni")
 
 
-def _slot_check(variables: PatroniServer) -> Software:
+def _slot_check(
+    variables: PatroniServer, context: Context, address: str, tls: Credentials
+) -> Software:
     if not is_logical(variables.postgres):
         return Software()
-    text = agent.source("patroni/lost_slots.py")
-    program = File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(program,))
+    text, name = agent.source("patroni/lost_slots.py"), "lost-slots"
+    command = _slot_command(context, address, tls, "--watch")
+    return Software(
+        directories=folders(),
+        files=(File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD, service=name),),
+        services=(
+            Service(name, command, user="postgres", stop_seconds=5, on_change=OnChange.RELOAD),
+        ),
+    )
 
 
-def _before_promotion(context: Context, address: str, tls: Credentials) -> str:
-    """The command that notes which subscribers' slots a new leader lacks."""
-    program = (python(context.facts), "-IS", path(SLOT_CHECK))
+def _slot_command(context: Context, address: str, tls: Credentials, *how: str) -> tuple[str, ...]:
+    """The command that notes which subscribers' slots are lost."""
+    program = (python(context.facts), "-IS", path(SLOT_CHECK), *how)
     client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
-    return shlex.join((*program, path(DATA), f"https://{address}:{API_PORT}", *client))
+    return (*program, path(DATA), f"https://{address}:{API_PORT}", *client)
 
 
 def _directories(context: Context) -> tuple[Directory, ...]:
@@ -337,7 +345,9 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "pre_promote": (
-            _before_promotion(context, address, tls) if is_logical(variables.postgres) else None
+            shlex.join(_slot_command(context, address, tls))
+            if is_logical(variables.postgres)
+            else None
         ),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
