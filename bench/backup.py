@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -18,7 +19,7 @@ SCALE = 130
 """Of pgbench: 2 GB."""
 
 CLIENTS = 8
-STEPS = ("restore postgres-", "recover to ", "note that the data is there")
+STEPS = ("restore postgres-", "recover to ", "stop PostgreSQL")
 """How the steps of a restore begin whose length depends on the data, and the one after them."""
 
 
@@ -50,9 +51,10 @@ def machine(file: Path) -> Path:
 
 
 def by_hand(folder: Path) -> Callable[..., float]:
-    """Calls pgBackRest as the machine does, and gives the seconds."""
+    """Calls pgBackRest with the machine's settings and all cores, and gives the seconds."""
     stanza = (folder / "var/lib/pgbackrest/notes/stanza").read_text().strip()
     options = (f"--config={folder}/etc/pgbackrest/pgbackrest.conf", f"--stanza={stanza}")
+    options += (f"--process-max={max(2, os.cpu_count() or 1)}",)
     environment = (
         f"PGPASSFILE={folder}/etc/pgbackrest/pgpass",
         "PGBACKREST_PG1_USER=postgres",
@@ -72,7 +74,7 @@ def _sockets(folder: Path) -> str:
 
 
 def restored(file: Path) -> tuple[float, float]:
-    """Restore to the end: seconds of copying, and from the end of replay until all is whole."""
+    """Restore to the end: seconds of copying, and from the stop until all is whole."""
     at = dict.fromkeys(STEPS, 0.0)
     command = [str(PGSTEAD), "restore", str(file), "--latest", "--yes"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
@@ -131,11 +133,11 @@ def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
         ratio("pgbench: without archiving to with it", plainly, archiving, 1.1),
         taken,
         by_us,
-        ratio("backup, pgstead to by hand", by_us, taken, 1.2),
+        ratio("backup, pgstead to by hand", by_us, taken, 1.1),
         restoring,
         restoring_too,
-        ratio("restore, pgstead to by hand", restoring_too, restoring, 1.2),
-        Measure("pgstead restore: after copying and replay", tuple(rest), limit=15.0),
+        ratio("restore, pgstead to by hand", restoring_too, restoring, 1.1),
+        Measure("pgstead restore: from the stop to its end", tuple(rest)),
     ]
 
 

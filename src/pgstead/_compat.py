@@ -5,6 +5,7 @@ Programs reach them by their old names, through `_moved.py`. pgstead itself uses
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import AfterValidator
 
 from pgstead.agent.backups.server import Failure
+from pgstead.clusters.backups import calls
 from pgstead.errors import StateError
 from pgstead.modules.backups.pgbackrest import access
 from pgstead.sentinel import service
@@ -26,6 +28,7 @@ from pgstead.spec.stack import Stack
 from pgstead.timings.table import seconds
 
 if TYPE_CHECKING:
+    from pgstead.clusters.servers import StackView
     from pgstead.engine.resource import Provider
     from pgstead.machine import Machine
     from pgstead.operations.session import Session
@@ -116,3 +119,10 @@ def reading(s3: S3, folder: Path) -> str:
         options["storage-ca-file"] = str(folder / "ca.crt")
     lines = (f"repo1-{key}={value}" for key, value in options.items())
     return "\n".join(("[global]", *lines, "allow-root=y", "log-level-file=off", ""))
+
+
+def call_backups(session: StackView, machine: str, *words: str, seconds: float = 120.0) -> str:
+    """Run a verb of a machine's backup program, and give its answer as JSON."""
+    verb, *more = words
+    request = {"kind": more[0]} if verb == "backup" else {}
+    return json.dumps(calls.ask(session, machine, verb, timeout=seconds, server=None, **request))

@@ -188,11 +188,13 @@ NAMES = {
         "engine.state.store": "State clear draft open_state recorded_row update_materials",
         "engine.state.url": "default_url url_of",
     },
+    "clusters.backups.catalog": {"_compat": "call=call_backups"},
     "modules.backups.pgbackrest": {"_compat": "reading"},
     "operations.addresses": {"operations.session": "settle=_settle_addresses"},
     "operations.backup": {
         "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
-        " call look glance condition",
+        " look glance condition",
+        "_compat": "call=call_backups",
         "clusters.servers": "Target=Servers every_server leading login_to",
         "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
         " points",

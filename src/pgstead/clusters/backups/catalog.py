@@ -23,17 +23,15 @@ from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.machine import path
-from pgstead.modules.backups.pgbackrest import SCRIPT, SERVICE
+from pgstead.modules.backups.pgbackrest import SERVICE
 from pgstead.parallel import together
-from pgstead.reach.base import Finished
-from pgstead.spec.backup import DAY, Backup, seconds
+from pgstead.spec.backup import DAY, MINUTE, Backup, seconds
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
 MANY = 8
-"""Files of WAL that may wait before somebody is told: two or three are usual under load.
-With a small `queue`, half of it."""
+"""Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.
+With a small `queue`, half of it is reported at once."""
 
 LATE = 150
 """Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
@@ -133,22 +131,6 @@ def _named(found: tuple[T, ...], name: str | None) -> tuple[T, ...]:
     return chosen
 
 
-def call(session: StackView, machine: str, *words: str, seconds: float = 120.0) -> str:
-    """What the machine's script of that verb says. Raises `NotReady` with why it failed."""
-    done = session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), *words), timeout=seconds)
-    if done.code != 0:
-        raise failure(machine, done)
-    return done.stdout
-
-
-def failure(machine: str, done: Finished) -> NotReady:
-    lines = [line.strip() for line in (done.stderr or done.stdout).splitlines() if line.strip()]
-    # pgBackRest's error may be followed by many hints.
-    errors = [line for line in lines[:-3] if "ERROR: " in line]
-    said = "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.code}"
-    return NotReady(f"{machine}: {said}")
-
-
 def taken_backups(
     session: calls.HasPlatform, machine: str, server: Mapping[str, str] | None = None
 ) -> tuple[TakenBackup, ...]:
@@ -231,7 +213,7 @@ def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
         else None,
         waiting_seconds=waited,
         holes=tuple(Hole(**one) for one in answer["holes"]),
-        behind=waiting > min(MANY, queue // 32) or waited > LATE,
+        behind=waiting > queue // 32 or waited > (MINUTE if waiting > MANY else LATE),
         damaged=tuple(DamagedFile(**one) for one in answer["damaged"]),
         listed=not answer["listing"]["unlisted"],
         schedule_idle_seconds=answer["schedule_idle"],
