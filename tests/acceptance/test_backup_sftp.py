@@ -61,10 +61,10 @@ def test_only_the_known_server_gets_backups_and_it_brings_all_back(own_folder: P
         assert stack.plan() == {}
 
         write(stack, {**server, "host_keys": key(own_folder / "another", "ecdsa")}, binaries)
-        assert "Host key verification failed" in str(stack.up()["left_to_do"])
-        assert "known hosts failure" in stack.run("backup", file, "--server", "db", code=1).stderr
-        said = stack.run("backup", file, "--server", "keys", code=1).stderr
+        said = stack.run("up", file, "--yes", code=1).stderr
         assert "Host key verification failed" in said
+        assert "nothing was changed" in said
+        stack.run("backup", file)
         secret = (own_folder / "sftp/client").read_text().splitlines()[4]
         for place in stack.root.rglob("*.log"):
             assert secret not in place.read_text(errors="replace")

@@ -116,11 +116,15 @@ def a_moment_before_the_mistake_comes_back(
     stack: Stack, before: Contents, moment: datetime
 ) -> None:
     stack.run("restore", "--to", moment.isoformat(), "--yes")
+    assert f"slot {lived_in.SLOT} was lost" in str(stack.status()["problems"])
+    with psycopg.connect(stack.dsn("--admin"), dbname=lived_in.DATABASE) as session:
+        session.execute(f"SELECT pg_create_logical_replication_slot('{lived_in.SLOT}', 'pgoutput')")
+    stack.up()  # the subscriber has begun again
     every_member_has(stack, before)
 
 
 def every_member_has(stack: Stack, wanted: Contents) -> None:
-    stack.becomes_whole(180)
+    stack.becomes_whole(120)
     admin = stack.dsn("--admin")
     assert differences(wanted, contents(admin), unlogged=False, slots=False) == []
     for member in stack.status()["members"]:

@@ -108,7 +108,7 @@ def prepare(session: Session, plan: Plan) -> None:
         checked = tuple(one for one in before.checked if f"{MACHINE}.{one}" not in new)
         places.remember(session, replace(before, checked=checked))
         return
-    checked = _try_first(session, plan, after)
+    checked = _try_first(session, plan, after, only_login=stays)
     known = [*places.remembered(session), *filter(None, [before])]
     after = replace(next(filter(after.is_same, known), after), access=after.access, until=None)
     ended = []
@@ -119,14 +119,18 @@ def prepare(session: Session, plan: Plan) -> None:
     places.remember(session, *ended, replace(after, checked=checked))
 
 
-def _try_first(session: Session, plan: Plan, place: Place) -> tuple[str, ...]:
-    """The members that exist and can write there. Raises `NotReady` if one cannot."""
+def _try_first(session: Session, plan: Plan, place: Place, *, only_login: bool) -> tuple[str, ...]:
+    """The members that exist and can write there. Raises `NotReady` if one cannot.
+
+    A new login to a repository that the former one cannot use either does no harm: `up` goes on
+    with its repairs, and fails afterwards.
+    """
     there = {one.address for one in plan.changes if one.action in (Action.NONE, Action.UPDATE)}
     checked: tuple[str, ...] = ()
     for target in servers(session):
         members = [one for one in _on(session, target) if f"{MACHINE}.{one}" in there]
         problems, good = _try_out(session, members, place)
-        if problems:
+        if problems and (not only_login or _try_out(session, members, None)[1]):
             raise _unwritable(place, problems, "nothing was changed; correct `backup.repository`")
         checked += good
     return checked
