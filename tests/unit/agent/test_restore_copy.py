@@ -15,8 +15,9 @@ import pytest
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy, parse_manifest
 from pgstead.agent.backups.disks import aside, check_free_space, free_bytes, server_files
-from pgstead.agent.backups.server import Failure
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records
+from pgstead.agent.backups.watch import Watch
 
 PAGE, PAGES = 2048, 3
 TABLESPACE, HEAP, XLOG = 5, 10, 0
@@ -149,3 +150,13 @@ def test_files_that_are_kept_in_a_mount_point_are_not_the_servers(tmp_path: Path
     for name in ("base", "global", "lost+found", inside.name):
         (tmp_path / name).mkdir()
     assert server_files(str(tmp_path)) == ["global", "base"]
+
+
+def test_room_is_reserved_only_for_a_server_that_runs(tmp_path: Path) -> None:
+    watch = Watch(Server(str(tmp_path), "", "", "", "", "", "", "", "", ""), ["/proc"])
+    watch.looked -= 1
+    watch.look(str, str)
+    (tmp_path / "postmaster.pid").touch()
+    watch.looked -= 1
+    with pytest.raises(Failure, match="the disk of /proc is nearly full"):
+        watch.look(str, str)
