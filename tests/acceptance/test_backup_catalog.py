@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import psutil
+import psycopg
 import pytest
 
 from pgstead.clusters.backups import calls, catalog
@@ -303,3 +304,20 @@ def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
             assert lived_in.differences(*contents, unlogged=False) == []
         finally:
             member.run((*pg_ctl, "-mi", "stop"))
+
+
+def test_an_idle_leader_writes_a_record_for_a_standby_that_has_just_come(
+    server: BackupServer,
+) -> None:
+    """One that was rewound to the start of a segment takes no connections before that."""
+    with schedule(server) as service:
+        soon(lambda: seen(server).taken, "the first backup")
+
+        def commits_after_a_switch() -> bool:
+            last = server.sql("SELECT txid_current()")
+            server.sql("SELECT pg_switch_wal()")
+            idle_looks(server, service)
+            return bool(server.sql("SELECT txid_current()") > last + 1)
+
+        with psycopg.connect(server.uri(), replication="true", autocommit=True):
+            soon(commits_after_a_switch, "a commit")  # PostgreSQL may write a record first

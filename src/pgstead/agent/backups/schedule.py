@@ -38,6 +38,14 @@ _STARTING = 5
 _LONGEST_CHECK = 24 * 3600.0
 """Seconds after which a check is ended and has failed, unless `verify` is longer."""
 
+_NUDGE = """
+SET synchronous_commit = local;
+SELECT pg_logical_emit_message(true, 'pgstead', '')
+WHERE pg_current_wal_insert_lsn() - pg_current_wal_lsn() = 40
+  AND EXISTS (SELECT FROM pg_stat_replication WHERE backend_start > now() - interval '2 min')"""
+"""A member that was rewound right after a switch of segments is `starting` until one more record
+comes, which an idle leader never writes. 40 bytes are the header of a segment without a record."""
+
 
 @dataclass
 class _Jobs:
@@ -148,6 +156,8 @@ def _look_once(server: Server, jobs: _Jobs) -> bool:
     if own["streams"] or own["segment"]:
         server.forget("copying")
     if own["segment"]:
+        with suppress(Failure):
+            server.sql(_NUDGE, seconds=20)
         _start_due(server, jobs, int(own["segment"][:8], 16))
     else:
         server.forget("summary.json")
