@@ -65,7 +65,8 @@ def readings(text: str, now: float) -> list[datetime]:
     try:
         found = {one.timestamp(): one for one in _readings(plain, now)}
     except (ValueError, OverflowError, OSError):
-        raise SpecError(f"{text!r} is not a valid time", hint=EXAMPLES) from None
+        why = ": it has no time of day" if _is_day(plain, now) else ""
+        raise SpecError(f"{text!r} is not a valid time{why}", hint=EXAMPLES) from None
     except LookupError as error:
         from pgstead.spec.nearest import did_you_mean  # noqa: PLC0415 - start-up time
 
@@ -78,6 +79,12 @@ def readings(text: str, now: float) -> list[datetime]:
             hint="give the time in UTC, or with its offset, e.g. +01:00",
         )
     return [found[one] for one in sorted(found)]
+
+
+def _is_day(plain: str, now: float) -> bool:
+    with suppress(ValueError, OverflowError, OSError, LookupError):
+        return bool(plain and list(_readings(f"{plain} 12:00", now)))
+    return False
 
 
 def _readings(plain: str, now: float) -> Iterator[datetime]:

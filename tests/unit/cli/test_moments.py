@@ -110,14 +110,16 @@ def test_a_terminal_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("2026-03-29 02:30", "does not exist"),
         ("2026-12-18 14:00 Europe/Berlim", "did you mean Europe/Berlin"),
+        *((one, "no time of day") for one in ("01/02/2026", "18.12.2026", "Dec 18", "yesterday")),
         *(
-            (one, "is not a valid time")
+            (one, "is not a valid time$")
             for one in (
-                *("", "ago", "yesterday", "2026-02-30 10:00", "25:00", "13:00 pm", "Dec 14:00"),
+                *("", "ago", "2026-02-30 10:00", "25:00", "13:00 pm", "Dec 14:00"),
                 *("Mon Dec 18 14:00 2026", "2026-12-18 14:00 15:00", "2026-12-18 14:00 +99"),
-                *("yesterday 2026-12-18 14:00", "999999 weeks ago", "2026-12-18 14:00 soon"),
+                *("yesterday 2026-12-18 14:00", "999999 weeks ago"),
             )
         ),
+        ("2026-12-18 14:00 soon", "is not a valid time"),
     ],
 )
 def test_what_is_no_time_is_refused(text: str, words: str) -> None:
