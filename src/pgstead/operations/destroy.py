@@ -215,11 +215,26 @@ def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ..
     kept = session.platform.dispose(data=data)
     if not kept and not keeps_backups:  # whose passphrase is among the materials
         session.state.wipe()
+    elif not kept:
+        _free_versions(session)
     for name in session.state.journal():
         session.state.note(name, None)
     if session.client_folder.is_dir():
         shutil.rmtree(session.client_folder)
     return kept
+
+
+def _free_versions(session: Session) -> None:
+    """Without data, the next `up` or restore may take any major version of PostgreSQL."""
+    from pgstead.modules.parts import postgresql  # noqa: PLC0415 - start-up time
+
+    with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
+        if session.state.materials():
+            materials = session.materials
+            for owner, major in materials.remembered(postgresql.materials_key("")).items():
+                materials.forget(postgresql.materials_key(owner))
+                materials.remember(postgresql.backups_key(owner), major)
+            materials.save()
 
 
 def _local_backups(session: Session) -> Path | None:

@@ -81,3 +81,15 @@ def test_data_that_is_kept_keeps_its_version(
 def test_a_stack_without_its_data_takes_the_newest(file: Path) -> None:
     destroy(file, ASKING, delete_data=True)
     assert versions(file) == ["18", "18"]
+
+
+@pytest.mark.parametrize(("version", "runs"), [(", version: 18", "18"), ("", "17")])
+def test_deleted_data_leaves_a_choice_and_its_backups_the_default(
+    file: Path, version: str, runs: str
+) -> None:
+    backup = "backup: {repository: {folder: /mnt/backups}}\n"
+    file.write_text(STACK.format(2, "") + backup)
+    destroy(file, ASKING, delete_data=True)
+    file.write_text(STACK.format(2, version) + backup)
+    assert not plan(file).refused
+    assert versions(file) == [runs, runs]

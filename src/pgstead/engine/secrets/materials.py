@@ -137,6 +137,21 @@ class StoredMaterials:
         with self._guard:
             self._rows.keep(f"remembered/{name}", {"value": value})
 
+    def forget(self, name: str) -> None:
+        """Forget the value of that name, if there is one."""
+        with self._guard:
+            self._rows.drop(f"remembered/{name}")
+
+    def remembered(self, prefix: str) -> dict[str, str]:
+        """The values whose names begin with that prefix, by the rest of their names."""
+        with self._guard:
+            rows = self._rows.of_kind("remembered").items()
+            return {
+                name.removeprefix(prefix): str(row["value"])
+                for name, row in rows
+                if name.startswith(prefix)
+            }
+
     # -- addresses
 
     def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:

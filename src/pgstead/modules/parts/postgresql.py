@@ -49,10 +49,14 @@ class Major:
 def installed_major(context: Context, wanted: str | int | None, data: Data) -> Major:
     """The version to run from packages: that of the data, else the wanted one, else the newest.
 
+    Where the data is gone but its backups are kept, their version comes before the newest.
     Raises `MissingSoftware` if the wanted version is not installed.
     """
     known = context.materials.recall(materials_key(data.owner))
-    new = context.facts.versions.get("postgresql") if known is None and wanted is None else None
+    new = None
+    if known is None and wanted is None:
+        backed_up = context.materials.recall(backups_key(data.owner))
+        new = backed_up or context.facts.versions.get("postgresql")
     chosen = kept_major(context, wanted, data, new=new)
     if wanted is not None and chosen.runs == _major(wanted) and context.facts.shares_kernel:
         _require(context, chosen.runs)
@@ -133,6 +137,11 @@ def _refusal(made: str, asked: str, *, can_be_upgraded: bool) -> tuple[str, ...]
 def materials_key(owner: str) -> str:
     """Under which name the version of that cluster's or server's data is remembered."""
     return f"postgresql/{owner}"
+
+
+def backups_key(owner: str) -> str:
+    """Under which name the version of its backups is remembered, while it has no data."""
+    return f"postgresql-backups/{owner}"
 
 
 def postgresql_packages(

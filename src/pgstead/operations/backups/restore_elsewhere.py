@@ -24,6 +24,7 @@ from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.export import put_content, read_passphrase
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NotReady, Refused, SpecError, StateError
+from pgstead.modules.parts.postgresql import backups_key, materials_key
 from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
 from pgstead.operations.backups.restore import Restored, carry_out, note, unfinished
@@ -35,6 +36,7 @@ from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
 from pgstead.operations.stored_state import store, system_of
 from pgstead.operations.up import up
+from pgstead.operations.upgrades.members import targets as by_owner
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
 from pgstead.spec.settings import StackSettings
@@ -176,11 +178,24 @@ def bring_back(
         with open_session(file, command="state import") as session:
             put_content(session.state, {**content, "resources": []})
     with open_session(file, command=RESTORE) as session:
-        lost = (
+        _prefer_versions(session, picked)
+        lost = tuple(
             _lost(session, name, one, wanted, named=bool(chosen)) for name, one in picked.items()
         )
-        _write(session, tuple(lost))
+        session.materials.save()
+        _write(session, lost)
     return finish(file, talk)
+
+
+def _prefer_versions(session: Session, picked: Mapping[str, Found]) -> None:
+    """New machines get the version of the backups, not that of the data that the state last saw."""
+    if session.state.recorded():
+        return
+    for owner, target in by_owner(session).items():
+        if target.name in picked and (major := picked[target.name].cluster.version):
+            session.materials.forget(materials_key(owner))
+            session.materials.remember(backups_key(owner), major)
+    session.begin_anew()
 
 
 def _check_has_backups(session: Session) -> None:
@@ -234,10 +249,19 @@ def _target_of(session: Session, found: Found, only: str | None) -> Servers:
 def _check_version(session: Session, target: Servers, found: Found) -> None:
     runs, needs = major_of(session, session.machine(target.machines[0])), found.cluster.version
     if runs and needs and runs != needs:
+        hint = (
+            f"write `version: {needs}` in {session.file}, and run"
+            f" `pgstead restore --cluster {found.cluster.id}` with the moment that you want"
+        )
+        if session.state.recorded():
+            hint = (
+                "to replace the stack by it, run `pgstead destroy --delete-data`, which keeps the"
+                f" backups of both; then {hint}"
+            )
         raise Refused(
             f"the cluster {found.cluster.id} is of PostgreSQL {needs}, but {target.name} is set up"
             f" for {runs}",
-            hint=f"restore it into a stack that is not up, with `version: {needs}` in its file",
+            hint=hint,
         )
 
 
