@@ -278,9 +278,14 @@ def throwaway_copy(
                 copy = passing_copy(server, suffix, manifest, wal)
                 restore_files(server, copy, manifest, timeline)
                 break
-        yield copy, skipped
+        yield copy, [*skipped, used_instead(copy)] if skipped else []
     finally:
         Copy.of(server, suffix).remove()
+
+
+def used_instead(copy: Copy) -> str:
+    """What to say after the names of damaged backups."""
+    return f"the backup {copy.label} was restored instead, with the WAL since"
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from pgstead.agent.backups.copies import (
     skipping_damaged,
     stop_leftover,
     store_json,
+    used_instead,
     with_source,
 )
 from pgstead.agent.backups.disks import (
@@ -355,7 +356,7 @@ def _restore_anew(server: Server, request: RestoreRequest) -> tuple[Copy, Restor
             restore_files(server, copy, manifest, request.timeline)
             break
     if journal.remarks:
-        journal.remarks.append(f"the backup {copy.label} was restored instead, with the WAL since")
+        journal.remarks.append(used_instead(copy))
     journal.reach(_RESTORED)
     return copy, journal
 

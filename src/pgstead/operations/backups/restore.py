@@ -480,7 +480,7 @@ def _check_etcd(session: Session, target: Servers) -> None:
         except (ClientError, Unreachable) as error:
             raise Refused(
                 f"a restore of {target.name} needs its etcd: {error.message}",
-                hint="this computer must reach it; `pgstead up` repairs the stack's own",
+                hint=f"if the stack is stopped or broken, run `pgstead up {session.file}` first",
             ) from None
 
 
