@@ -291,10 +291,8 @@ class Replay:
             raise self._damaged(max(self.served, key=lambda name: name[8:], default="the WAL"))
         if promote:
             self.copy.keep_tablespaces(self.postgres.column("SELECT oid::text FROM pg_tablespace"))
-        else:
-            self.postgres.stop()
-            if self.postgres.server.control(self.copy.data)["Backup start location"] != "0/0":
-                raise Failure(f"the WAL of the backup is not in the archive: {max(self.missed)}")
+        elif self.postgres.server.control(self.copy.data)["Backup start location"] != "0/0":
+            raise Failure(f"the WAL of the backup is not in the archive: {max(self.missed)}")
 
     def _ran(self, settings: Mapping[str, str], *, promote: bool) -> bool:
         """False if the server has ended for a setting, which was corrected."""
@@ -306,6 +304,8 @@ class Replay:
                         name, path = os.read(asked, 1024).decode().split()
                         os.write(answered, b"0\n" if self._serve(name, path) else b"1\n")
                         if not promote and self.missed[name] > 1:
+                            # While the pipes are open: their end would fail its next question.
+                            self.postgres.stop()
                             break
                     self.postgres.watch.look(self._progress, self.postgres.last_words)
             except Failure as error:
