@@ -96,6 +96,31 @@ def test_wal_is_dropped_only_once_the_repository_stays_unavailable(server: Backu
     assert names[0] not in archived(server)
 
 
+def test_on_a_tight_disk_only_a_backlog_that_grows_is_dropped(
+    open_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stat = open_folder / "stat"  # the disk has 1 MiB free
+    stat.write_text(
+        f'#!/bin/sh\n[ "$1" = -f ] || exec {shutil.which("stat")} "$@"\necho 256 9999 4096\n'
+    )
+    stat.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{open_folder}:{os.environ['PATH']}")
+    with backup_server(open_folder) as server:
+        server.sql("CREATE TABLE kept (id int)")
+        server.ask("flush")
+        with held_archiver(server):
+            names = write(server, 8)
+        wait(lambda: waiting(server) == 0, deadline=90, what="the archive")
+        assert set(names) <= archived(server)
+
+        with held_archiver(server):
+            names = write(server, 9)
+            (server.notes / "tight").write_text(f"{5 * 2**24}\n")  # as when five were waiting
+        wait(lambda: waiting(server) == 0, deadline=90, what="the archive")
+        assert set(names) - archived(server) == set(names[:2])
+        assert (server.notes / "hole").exists()
+
+
 def test_a_batch_ends_with_its_server(server: BackupServer) -> None:
     """Another member is about to archive the same segments."""
     (info,) = server.repository.glob("*/archive/*/archive.info")
