@@ -364,9 +364,10 @@ def _not_restored(planned: Restoring) -> list[str]:
     return found
 
 
-def _some(names: Sequence[str], most: int = 20) -> str:
-    more = f", and {len(names) - most} more" if len(names) > most else ""
-    return ", ".join(names[:most]) + more
+def _some(names: Sequence[str]) -> str:
+    from pgstead.clusters.condition import some  # noqa: PLC0415 - start-up time
+
+    return some(names, 20)
 
 
 def _span(seconds: float) -> str:

@@ -40,6 +40,7 @@ from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.schedule import run_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
+from pgstead.agent.backups.storage import repository_options
 from pgstead.agent.backups.survey import backups_state
 from pgstead.agent.backups.take import take_backup, verify_backup
 
@@ -117,8 +118,7 @@ def load_settings(file: str, script: str | None = None) -> Server:
     if not value("^conf="):
         raise Failure("backups are not set up on this machine", hint="run `pgstead up`")
     names = ("data", "sockets", "programs", "conf", "notes", "role")
-    conf = read_text(value("^conf=")) or ""
-    repository = dict(re.findall(r"^repo1-(type|path)=(.*)$", conf, re.MULTILINE))
+    repository = repository_options(read_text(value("^conf=")) or "")
     place, _, cluster = repository.get("path", "").rpartition("/")
     settings: dict[str, Any] = {name: value(f"^{name}=") for name in names}
     return Server(

@@ -29,6 +29,7 @@ from pgstead.agent.backups.copies import Copy
 from pgstead.agent.backups.disks import PG_WAL, names_in, remove_path
 from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, write_text
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records, wal_page_size
+from pgstead.agent.backups.timelines import segment_begin
 from pgstead.agent.backups.watch import Watch
 
 _FETCH = "echo %f %p > ../asked && read -r status < ../answered && exit $status; exit 126"
@@ -376,7 +377,7 @@ class Replay:
                     f"{name} in the WAL archive has only {len(segment)} bytes", kind="wal"
                 )
             self.segment_size = len(segment)
-            number = (int(name[8:16], 16) << 32) // len(segment) + int(name[16:], 16)
+            number = segment_begin(name, len(segment)) // len(segment)
             records = tablespace_records(segment, self.last_pages.get(number - 1, b""))
             self.last_pages = {number - 1: self.last_pages.get(number - 1, b"")}
             self.last_pages[number] = segment[-wal_page_size(segment) :]

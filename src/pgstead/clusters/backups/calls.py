@@ -6,7 +6,7 @@ import json
 import os
 import threading
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol
@@ -99,14 +99,13 @@ def follow(
     *,
     what: str,
     goes_on: bool = False,
-    watch: Callable[[Mapping[str, Any]], None] = lambda _: None,
     server: Mapping[str, str] | None = None,
     **request: Any,
 ) -> Any:
     """The answer of a verb that takes long, whose progress is shown while waiting for `what`.
 
-    The verb itself gives up when there is no progress. `watch` gets each report. After Ctrl-C, or
-    an error of `watch`, the work is ended on the machine, unless it `goes_on`.
+    The verb itself gives up when there is no progress. After Ctrl-C the work is ended on the
+    machine, unless it `goes_on`.
     """
     platform: Any = getattr(session, "platform", session)
     job = os.urandom(8).hex()
@@ -127,7 +126,6 @@ def follow(
             while not _within(answered, _PROGRESS_SECONDS):
                 if report := report_of(platform, machine, job):
                     shown.reason = report["progress"]
-                    watch(report)
     except BaseException:
         if not goes_on:
             end(platform, machine, job, answered)

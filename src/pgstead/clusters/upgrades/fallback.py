@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.condition import in_words
+from pgstead.clusters.condition import in_words, some
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call
 from pgstead.modules.upgrades import SERVICE
@@ -92,12 +92,6 @@ def findings(found: Mapping[str, Sequence[str]]) -> tuple[list[str], list[str]]:
         for table in (_PROBLEMS, _NOTES)
     )
     return [*found["problems"], *problems], notes
-
-
-def some(names: Sequence[str], most: int = 5) -> str:
-    """The first names, and how many more there are."""
-    more = f", and {len(names) - most} more" if len(names) > most else ""
-    return ", ".join(names[:most]) + more
 
 
 def look(platform: Platform, members: Iterable[str]) -> Following | None:

@@ -22,8 +22,7 @@ from pgstead.platforms.base import stamp
 from pgstead.spec.nearest import suggestion
 
 FLUSHED = 200.0
-"""Seconds for the last WAL to be archived; after failures PostgreSQL tries again once a minute.
-The script itself gives up before."""
+"""Unused, and kept for programs that import it: `flush` waits as long as the archive gets on."""
 
 
 @dataclass(frozen=True, slots=True)

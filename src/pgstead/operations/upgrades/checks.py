@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from pgstead.clusters.backups.catalog import LONGEST
-from pgstead.clusters.condition import in_words
+from pgstead.clusters.condition import in_words, some
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import WayBack
@@ -159,7 +159,7 @@ class Checks(Members):
 
     def _notes(self, found: Mapping[str, Any]) -> Iterator[str]:
         if found["subscriptions"] and int(self.note.old) < 17:  # noqa: PLR2004 - it keeps them
-            names = fallback.some(found["subscriptions"])
+            names = some(found["subscriptions"])
             yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
             yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
