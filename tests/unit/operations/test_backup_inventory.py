@@ -12,7 +12,7 @@ import yaml
 from pgstead.agent.backups.storage import signed_headers
 from pgstead.clusters.backups.timelines import Archived, Timeline
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.backups import inventory
+from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
 from pgstead.operations.backups.restore_source import joined
 from pgstead.operations.session import open_session
@@ -78,6 +78,26 @@ def test_one_of_several_clusters_is_never_chosen_in_silence(own: Path) -> None:
         inventory.named_cluster(found, "0")
     for empty in (replace(one.cluster, state="placeholder"), replace(one.cluster, backups=0)):
         assert inventory.only_cluster([replace(one, cluster=empty), other], "db", "nas") is other
+
+
+def test_of_the_clusters_before_and_after_an_upgrade_the_one_of_the_moment_is_taken(
+    own: Path,
+) -> None:
+    (old,) = search(own)
+    for kind in ("backup", "archive"):
+        shutil.copytree(own / "db" / kind / old.cluster.system, own / "db" / kind / "17")
+    with pytest.raises(Refused, match="several clusters"):
+        inventory.only_cluster(search(own), "db", "nas")
+    with open_session(own.parents[1] / "stack.yaml", command="upgrade") as session:
+        places.remember(session, old.place)
+        places.note_upgrade(session, old.cluster.system, "16")
+        places.note_upgrade(session, "16", "17")
+    old, new = sorted(search(own), key=lambda one: one.cluster.system == "17")
+    upgraded = (old.cluster.last or 0) + 60
+    new = replace(new, cluster=replace(new.cluster, first=upgraded, last=upgraded))
+    assert inventory.only_cluster([old, new], "db", "nas") is new
+    assert inventory.only_cluster([old, new], "db", "nas", upgraded + 1) is new
+    assert inventory.only_cluster([old, new], "db", "nas", upgraded - 1) is old
 
 
 def test_two_archives_of_a_cluster_are_read_as_one() -> None:

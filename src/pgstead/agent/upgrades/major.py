@@ -115,6 +115,9 @@ DO $$ BEGIN LOOP
   PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend'
     AND pid <> pg_backend_pid() AND application_name !~ '^Patroni( |$)';
   EXIT WHEN NOT FOUND;
+  IF clock_timestamp() > now() + '{PATIENCE} s' THEN
+    RAISE 'a session has not ended within {PATIENCE} s';
+  END IF;
 END LOOP; END $$;
 SELECT set_config('pgstead.position', pg_logical_emit_message(true, 'pgstead', '')::text, false)
 \gset

@@ -82,11 +82,15 @@ class Inventory:
 
 @dataclass(frozen=True)
 class Found:
-    """A cluster, its place with its key, and the stored state that has this key, if one opened."""
+    """A cluster, its place with its key, and the stored state that has this key, if one opened.
+
+    `origin` is the system that its data had before all major upgrades.
+    """
 
     cluster: StoredCluster
     place: Place
     state: Mapping[str, Any] | None = field(default=None, repr=False)
+    origin: str = ""
 
 
 def size_in_words(size: int) -> str:
@@ -207,9 +211,14 @@ class _Reader:
             cluster = replace(_described(place, told, info), state=self._state(place, told))
             # A key that the stack file gives is in no state.
             holds = (one for one in states if key in stored_state.keys_in(one))
-            yield Found(
-                cluster, replace(place, key=key), next(holds, states[0] if states else None)
-            )
+            state = next(holds, states[0] if states else None)
+            yield Found(cluster, replace(place, key=key), state, self._origin(cluster.system))
+
+    def _origin(self, system: str) -> str:
+        upgrades = {new: old for one in self.known for new, old in one.upgrades.items()}
+        while system in upgrades:
+            system = upgrades.pop(system)
+        return system
 
     def _state(self, place: Place, told: Mapping[str, Any]) -> str:
         used = places.in_use(self.session) or places.wanted(self.session)
@@ -291,12 +300,18 @@ def named_cluster(found: Sequence[Found], name: str) -> Found:
     return _usable(matching, f"the system {name} is in several places")
 
 
-def only_cluster(found: Sequence[Found], target: str, where: str) -> Found:
-    """The one cluster of that name that can be meant. Raises `Refused` with a list otherwise."""
+def only_cluster(
+    found: Sequence[Found], target: str, where: str, moment: float | None = None
+) -> Found:
+    """The one cluster of that name that can be meant. Raises `Refused` with a list otherwise.
+
+    Of those that major upgrades made of one another it is the last, or the last until a `moment`.
+    """
     own = [one for one in found if one.cluster.target == target]
     real = [one for one in own if one.cluster.backups and one.cluster.state != "placeholder"]
     # A cluster that went on in another place is there as a whole, if it has a newer backup there.
-    newest = {(one.cluster.system, _stack_of(one.place)): one for one in real}
+    by_age = sorted(real, key=lambda one: moment is None or (one.cluster.first or 0) <= moment)
+    newest = {(one.origin or one.cluster.system, _stack_of(one.place)): one for one in by_age}
     if not newest:
         there = f"; there are:{listed(found)}" if found else ""
         raise Refused(

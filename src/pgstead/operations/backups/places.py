@@ -40,7 +40,8 @@ class Place:
     `key` decrypts the backups. `until` is None for the place in use, else when that ended; 0 for
     another stack's, which this one only restores from. `checked` are the machines that could write
     there. `systems` are the identifiers of the clusters that have archived there, and
-    `placeholders` those of the empty ones that a restore started new machines with.
+    `placeholders` those of the empty ones that a restore started new machines with. `upgrades` has,
+    for each that a major upgrade made, the one whose data it got.
     """
 
     folder: str
@@ -50,6 +51,7 @@ class Place:
     checked: tuple[str, ...] = ()
     systems: tuple[str, ...] = ()
     placeholders: tuple[str, ...] = ()
+    upgrades: Mapping[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Turn the lists of a place that was read from JSON into tuples."""
@@ -128,6 +130,12 @@ def note_systems(session: Session, systems: Iterable[str], *, empty: bool = Fals
         name = "placeholders" if empty else "systems"
         both: dict[str, Any] = {name: tuple(dict.fromkeys((*getattr(place, name), *systems)))}
         remember(session, replace(place, **both))
+
+
+def note_upgrade(session: Session, old: str, new: str) -> None:
+    """Save that the cluster with the identifier `new` goes on with the data of `old`."""
+    if place := in_use(session):
+        remember(session, replace(place, upgrades={**place.upgrades, new: old}))
 
 
 def has_earlier(session: Session) -> bool:

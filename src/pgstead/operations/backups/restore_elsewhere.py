@@ -164,7 +164,7 @@ def bring_back(
         found, unread = inventory.search(session, place, read_passphrase(passphrase_file))
         talk.asking.warn(unread)
         _check_empty(session, found)
-        picked = _pick(session, found, wanted.target, chosen, place or "its repository")
+        picked = _pick(session, found, wanted, chosen, place or "its repository")
         stack, is_lost = session.stack, not session.state.materials()
     content: Mapping[str, Any] = {"stack": stack.name, "resources": [], "applies": []}
     if is_lost:
@@ -224,15 +224,16 @@ def _check_empty(session: Session, found: Sequence[Found]) -> None:
 
 
 def _pick(
-    session: Session, found: Sequence[Found], only: str | None, chosen: Sequence[str], where: str
+    session: Session, found: Sequence[Found], wanted: Wanted, chosen: Sequence[str], where: str
 ) -> dict[str, Found]:
     """The cluster whose data each target gets."""
+    only = wanted.target
     named = (inventory.named_cluster(found, one) for one in chosen)
     picked = {_target_of(session, one, only).name: one for one in named}
     for target in targets(session, only):
         if target.name not in picked:
             folder = places.folder_name(session, target)
-            picked[target.name] = inventory.only_cluster(found, folder, where)
+            picked[target.name] = inventory.only_cluster(found, folder, where, wanted.moment)
     return picked
 
 

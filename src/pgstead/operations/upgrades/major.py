@@ -42,6 +42,7 @@ from pgstead.machine import OnChange
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.operations import plan as planning
+from pgstead.operations.backups.places import note_upgrade
 from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
 from pgstead.operations.connect import for_first_write
 from pgstead.operations.first_write import FirstWrite
@@ -558,6 +559,8 @@ class Upgrade(Checks):
         self._call_all("clean")
 
     def _done(self) -> None:
+        if not self.note.returning:
+            note_upgrade(self.session, self.note.system, self.note.converted)
         self.session.upgrading.clear()
         self.session.begin_anew()
         made = planning.make(self.session)
