@@ -26,6 +26,7 @@ from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.modules.backups.pgbackrest import SERVICE
 from pgstead.parallel import together
 from pgstead.spec.backup import DAY, MINUTE, Backup, seconds
+from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
@@ -157,7 +158,8 @@ def archived_timelines(
 
 def look(session: StackView, target: Servers) -> Backups:
     """The backups of one target, as whichever of its machines answers tells of them."""
-    return _listed(*_look(session, target, thorough=True))
+    with waiting_for(f"the backups of {target.name} to be listed", LONGEST):
+        return _listed(*_look(session, target, thorough=True))
 
 
 def glance(session: StackView, target: Servers) -> Backups:
