@@ -22,7 +22,7 @@ from pgstead.operations.upgrades.members import Members
 from pgstead.parallel import together
 from pgstead.waiting import waiting_for
 
-WRITES_STOP = 7.0
+WRITES_STOP = 9.0
 """Seconds that writes stop, besides those for the schema; see docs/upgrades.md."""
 
 
