@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 
 from support.backup_server import USER
 from support.backups import backed_up, catalog
+from support.debian import programs
 from support.stack import Stack, stack_in
 
 pytestmark = [
@@ -203,3 +205,48 @@ def test_the_key_outlives_a_stack_file_without_backups(stack: Stack) -> None:
     write(stack, "old")
     stack.up()
     assert len(stack.json("backup", "--full")[0]["taken"]) > 1
+
+
+VERSIONS = {15: Path("/usr/lib/postgresql/15"), 17: Path(sys.prefix) / "postgresql-17"}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.skipif(
+    not all(map(Path.is_dir, VERSIONS.values())), reason="needs PostgreSQL 15 and 17"
+)
+def test_after_a_major_upgrade_the_version_of_the_moment_comes_back(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    for major, place in VERSIONS.items():
+        (own_folder / f"pg-{major}").symlink_to(place)
+    newer = programs("trixie", {"pgbackrest": "pgbackrest"}, own_folder)
+    binaries = {"postgresql": f"{own_folder}/pg-*/bin", "pgbackrest": str(newer["pgbackrest"])}
+    with stack_in(own_folder, "t-majors") as stack:
+
+        def ask_for(version: int) -> None:
+            stack.write(
+                certificate_authorities={"own": {}},
+                modules={"db": {**SERVER, "version": version}},
+                platform={"kind": "local", "binaries": binaries},
+                backup={"verify": False},
+            )
+
+        ask_for(15)
+        stack.up()
+        backed_up(stack)
+        sql(stack, "CREATE TABLE notes AS SELECT 'first' AS note")
+        before = datetime.now(UTC).isoformat()
+        sql(stack, "INSERT INTO notes VALUES ('second')")
+        ask_for(17)
+        stack.run("upgrade", "--yes")
+        backed_up(stack)
+        sql(stack, "INSERT INTO notes VALUES ('third')")
+
+        stack.run("destroy", "--yes", "--delete-data")
+        stack.run("restore", "--latest", "--yes")
+        assert notes(stack) == ["first", "second", "third"]
+
+        stack.run("destroy", "--yes", "--delete-data")
+        assert "write `version: 15`" in stack.run("restore", "--to", before, "--yes", code=1).stderr
+        ask_for(15)
+        stack.run("restore", "--to", before, "--yes")
+        assert notes(stack) == ["first"]
