@@ -6,8 +6,8 @@ SHELL := /bin/bash
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
-# Tests wait for servers part of their time: two more than there are processors.
-WORKERS ?= $(shell echo $$(($$(nproc) + 2)))
+# Tests wait for servers part of their time, but each further cluster takes processor time while idle.
+WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
 ROUNDS ?= 10
 # Each worker would otherwise compile all tests again.
 PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml

@@ -18,7 +18,7 @@ from pgstead.run import run
 from pgstead.waiting import wait
 from support.killed import killed_at_every_step
 from support.ledger import writing
-from support.stack import SMALL, Stack, stack_in
+from support.stack import UNTUNED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
@@ -32,7 +32,7 @@ GROWN: dict[str, Any] = {
     "etcd": {"members": 2},
     "load_balancer": {"members": 1, "max_connections": 500},
 }
-SHRUNK: dict[str, Any] = {**SMALL, "postgres": {**GROWN["postgres"], "members": 2}}
+SHRUNK: dict[str, Any] = {**UNTUNED, "postgres": {**GROWN["postgres"], "members": 2}}
 NONE = {"enabled": False}
 """No sentinel: its machine's steps are as any other's."""
 
@@ -116,7 +116,7 @@ def homes(stack: Stack, processes: list[psutil.Process]) -> list[str]:
 
 def test_up_and_destroy(own_folder: Path) -> None:
     with stack_in(own_folder, "c-up", deadline=DEADLINE) as stack:
-        stack.write(SMALL, sentinel=NONE)
+        stack.write(UNTUNED, sentinel=NONE)
         killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {
@@ -163,10 +163,10 @@ def test_changes_and_destroy_with_data(own_folder: Path) -> None:
         return steps if grows else ()
 
     with stack_in(own_folder, "c-change", deadline=DEADLINE) as stack:
-        stack.write(SMALL, sentinel=NONE)
+        stack.write(UNTUNED, sentinel=NONE)
         stack.up()
         with writing(stack.dsn()):
-            stack.write(GROWN if grows else {**GROWN, "etcd": SMALL["etcd"]}, sentinel=NONE)
+            stack.write(GROWN if grows else {**GROWN, "etcd": UNTUNED["etcd"]}, sentinel=NONE)
             killed = killed_at_every_step(stack, "up")
         assert killed >= both(
             {

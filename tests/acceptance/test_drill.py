@@ -23,7 +23,7 @@ from pgstead.drills.verdict import Verdict
 from pgstead.operations import drill as operation
 from pgstead.waiting import wait
 from support.awkward_settings import awkward_settings
-from support.stack import SMALL, Stack, stack_in
+from support.stack import UNTUNED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
@@ -226,7 +226,7 @@ def test_without_synchronous_replication_a_standby_that_lags_costs_rows_and_the_
         # A standby that gives its silent sender up streams from another one, and nothing is lost.
         patient = {"wal_receiver_timeout": "60s"}
         asynchronous = {"members": 2, "synchronous": False}
-        stack.write({**SMALL, "postgres": asynchronous, "timings": patient})
+        stack.write({**UNTUNED, "postgres": asynchronous, "timings": patient})
         stack.up()
         fault = BehindTheStandby(stack)
         monkeypatch.setenv("HOME", str(own_folder / "home"))

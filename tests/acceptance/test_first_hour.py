@@ -19,7 +19,7 @@ import pytest
 import yaml
 
 from pgstead.platforms.local.interpreter import COPIES
-from support.stack import SMALL, stack_in
+from support.stack import UNTUNED, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
@@ -110,7 +110,7 @@ def test_what_the_demo_prints(folder: Path) -> None:
     installed.write_text(f'#!/bin/sh\n[ "$1" = run ] || echo "{home}/.venv"\n')
     installed.chmod(0o755)
     (home / ".venv").symlink_to(sys.prefix)
-    stack = {"name": f"t-demo-{os.getpid()}", "platform": {"kind": "local"}, "cluster": SMALL}
+    stack = {"name": f"t-demo-{os.getpid()}", "platform": {"kind": "local"}, "cluster": UNTUNED}
     (home / "examples/quickstart.yaml").write_text(yaml.safe_dump(stack))
 
     printed = paste("scripts/demo.sh", home)
@@ -130,7 +130,7 @@ def test_what_the_readme_shows(folder: Path) -> None:
     paste("pgstead init", folder, f"{PROGRAMS}:")
     file = folder / "pgstead.yaml"
     written = yaml.safe_load(file.read_text())
-    file.write_text(yaml.safe_dump({**written, "cluster": SMALL}))  # fewer servers show the same
+    file.write_text(yaml.safe_dump({**written, "cluster": UNTUNED}))  # fewer servers show the same
     first = [] if any(line.startswith("pgstead up") for line in commands) else ["pgstead up"]
     pasted([*first, *(line for line in commands if line != "pgstead init")], folder, f"{PROGRAMS}:")
 
@@ -144,7 +144,7 @@ def test_installed_where_only_root_can_read(own_folder: Path) -> None:
     python = install(home / "venv")
     copy = COPIES / hashlib.sha256(str(home / "venv").encode()).hexdigest()[:16]
     with stack_in(own_folder, "t-closed") as stack:
-        stack.write(SMALL)
+        stack.write(UNTUNED)
         try:
             command = (str(python), "-m", "pgstead")
             stack.run("up", str(stack.file), "--yes", command=command)

@@ -400,6 +400,7 @@ def leaves_nothing(stack: Stack) -> None:
     stack.becomes_whole()
 
 
+@pytest.mark.exhaustive
 def test_a_fallback_keeps_every_row(three: Stack) -> None:
     ask(three, "CREATE DATABASE tuned")
     ask(three, 'CREATE TABLE "Łódź" (id serial); CREATE TABLE filled (id int)', "tuned")

@@ -17,7 +17,7 @@ import pytest
 
 from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
-from support.stack import SMALL, Stack, stack_in
+from support.stack import UNTUNED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -32,7 +32,7 @@ def write(stack: Stack, cluster: dict[str, Any]) -> None:
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-proxy") as made:
-        write(made, SMALL)
+        write(made, UNTUNED)
         made.up()
         yield made
 
@@ -85,7 +85,7 @@ def test_statistics_want_a_client_certificate(stack: Stack) -> None:
 
 
 def test_sessions_survive_reloads(stack: Stack) -> None:
-    cluster = copy.deepcopy(SMALL)
+    cluster = copy.deepcopy(UNTUNED)
     cluster["timings"] = {"idle": "20h"}
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE IF NOT EXISTS here (id int)")
@@ -124,7 +124,7 @@ def test_the_read_only_endpoint_without_standbys(stack: Stack) -> None:
     """Their Patroni hangs, so that no check passes; then sessions go nowhere, or where told."""
     leader = stack.leader()
     standby = next(name for name in stack.roles() if name != leader)
-    falling = copy.deepcopy(SMALL)
+    falling = copy.deepcopy(UNTUNED)
     falling["load_balancer"]["read_only"] = {"fallback": "primary"}
     found = members(stack)
     with frozen(stack, standby, only="patroni"):

@@ -51,13 +51,10 @@ def before(stack: Stack) -> str:
     return moment
 
 
-def test_a_backup_is_restored_as_a_preview_as_a_copy_and_after_a_loss(
-    stack: Stack, before: str
-) -> None:
+def test_a_backup_is_restored_as_a_preview_and_as_a_copy(stack: Stack, before: str) -> None:
     a_preview_is_read_only_and_gone_afterwards(stack, before)
     a_copy_never_takes_the_place_of_another_stack(stack)
     a_copy_beside_the_original_has_the_table_back(stack, before)
-    the_repository_and_the_file_bring_a_lost_stack_back(stack)
 
 
 def a_preview_is_read_only_and_gone_afterwards(stack: Stack, before: str) -> None:
@@ -114,7 +111,8 @@ def a_copy_beside_the_original_has_the_table_back(stack: Stack, before: str) -> 
     assert not copy.processes()
 
 
-def the_repository_and_the_file_bring_a_lost_stack_back(stack: Stack) -> None:
+@pytest.mark.exhaustive
+def test_the_repository_and_the_file_bring_a_lost_stack_back(stack: Stack) -> None:
     run(stack.dsn(), "CREATE TABLE last AS SELECT 1 AS id")
     passphrase = stack.folder / "passphrase"
     passphrase.write_text(stack.run("state", "passphrase", str(stack.file)).stdout)

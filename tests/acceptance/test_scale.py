@@ -61,7 +61,7 @@ def test_three_become_five_and_three_again(stack: Stack) -> None:
         stack.up()
         assert stack.plan() == {}
         of_size(stack, 5)
-        assert ledger.errors == []
+        assert ledger.errors == [], stack.run("logs", str(stack.file), "-n", "3000").stdout
         # Patroni hands over to none that it has not named, which it does once that streams.
         eventually(lambda: stack.roles()["postgres-5"] == "quorum standby", 60)
         stack.run("switchover", str(stack.file), "--to", "postgres-5", "--yes")

@@ -19,7 +19,7 @@ from pgstead.waiting import wait
 from support.ledger import writing
 from support.members import members
 from support.processes import those
-from support.stack import SMALL, Stack, stack_in
+from support.stack import UNTUNED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 @pytest.fixture(scope="module")
 def stack(folder: Path) -> Iterator[Stack]:
     with stack_in(folder, "t-sentinel") as made:
-        made.write(SMALL)
+        made.write(UNTUNED)
         made.up()
         yield made
 
@@ -218,11 +218,11 @@ def test_one_that_was_killed_is_back_and_one_that_is_not_wanted_goes(stack: Stac
     process.send_signal(signal.SIGKILL)
     process.wait(60)
     wait(lambda: sentinel(stack).pid != process.pid, deadline=120, what="another")
-    stack.write(SMALL, sentinel={"enabled": False})
+    stack.write(UNTUNED, sentinel={"enabled": False})
     stack.up()
     assert [one["role"] for one in stack.status()["members"]].count("sentinel") == 0
     assert not sentinels(stack)
-    stack.write(SMALL)
+    stack.write(UNTUNED)
     stack.up()
     assert sentinel(stack)
 

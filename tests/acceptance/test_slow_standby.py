@@ -6,7 +6,7 @@ import pytest
 
 from pgstead.platforms.local.binaries import Binaries
 from support.members import members
-from support.stack import SMALL, stack_in
+from support.stack import UNTUNED, stack_in
 
 pytestmark = pytest.mark.real
 
@@ -29,7 +29,7 @@ def test_a_second_up_waits_for_it(folder: Path) -> None:
             copier.with_name(program.name).symlink_to(program)
     with stack_in(folder, "t-slow-standby") as stack:
         binaries = {"postgresql": str(copier.parent)}
-        stack.write(SMALL, platform={"kind": "local", "binaries": binaries})
+        stack.write(UNTUNED, platform={"kind": "local", "binaries": binaries})
         with stack.start("up", str(stack.file), "--yes") as first:
             assert first.stderr
             assert any("wait for the primary" in line for line in first.stderr)

@@ -39,12 +39,18 @@ with (
 DEADLINE = 240.0
 """Seconds in which any command of a test must end, unless the stack has another one."""
 
-SMALL: dict[str, Any] = {
+UNTUNED: dict[str, Any] = {
     "postgres": {"members": 2},
     "etcd": {"members": 1},
     "load_balancer": {"members": 1},
 }
 """The smallest cluster with a standby: four machines."""
+
+FEW_CHECKS: dict[str, Any] = {"checks": {"downinter": "1s"}}
+"""Timings with half as many health checks, which are most of an idle cluster's work."""
+
+SMALL: dict[str, Any] = {**UNTUNED, "timings": FEW_CHECKS}
+"""For tests that are not about failover or the load balancer."""
 
 QUICKSTART: dict[str, Any] = {
     "postgres": {"members": 3, "synchronous": {"strict": True, "node_count": 1}},
