@@ -51,7 +51,8 @@ def units() -> Iterator[tuple[str, str]]:
         if state != "exited" and not name.startswith(
             ("session-", "user@", "user-runtime-dir@", "run-user-")
         ):
-            yield f"unit {name}", f"{active} ({state})"
+            # A timer is `running` for a moment whenever it fires.
+            yield f"unit {name}", active if name.endswith(".timer") else f"{active} ({state})"
 
 
 def _leads_to_one_of(known: set[str], path: str) -> bool:
