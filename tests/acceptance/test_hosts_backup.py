@@ -26,6 +26,7 @@ from support.stack import FEW_CHECKS, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.timeout(3000),  # the system may have to be made first
     pytest.mark.skipif(WEED is None, reason="weed (SeaweedFS) is not installed"),
 ]

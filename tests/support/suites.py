@@ -20,9 +20,9 @@ QUICK = "not real or quick"
 
 LONGEST_FIRST = (
     "acceptance/test_hosts",
+    "acceptance/test_hosts_backup",
     "acceptance/test_backup",
     "openstack",
-    "acceptance/test_hosts_backup",  # after `test_hosts`: side by side, both idle twice as long
     "acceptance/test_sentinel",
     "acceptance/test_slow_standby",
     "acceptance/test_containers",
