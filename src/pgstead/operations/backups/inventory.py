@@ -309,9 +309,10 @@ def only_cluster(
     """
     own = [one for one in found if one.cluster.target == target]
     real = [one for one in own if one.cluster.backups and one.cluster.state != "placeholder"]
+    # The last one wins, so those that began after the moment go first.
+    real.sort(key=lambda one: moment is None or (one.cluster.first or 0) <= moment)
     # A cluster that went on in another place is there as a whole, if it has a newer backup there.
-    by_age = sorted(real, key=lambda one: moment is None or (one.cluster.first or 0) <= moment)
-    newest = {(one.origin or one.cluster.system, _stack_of(one.place)): one for one in by_age}
+    newest = {(one.origin or one.cluster.system, _stack_of(one.place)): one for one in real}
     if not newest:
         there = f"; there are:{listed(found)}" if found else ""
         raise Refused(
