@@ -21,7 +21,7 @@ from support.hosts.__main__ import provide_command
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Host, Lab
 from support.ledger import writing
-from support.stack import FEW_CHECKS, Stack, stack_in
+from support.stack import Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -80,7 +80,7 @@ def cluster(lab: Lab, folder: Path) -> Iterator[Stack]:
     wanted = {
         "postgres": {"allowed_networks": ["10.99.0.0/24"]},
         "load_balancer": {"virtual_ip": VIRTUAL},
-        "timings": {**FEW_CHECKS, "ttl": TTL},
+        "timings": {"ttl": TTL},
     }
     with stack_in(folder, "t-hosts-ops", environment=provide_command(lab), deadline=1200) as made:
         made.write(wanted, platform=platform)
