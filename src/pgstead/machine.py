@@ -205,6 +205,9 @@ class Service:
     `success`, or systemd's word for what went wrong (systemd.exec(5)). `on_change` is what another
     command needs; with `reload`, the machine's servers have nothing to do with the service, so that
     it starts without waiting for the cluster.
+
+    Only with systemd: `beforehand` is run before each start, and at boot it has ended when the
+    service `before` starts. `capabilities` are what its user gets of root's (capabilities(7)).
     """
 
     name: str
@@ -221,6 +224,9 @@ class Service:
     spares_children: bool = False
     afterwards: tuple[str, ...] = ()
     on_change: OnChange = OnChange.RESTART
+    beforehand: tuple[str, ...] = ()
+    before: str | None = None
+    capabilities: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,6 +33,9 @@ POOLER = "pgbouncer"
 PAUSE_SECONDS = 20
 """After so long a connection pooler ends a pause by itself."""
 
+AGENT = "agent"
+"""The service that runs pgstead's tasks beside a PostgreSQL server."""
+
 OWN_SLOTS = "pgstead_"
 """How the names of pgstead's own replication slots begin."""
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from pgstead.machine import Guest, Machine, unmarked
+from pgstead.modules.agent.software import PROGRAM as AGENT
 from pgstead.modules.backups.pgbackrest import PROGRAM
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
@@ -35,7 +36,7 @@ def _rendered(case: Path) -> dict[str, str]:
         f"{machine.name}{file.path}": file.content
         for machine in blueprint.machines
         for file in machine.software.files
-        if file.path != PROGRAM  # no template: the files of agent/backups, joined
+        if file.path not in (PROGRAM, AGENT)  # no templates: files of agent/, joined
     }
     for machine in blueprint.machines:
         texts[f"{machine.name}/machine.json"] = _described(machine)

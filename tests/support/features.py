@@ -20,6 +20,7 @@ class Feature:
 
 
 FEATURES = {
+    "agent": Feature("the agent beside PostgreSQL, and its tasks", "agents?(?![a-z/])"),
     "alerts": Feature("alerts by command or webhook", "alert"),
     "backups": Feature(
         "backups, restores, and snapshots of etcd",

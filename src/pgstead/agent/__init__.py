@@ -17,7 +17,7 @@ import re
 from functools import cache
 from importlib import resources
 
-__all__ = ["command", "source"]
+__all__ = ["command", "joined", "source"]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)
@@ -51,6 +51,13 @@ def source(name: str) -> str:
     return _INCLUDE.sub(
         lambda found: source(posixpath.normpath(f"{folder}/{found[1]}")), _HEADER.sub("", text)
     )
+
+
+@cache
+def joined(*names: str) -> str:
+    """Several Python programs as one, in that order; what they share is there once."""
+    seen: set[str] = set()
+    return _FUTURE + "".join(_joined(one, seen).replace(_FUTURE, "") for one in names)
 
 
 def _text(name: str) -> str:

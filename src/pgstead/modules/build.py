@@ -17,6 +17,8 @@ from pgstead.certificates import Authority
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
+from pgstead.modules.agent.software import agent_software
+from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
 from pgstead.modules.base import Context
 from pgstead.modules.checks import (
@@ -40,6 +42,7 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
+from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.modules.references import Resolver
 from pgstead.modules.registry import KINDS, MODELS
 from pgstead.modules.server_settings import ServerSettings, server_settings
@@ -91,6 +94,7 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
     )
     made = [_built(stack, module, resolver, parsed, context) for module in modules]
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
+    built = _with_agents(stack, built, context)
     check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)
@@ -258,6 +262,21 @@ def _with_snapshots(built: Sequence[Built], context: Context) -> Sequence[Built]
         install = isinstance(variables, EtcdServer) and variables.install_dependencies
         extra = snapshot_software(context, member, access.get(member.cluster), install=install)
         return replace(one, machine=replace(machine, software=combine(machine.software, extra)))
+
+    return [added(one) for one in built]
+
+
+def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequence[Built]:
+    """Add the agent to each machine with PostgreSQL. Its tasks know of the other machines."""
+    machines = [one.machine for one in built]
+
+    def added(one: Built) -> Built:
+        machine, variables = one.machine, one.variables
+        if not isinstance(variables, PatroniServer | PostgresServer):
+            return one
+        site = Site(stack, replace(context, module=one.module.key), variables, machine, machines)
+        software = combine(machine.software, agent_software(site))
+        return replace(one, machine=replace(machine, software=software))
 
     return [added(one) for one in built]
 

@@ -192,8 +192,10 @@ def test_python_programs_need_only_the_standard_library_of_3_9(name: str) -> Non
 
 @pytest.mark.parametrize("name", names("[!_]*.py"))
 def test_the_files_of_a_program_share_no_name_once_they_are_joined(name: str) -> None:
+    tasks = [one for one in names("[!_]*.py") if "\n@task(" in (AGENT / one).read_text()]
+    text = agent.joined(*tasks, name) if name == "daemon/main.py" else agent.source(name)
     origins: dict[str, set[object]] = {}
-    for node in ast.parse(agent.source(name)).body:
+    for node in ast.parse(text).body:
         found: dict[str, object] = {}
         if isinstance(node, ast.FunctionDef | ast.ClassDef):
             found = {node.name: node.lineno}

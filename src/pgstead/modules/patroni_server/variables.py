@@ -353,6 +353,20 @@ class Patroni(Model):
         return plain.Patroni(**found | ({"watchdog_mode": "off"} if self.watchdog == "off" else {}))
 
 
+class Agent(Model):
+    """The agent beside PostgreSQL. Not on the platform local."""
+
+    failover: bool = Field(
+        default=True,
+        description="Whether the agents replace a silent leader before its lease expires.",
+    )
+    stall: float = Field(
+        default=1.0,
+        ge=0.5,
+        description="Seconds that the leader may be silent without causing a failover.",
+    )
+
+
 _GIVEN = (
     ("postgres", "ca_certificate"),
     ("postgres", "server_certificate"),
@@ -379,6 +393,7 @@ class PatroniServer(DataMachineVariables):
     postgres: Postgres = Field(description="PostgreSQL.")
     etcd: Etcd = Field(description="The etcd cluster that holds Patroni's state.")
     patroni: Patroni = Field(description="Patroni.")
+    agent: Agent = Field(default_factory=Agent, description="Fast failover by the agents.")
     metrics: bool = Field(
         default=False,
         description="Whether load balancers may ask for PostgreSQL's metrics, on port 4445.",

@@ -80,6 +80,8 @@ def located(
                     name=service(one.name),
                     command=tuple(map(text, one.command)),
                     afterwards=tuple(map(text, one.afterwards)),
+                    beforehand=tuple(map(text, one.beforehand)),
+                    before=reader(one.before),
                     environment={key: text(value) for key, value in one.environment.items()},
                 )
                 for one in software.services

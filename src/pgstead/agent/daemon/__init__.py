@@ -1,0 +1,1 @@
+"""The service `agent`: what all of its tasks share."""

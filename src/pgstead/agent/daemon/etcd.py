@@ -1,0 +1,152 @@
+"""A small client of etcd's JSON gateway. Keys are given without the cluster's prefix."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
+
+from pgstead.agent.daemon.member import EtcdLogin
+from pgstead.agent.daemon.web import WebLink
+
+_LOGIN_ERRORS = ("auth token", "user name is empty", "revision of auth store is old")
+"""After these a new login helps (etcd's api/v3rpc/rpctypes/error.go)."""
+
+
+class EtcdValue(NamedTuple):
+    """A key's value, the revisions that last wrote and that created it, and its lease or 0."""
+
+    value: str
+    revision: int
+    created: int = 0
+    lease: int = 0
+
+
+class EtcdError(OSError):
+    """Etcd refused a request."""
+
+
+class Etcd:
+    """Talks to one member, at first that on the host `near`. For one thread.
+
+    Every method raises `OSError` if it fails; the next call then goes to another member.
+    """
+
+    def __init__(self, login: EtcdLogin, near: str = "", timeout: float = 3.0) -> None:
+        self.timeout = timeout
+        self._login, self._token = login, ""
+        places = sorted(login.endpoints, key=lambda one: one.rpartition(":")[0] != near)
+        self._links = [WebLink(one, login.tls) for one in places]
+
+    @property
+    def address(self) -> str:
+        """That of the member which is asked next."""
+        return self._links[0].place.rpartition(":")[0]
+
+    def avoid(self, address: str) -> None:
+        """Ask another member than the one at that address, if there is one."""
+        if self.address == address and len(self._links) > 1:
+            self._move_on()
+
+    def read(self, below: str = "") -> dict[str, EtcdValue]:
+        """All keys that begin so, as a quorum has them at one revision."""
+        start = self._login.prefix + below
+        end = start[:-1] + chr(ord(start[-1]) + 1)
+        found = self._call("kv/range", {"key": _base64(start), "range_end": _base64(end)})
+        return {
+            _from_base64(one["key"])[len(self._login.prefix) :]: EtcdValue(
+                _from_base64(one.get("value", "")),
+                int(one["mod_revision"]),
+                int(one["create_revision"]),
+                int(one.get("lease", 0)),
+            )
+            for one in found.get("kvs", ())
+        }
+
+    def write(
+        self,
+        put: Mapping[str, str] | None = None,
+        *,
+        delete: Collection[str] = (),
+        leases: Mapping[str, int] | None = None,
+        unchanged: Mapping[str, int] | None = None,
+    ) -> bool:
+        """Do all of it at once, if the `unchanged` keys have those revisions; 0 is no key.
+
+        `leases` are those of the keys to `put`. Returns whether it was done.
+        """
+        compare = [
+            {"key": self._key(key), "target": "MOD", "mod_revision": str(revision)}
+            for key, revision in (unchanged or {}).items()
+        ]
+        steps: list[object] = [{"request_delete_range": {"key": self._key(one)}} for one in delete]
+        for key, value in (put or {}).items():
+            lease = str((leases or {}).get(key, 0))
+            steps += [
+                {"request_put": {"key": self._key(key), "value": _base64(value), "lease": lease}}
+            ]
+        return bool(self._call("kv/txn", {"compare": compare, "success": steps}).get("succeeded"))
+
+    def grant(self, seconds: int) -> int:
+        """A new lease."""
+        return int(self._call("lease/grant", {"TTL": str(seconds)})["ID"])
+
+    def renew(self, lease: int) -> bool:
+        """Returns whether the lease still lives."""
+        answer = self._call("lease/keepalive", {"ID": str(lease)})
+        return int(answer["result"].get("TTL", 0)) > 0
+
+    def seconds_left(self, lease: int) -> int:
+        """Rounded down; negative once it has expired."""
+        return int(self._call("kv/lease/timetolive", {"ID": str(lease)}).get("TTL", 0))
+
+    def revoke(self, lease: int) -> None:
+        """End a lease, with its keys, unless it has ended."""
+        try:
+            self._call("kv/lease/revoke", {"ID": str(lease)})
+        except EtcdError as error:
+            if "lease not found" not in str(error):
+                raise
+
+    def close(self) -> None:
+        self._links[0].close()
+
+    def _key(self, name: str) -> str:
+        return _base64(self._login.prefix + name)
+
+    def _call(self, path: str, body: object) -> Any:
+        try:
+            try:
+                return self._post(path, body, self._token)
+            except EtcdError as error:
+                if not self._login.user or not any(one in str(error) for one in _LOGIN_ERRORS):
+                    raise
+            self._token = ""
+            login = {"name": self._login.user, "password": self._login.password}
+            self._token = self._post("auth/authenticate", login, "")["token"]
+            return self._post(path, body, self._token)
+        except OSError:
+            self._move_on()
+            raise
+
+    def _post(self, path: str, body: object, token: str) -> Any:
+        link, headers = self._links[0], {"Authorization": token} if token else {}
+        status, answer = link.request(
+            "POST", f"/v3/{path}", body, timeout=self.timeout, headers=headers
+        )
+        if status != 200 or not isinstance(answer, dict) or "error" in answer:  # noqa: PLR2004
+            said = answer.get("message", answer) if isinstance(answer, dict) else answer
+            raise EtcdError(f"etcd at {link.place}: {said}")
+        return answer
+
+    def _move_on(self) -> None:
+        self.close()
+        self._links.append(self._links.pop(0))
+
+
+def _base64(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+def _from_base64(text: str) -> str:
+    return b64decode(text).decode(errors="replace")

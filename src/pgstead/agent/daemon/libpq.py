@@ -1,0 +1,125 @@
+"""Sessions with PostgreSQL through its own libpq, which every machine with a server has."""
+
+from __future__ import annotations
+
+import ctypes
+from functools import cache
+
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions, pin_newer
+
+AGENT_SESSION = "pgstead-agent"
+
+_UNLOGGED = {
+    "log_statement": "none",
+    "log_duration": "off",
+    "log_min_duration_statement": "-1",
+    "log_min_duration_sample": "-1",
+    "log_transaction_sample_rate": "0",
+    "auto_explain.log_min_duration": "-1",
+    "pg_stat_statements.track": "none",
+    "pgaudit.log": "none",
+}
+"""Ten queries a second would bury the user's own."""
+
+_CONNECTION_OK, _COMMAND_OK, _TUPLES_OK, _PING_REJECT = 0, 1, 2, 1
+"""From libpq-fe.h."""
+
+
+class SqlError(OSError):
+    """No connection, or a statement failed."""
+
+
+@cache
+def _libpq() -> ctypes.CDLL:
+    found = ctypes.CDLL("libpq.so.5")
+    handle, text, number = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int
+    texts = ctypes.POINTER(text)
+    for name, result, *arguments in (
+        ("PQconnectdbParams", handle, texts, texts, number),
+        ("PQpingParams", number, texts, texts, number),
+        ("PQstatus", number, handle),
+        ("PQserverVersion", number, handle),
+        ("PQerrorMessage", text, handle),
+        ("PQfinish", None, handle),
+        ("PQexec", handle, handle, text),
+        ("PQresultStatus", number, handle),
+        ("PQntuples", number, handle),
+        ("PQnfields", number, handle),
+        ("PQgetvalue", text, handle, number, number),
+        ("PQclear", None, handle),
+    ):
+        function = getattr(found, name)
+        function.restype, function.argtypes = result, arguments
+    return found
+
+
+def _libpq_arrays(options: dict[str, str]) -> tuple[object, object, int]:
+    array = ctypes.c_char_p * (len(options) + 1)
+    return array(*map(str.encode, options)), array(*map(str.encode, options.values())), 0
+
+
+class SqlSession:
+    """The superuser's session with this member's server, or with the one at `address`.
+
+    It connects when it is first used, and again after an error. A call waits for as long as the
+    server's kernel answers, and other threads go on meanwhile. For one thread.
+    """
+
+    def __init__(self, member: LocalMember, address: str | None = None) -> None:
+        self._place = {
+            "host": address or member.sockets,
+            "port": str(member.port),
+            "user": member.superuser,
+            "dbname": "postgres",
+            "connect_timeout": "2",
+            "gssencmode": "disable",
+        }
+        self._options = {
+            **self._place,
+            "password": member.password,
+            "application_name": AGENT_SESSION,
+            "options": pgoptions(0, client_encoding=UNCONVERTED, **_UNLOGGED),
+            "sslmode": "verify-full",
+            "sslrootcert": member.tls.ca,
+            "tcp_user_timeout": "3000",
+            "keepalives_idle": "2",
+            "keepalives_interval": "1",
+        }
+        self._handle: int | None = None
+
+    def rows(self, sql: str) -> list[list[str]]:
+        """The result as texts; NULL is an empty one. Raises `SqlError`."""
+        pq = _libpq()
+        if self._handle is None:
+            self._handle = pq.PQconnectdbParams(*_libpq_arrays(self._options))
+            if pq.PQstatus(self._handle) != _CONNECTION_OK:
+                raise self._failure()
+            if pins := pin_newer(pq.PQserverVersion(self._handle) // 10000):
+                self.rows(pins)
+        result = pq.PQexec(self._handle, sql.encode())
+        try:
+            if pq.PQresultStatus(result) not in (_COMMAND_OK, _TUPLES_OK):
+                raise self._failure()
+            columns = range(pq.PQnfields(result))
+            return [
+                [pq.PQgetvalue(result, row, one).decode(errors="replace") for one in columns]
+                for row in range(pq.PQntuples(result))
+            ]
+        finally:
+            pq.PQclear(result)
+
+    def is_heard(self) -> bool:
+        """Whether the server answers at all, if only with a refusal. No password is sent."""
+        options = {**self._place, "sslmode": "prefer"}
+        return bool(_libpq().PQpingParams(*_libpq_arrays(options)) <= _PING_REJECT)
+
+    def close(self) -> None:
+        if self._handle is not None:
+            _libpq().PQfinish(self._handle)
+        self._handle = None
+
+    def _failure(self) -> SqlError:
+        said = _libpq().PQerrorMessage(self._handle).decode(errors="replace")
+        self.close()
+        return SqlError(" ".join(said.split()))

@@ -1,0 +1,43 @@
+"""The server beside which an agent runs, as its settings describe it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Tls:
+    """The files with which servers are verified, and those of a client certificate, if any."""
+
+    ca: str
+    certificate: str | None = None
+    key: str | None = None
+
+
+@dataclass(frozen=True)
+class EtcdLogin:
+    """Patroni's own way into etcd. `prefix` is that of its cluster, e.g. `/service/shop/`."""
+
+    endpoints: list[str]
+    prefix: str
+    tls: Tls
+    user: str = ""
+    password: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True)
+class LocalMember:
+    """A standalone server has no `api` and no `etcd`, and its `cluster` is its own name."""
+
+    name: str
+    cluster: str
+    address: str
+    port: int
+    data: str
+    sockets: str
+    programs: str
+    superuser: str
+    password: str = field(repr=False)
+    tls: Tls
+    api: str | None = None
+    etcd: EtcdLogin | None = None

@@ -1,0 +1,1 @@
+"""The service `agent` beside each PostgreSQL server: one file for each of its tasks."""

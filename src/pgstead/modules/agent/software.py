@@ -1,0 +1,126 @@
+"""The agent's program, settings and service, for a machine that has tasks for it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+
+from pgstead import agent
+from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
+from pgstead.machine import (
+    Directory,
+    File,
+    OnChange,
+    Package,
+    Service,
+    Software,
+    directory_of,
+    path,
+)
+from pgstead.membership import AGENT, PatroniMember, StandaloneServer
+from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.scripts import FOLDER, folders, python
+from pgstead.modules.parts.software import combine
+from pgstead.modules.patroni_server import machine as patroni
+from pgstead.modules.patroni_server.credentials import credentials
+from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.postgres_server import installation as standalone
+
+PROGRAM = f"{FOLDER}/agent.py"
+CONFIGURATION = "/etc/pgstead-agent"
+SETTINGS = f"{CONFIGURATION}/settings.json"
+NOTES = "/var/lib/pgstead-agent"
+
+TASKS: Sequence[Callable[[Site], Task | None]] = ()
+"""Each gives a machine's task, or None if it has no need of it."""
+
+
+def agent_software(site: Site) -> Software:
+    """No change to it disturbs PostgreSQL."""
+    tasks = [found for one in TASKS if (found := one(site)) is not None]
+    if not tasks:
+        return Software()
+    settings = {
+        "member": asdict(_member(site)),
+        "folder": path(NOTES),
+        "tasks": {one.name: one.settings for one in tasks},
+    }
+    program = agent.joined(*(one.source for one in tasks), "daemon/main.py")
+    command = (python(site.context.facts), "-IS", path(PROGRAM), path(SETTINGS))
+    filters = any(one.filters for one in tasks)
+    reloaded = OnChange.RELOAD
+    own = Software(
+        packages=(Package("python3"),) if site.variables.install_dependencies else (),
+        directories=(
+            *folders(),
+            Directory(CONFIGURATION, mode=0o750, owner="postgres"),
+            Directory(NOTES, mode=0o700, owner="postgres"),
+        ),
+        files=(
+            File(PROGRAM, program, mode=0o644, on_change=reloaded, service=AGENT),
+            File(
+                SETTINGS,
+                json.dumps(settings, indent=1) + "\n",
+                mode=0o600,
+                owner="postgres",
+                secret=True,
+                on_change=reloaded,
+                service=AGENT,
+            ),
+        ),
+        services=(
+            Service(
+                AGENT,
+                command,
+                user="postgres",
+                stop_seconds=20,
+                on_change=reloaded,
+                beforehand=(*command, "before") if filters else (),
+                afterwards=(*command, "after") if filters else (),
+                before="patroni" if filters else None,
+                capabilities=("CAP_NET_ADMIN",) if filters else (),
+            ),
+        ),
+    )
+    return combine(*(one.software for one in tasks), own)
+
+
+def _member(site: Site) -> LocalMember:
+    variables, member = site.variables, site.machine.membership
+    assert isinstance(member, PatroniMember | StandaloneServer)  # noqa: S101 - by its variables
+    superuser = member.access.superuser
+    cluster, api, etcd = member.name, None, None
+    data, sockets, tls = standalone.DATA, standalone.SOCKETS, Tls(path(f"{standalone.TLS}/ca.crt"))
+    if isinstance(variables, PatroniServer) and isinstance(member, PatroniMember):
+        files = credentials(variables, site.context, member.address).paths
+        cluster, api = member.scope, f"https://{member.address}:{member.api_port}"
+        data, sockets = patroni.DATA, patroni.SOCKETS
+        tls = Tls(str(files["ca"]), files["client_certificate"], files["client_key"])
+        etcd = EtcdLogin(
+            endpoints=list(variables.etcd.endpoints),
+            prefix="/" + "".join(f"{one}/" for one in _parts(member.namespace, member.scope)),
+            tls=Tls(str(files["etcd_ca"]), files["etcd_certificate"], files["etcd_key"]),
+            user=variables.etcd.username,
+            password=reveal(variables.etcd.password),
+        )
+    return LocalMember(
+        name=member.name,
+        cluster=cluster,
+        address=member.address,
+        port=member.port,
+        data=path(data),
+        sockets=path(sockets),
+        programs=directory_of("postgresql"),
+        superuser=superuser.name,
+        password=superuser.password,
+        tls=tls,
+        api=api,
+        etcd=etcd,
+    )
+
+
+def _parts(namespace: str, scope: str) -> list[str]:
+    """Patroni drops repeated slashes."""
+    return [one for one in (*namespace.split("/"), scope) if one]

@@ -1,0 +1,37 @@
+"""A task of the agent, and what it is made from."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from pgstead.machine import Machine, Software
+from pgstead.modules.base import Context
+from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.spec import Stack
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """A machine with PostgreSQL, and all `machines` of its stack."""
+
+    stack: Stack
+    context: Context
+    variables: PatroniServer | PostgresServer
+    machine: Machine
+    machines: Sequence[Machine]
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """`source` is its file in `agent/`, `settings` are JSON, and `software` is what else it needs.
+
+    One that `filters` packets gets the agent the right to do so.
+    """
+
+    name: str
+    source: str
+    settings: Mapping[str, object] = field(default_factory=dict)
+    software: Software = field(default_factory=Software)
+    filters: bool = False
