@@ -8,18 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from pgstead.agent.failover.cluster import LeaderKey, Member, Mode, Sync
 from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.base import SilentHost
-from pgstead.sentinel.observation import (
-    Dcs,
-    LeaderKey,
-    Lease,
-    Machine,
-    Member,
-    Mode,
-    Seen,
-    Sync,
-)
+from pgstead.sentinel.observation import Dcs, Lease, Machine, Seen
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,

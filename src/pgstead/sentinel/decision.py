@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.sentinel import invariants
 from pgstead.sentinel.evidence import Evidence, is_overdue
-from pgstead.sentinel.observation import LeaderKey, Seen
-from pgstead.sentinel.promotion import obstacle
+from pgstead.sentinel.observation import Seen, obstacle
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from pgstead.sentinel.observation import LeaderKey, Seen
+from pgstead.agent.failover.cluster import LeaderKey
+from pgstead.sentinel.observation import Seen
 
 TRUNCATION = 1.0
 """etcd rounds a lease's remaining time down to seconds: it may be up to so much longer."""

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.errors import PgsteadError, Refused
 from pgstead.platforms.base import Power, SwitchesHosts
 from pgstead.sentinel.events import Log
 from pgstead.sentinel.lock import Hold
-from pgstead.sentinel.observation import LeaderKey
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 from pgstead.errors import Refused
 from pgstead.sentinel.evidence import Evidence, is_overdue
-from pgstead.sentinel.observation import Seen
-from pgstead.sentinel.promotion import obstacle
+from pgstead.sentinel.observation import Seen, obstacle
 from pgstead.sentinel.steps import (
     Intervention,
     Note,

@@ -4,34 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum
 from types import MappingProxyType
 
+from pgstead.agent.failover.cluster import ClusterState, LeaderKey, Member
+from pgstead.agent.failover.promotion import promotion_obstacle
 from pgstead.platforms.base import SilentHost
-
-PATRONIS_LAG = 1048576
-"""Patroni's `maximum_lag_on_failover` where none is given (patroni.global_config)."""
-
-
-class Mode(StrEnum):
-    """The cluster's replication mode, as in Patroni's dynamic configuration."""
-
-    ASYNCHRONOUS = "off"
-    SYNCHRONOUS = "on"
-    QUORUM = "quorum"
-
-
-@dataclass(frozen=True, slots=True)
-class LeaderKey:
-    """The leader's key in etcd: who holds it, the revision that wrote it, and its lease.
-
-    Renewing the lease changes none of them; a Patroni that starts again writes the key with
-    another lease before it leads (patroni.dcs.etcd3, `_update_leader`).
-    """
-
-    member: str
-    revision: int
-    lease: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,70 +25,18 @@ class Lease:
 
 
 @dataclass(frozen=True, slots=True)
-class Sync:
-    """Patroni's key `sync`: the standbys that commits waited for.
-
-    `quorum` is how many other `members` a candidate must see.
-    """
-
-    leader: str
-    standbys: tuple[str, ...] = ()
-    quorum: int = 0
-
-    @property
-    def members(self) -> frozenset[str]:
-        """The members that vote."""
-        return frozenset((self.leader, *self.standbys))
-
-
-@dataclass(frozen=True, slots=True)
-class Dcs:
+class Dcs(ClusterState):
     """What etcd held at one revision, read through its quorum.
 
-    `leader` and `lease` are None where nobody leads. `failover` tells that a switchover or
-    failover was asked for, `failsafe` who takes part in failsafe mode (None where it is off),
-    `timeline` the last one that the history knows of (0 for none). `position` is how far the
-    leader was when it last told, and `most_lag` how much of that a candidate may lack, in bytes.
-    `active_sentinel` is the one that may act. `resting` tells of a fencing a moment ago, `fenced`
-    of the machines that a sentinel is fencing, with their boots.
+    `lease` is None where nobody leads. `active_sentinel` is the one that may act. `resting` tells
+    of a fencing a moment ago, `fenced` of the machines that a sentinel is fencing, with their
+    boots.
     """
 
-    leader: LeaderKey | None = None
     lease: Lease | None = None
-    sync: Sync | None = None
-    mode: Mode = Mode.ASYNCHRONOUS
-    paused: bool = False
-    failover: bool = False
-    failsafe: frozenset[str] | None = None
-    timeline: int = 0
-    position: int = 0
-    most_lag: int = PATRONIS_LAG
-    loop_wait: int = 10
     active_sentinel: str = ""
     resting: bool = False
     fenced: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-
-
-@dataclass(frozen=True, slots=True)
-class Member:
-    """What a Patroni member says of itself; `answers` is false where nothing came back.
-
-    `streams` tells that it receives WAL, `position` how much it has, in bytes. `failsafe` is
-    whether a leader without etcd told it a moment ago that it goes on. Of members that are as far,
-    the one with the highest `priority` leads.
-    """
-
-    name: str
-    answers: bool
-    running: bool = False
-    primary: bool = False
-    streams: bool = False
-    position: int = 0
-    timeline: int = 0
-    paused: bool = False
-    failsafe: bool = False
-    eligible: bool = True
-    priority: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,3 +104,8 @@ class Seen:
         leader = self.key.member if self.key else ""
         asked = (self.members or {}).values()
         return tuple(one for one in asked if one.answers and one.name != leader)
+
+
+def obstacle(seen: Seen) -> str:
+    """Why Patroni would promote none of the members that answer; empty if it would."""
+    return promotion_obstacle(seen.dcs or Dcs(), seen.others)

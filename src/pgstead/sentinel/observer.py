@@ -9,12 +9,13 @@ from concurrent.futures import wait as wait_for
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
+from pgstead.agent.failover.cluster import Member
 from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import PatroniClient
 from pgstead.errors import ClientError, PgsteadError
 from pgstead.platforms.base import Power
 from pgstead.sentinel.lock import Hold
-from pgstead.sentinel.observation import Dcs, Machine, Member, Seen
+from pgstead.sentinel.observation import Dcs, Machine, Seen
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
 

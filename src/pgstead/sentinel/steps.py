@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pgstead.sentinel.observation import LeaderKey
+from pgstead.agent.failover.cluster import LeaderKey
 
 
 @dataclass(frozen=True, slots=True)

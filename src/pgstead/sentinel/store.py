@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.clients.etcd import EtcdClient, KeyValue, encoded, prefix_end
 from pgstead.clients.http import Https, KeptHttps
 from pgstead.errors import ClientError
 from pgstead.sentinel import keys
-from pgstead.sentinel.observation import Dcs, LeaderKey, Lease
+from pgstead.sentinel.observation import Dcs, Lease
 from pgstead.sentinel.target import USER, Target
 
 ACTING_SECONDS = 10

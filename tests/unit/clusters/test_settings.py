@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pgstead.agent.failover.cluster import switch_text
 from pgstead.clusters.patroni import settings
 from pgstead.machine import OnChange
 
@@ -153,7 +154,7 @@ def test_removed_counts_as_the_default() -> None:
     [(True, "on"), (False, "off"), (None, "off"), ("quorum", "quorum"), ("ON", "on"), (1, "on")],
 )
 def test_switches_in_one_spelling(value: object, text: str) -> None:
-    assert settings.text_of(value) == text
+    assert switch_text(value) == text
 
 
 def test_patch_in_words() -> None:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.errors import PlatformError
 from pgstead.platforms.base import Power
 from pgstead.sentinel.events import Event, Kind, Log, parse
 from pgstead.sentinel.fencing import RETRY_SECONDS, Fencer
-from pgstead.sentinel.observation import LeaderKey
 from pgstead.sentinel.steps import Forget, Intervention, Note, PowerOff, Start, TakeKey
 
 KEY = LeaderKey("a", 7, 12)

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.failover.cluster import LeaderKey, Mode, Sync
 from pgstead.clients.etcd import KeyValue
 from pgstead.errors import ClientError
 from pgstead.sentinel.keys import parse
-from pgstead.sentinel.observation import LeaderKey, Mode, Sync
 
 CONFIG = {"ttl": 20, "loop_wait": 1, "synchronous_mode": "quorum", "failsafe_mode": True}
 SYNC = {"leader": "a", "sync_standby": "b, c", "quorum": 1}

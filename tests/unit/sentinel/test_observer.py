@@ -7,6 +7,7 @@ from typing import cast
 
 import pytest
 
+from pgstead.agent.failover.cluster import LeaderKey, Member
 from pgstead.clients.etcd import EtcdError
 from pgstead.clients.http import Unreachable
 from pgstead.errors import ClientError, PlatformError
@@ -14,7 +15,7 @@ from pgstead.membership import TlsClient
 from pgstead.operations.sentinel import ReconnectingPlatform
 from pgstead.platforms.base import Platform, Power
 from pgstead.sentinel import observer as module
-from pgstead.sentinel.observation import Dcs, LeaderKey, Machine, Member
+from pgstead.sentinel.observation import Dcs, Machine
 from pgstead.sentinel.observer import TOO_LATE, Observer
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target

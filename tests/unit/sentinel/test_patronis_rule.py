@@ -13,11 +13,11 @@ from patroni import global_config
 from patroni.dcs import Cluster, ClusterConfig, Member, Status, SyncState, TimelineHistory
 from patroni.ha import Ha, _MemberStatus
 
+from pgstead.agent.failover.cluster import LeaderKey, Mode, Sync
 from pgstead.clients.patroni import NodeStatus
 from pgstead.modules.patroni_server.settings import NO_LAG_LIMIT
 from pgstead.sentinel import observation
-from pgstead.sentinel.observation import Dcs, LeaderKey, Mode, Seen, Sync
-from pgstead.sentinel.promotion import obstacle
+from pgstead.sentinel.observation import Dcs, Seen, obstacle
 
 logging.getLogger("patroni").setLevel(logging.CRITICAL)
 LEADER = "a"

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from pgstead.sentinel.observation import Dcs, LeaderKey, Member, Mode, Seen, Sync
-from pgstead.sentinel.promotion import obstacle
+from pgstead.agent.failover.cluster import LeaderKey, Member, Mode, Sync
+from pgstead.sentinel.observation import Dcs, Seen, obstacle
 
 QUORUM = Dcs(LeaderKey("a", 1, 1), sync=Sync("a", ("b", "c"), 1), mode=Mode.QUORUM, timeline=3)
 ON = replace(QUORUM, mode=Mode.SYNCHRONOUS, sync=Sync("a", ("b",)))

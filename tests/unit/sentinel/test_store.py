@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.clients.etcd import encoded
 from pgstead.membership import TlsClient
-from pgstead.sentinel.observation import LeaderKey
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import Place, Target
 

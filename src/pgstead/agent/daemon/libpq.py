@@ -22,7 +22,7 @@ _UNLOGGED = {
 }
 """Ten queries a second would bury the user's own."""
 
-_CONNECTION_OK, _COMMAND_OK, _TUPLES_OK, _PING_REJECT = 0, 1, 2, 1
+_CONNECTION_OK, _COMMAND_OK, _TUPLES_OK, _PING_OK, _PING_REJECT = 0, 1, 2, 0, 1
 """From libpq-fe.h."""
 
 
@@ -109,10 +109,10 @@ class SqlSession:
         finally:
             pq.PQclear(result)
 
-    def is_heard(self) -> bool:
-        """Whether the server answers at all, if only with a refusal. No password is sent."""
-        options = {**self._place, "sslmode": "prefer"}
-        return bool(_libpq().PQpingParams(*_libpq_arrays(options)) <= _PING_REJECT)
+    def ping(self) -> bool | None:
+        """Whether the server takes connections; None if it does not answer. No password is sent."""
+        said = _libpq().PQpingParams(*_libpq_arrays({**self._place, "sslmode": "prefer"}))
+        return {_PING_OK: True, _PING_REJECT: False}.get(said)
 
     def close(self) -> None:
         if self._handle is not None:

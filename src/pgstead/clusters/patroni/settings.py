@@ -6,6 +6,7 @@ import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from pgstead.agent.failover.cluster import switch_text
 from pgstead.engine.resource import Value
 from pgstead.machine import OnChange
 from pgstead.membership import OWN_SLOTS
@@ -149,8 +150,8 @@ def phases(
 
 
 def _becomes_synchronous(observed: Mapping[str, Any], patch: Mapping[str, Any]) -> bool:
-    before = text_of(observed.get("synchronous_mode"))
-    return before == "off" and text_of(patch.get("synchronous_mode")) != "off"
+    before = switch_text(observed.get("synchronous_mode"))
+    return before == "off" and switch_text(patch.get("synchronous_mode")) != "off"
 
 
 def parameters(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -216,12 +217,6 @@ def _number(value: Any, default: int) -> int:
         return default if value is None else int(value)
     except (TypeError, ValueError):
         return default
-
-
-def text_of(value: Any) -> str:
-    """A switch in one spelling, as Patroni understands it: on, off, or the value itself."""
-    text = str(value or "off").lower()
-    return {"true": "on", "yes": "on", "1": "on", "false": "off", "no": "off"}.get(text, text)
 
 
 def flatten_patch(patch: Mapping[str, Any], prefix: str = "") -> dict[str, str]:

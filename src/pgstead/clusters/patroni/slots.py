@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
 from pgstead.clusters.groups import PatroniScope, patch_config
@@ -140,7 +141,7 @@ def possible(config: Mapping[str, Any]) -> bool:
 
 
 def _syncs(config: Mapping[str, Any]) -> bool:
-    return all(settings.text_of(settings.parameters(config).get(name)) == "on" for name in SYNCING)
+    return all(switch_text(settings.parameters(config).get(name)) == "on" for name in SYNCING)
 
 
 def without_syncing(config: dict[str, Any], wanted: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead.agent.failover.cluster import switch_text
 from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus
 from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import settings
@@ -75,13 +76,13 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
     cluster, dynamic = asked
     telling = {member.name for member in cluster.members if member.serves or member.failed}
     by_name = together(_answer, {m.name: m for m in scope.members.values() if m.name in telling})
-    mode = settings.text_of(dynamic.get("synchronous_mode"))
+    mode = switch_text(dynamic.get("synchronous_mode"))
     return View(
         tuple(_node(member, by_name.get(member.name)) for member in cluster.members),
         expected or frozenset(member.name for member in scope.members.values()),
         paused=cluster.paused,
         synchronous=mode in ("on", "quorum"),
-        strict=settings.text_of(dynamic.get("synchronous_mode_strict")) == "on",
+        strict=switch_text(dynamic.get("synchronous_mode_strict")) == "on",
         node_count=_count(dynamic),
         changing=any(map(may_need_restart, settings.former(dynamic))),
     )

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
 from pgstead.clients.etcd import EtcdClient
@@ -400,7 +401,7 @@ class Upgrade(Checks):
     def _is_strict(self, machine: str) -> bool:
         """Whether it will start as a primary that must not confirm a write by itself."""
         names = ("synchronous_mode", "synchronous_mode_strict")
-        mode, strict = (settings.text_of(self._setting(name)) for name in names)
+        mode, strict = (switch_text(self._setting(name)) for name in names)
         return machine == self.note.leader and mode in ("on", "quorum") and strict == "on"
 
     def _forget(

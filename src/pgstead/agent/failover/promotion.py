@@ -13,25 +13,26 @@ fenced in favour of a member on an older timeline.
 
 from __future__ import annotations
 
-from pgstead.sentinel.observation import Dcs, Member, Mode, Seen, Sync
+from collections.abc import Iterable
+
+from pgstead.agent.failover.cluster import ClusterState, Member, Mode, Sync
 
 
-def obstacle(seen: Seen) -> str:
-    """Why Patroni would promote none of the members that answer; empty if it would."""
-    dcs = seen.dcs
-    if dcs is None or dcs.mode is Mode.ASYNCHRONOUS:
+def promotion_obstacle(dcs: ClusterState, others: Iterable[Member]) -> str:
+    """Why Patroni would promote none of the members besides the leader; empty if it would."""
+    if dcs.mode is Mode.ASYNCHRONOUS:
         return "replication is not synchronous, so data could be lost"
     if dcs.sync is None:
         return "there is no synchronous standby"
-    racing = [one for one in seen.others if one.running and one.position > 0]
+    racing = [one for one in others if one.running and one.position > 0]
     primary = next((one.name for one in racing if one.primary), None)
     if primary is not None:
         return f"{primary} is a primary already"
     wins = [one for one in racing if _wins(one, racing, dcs, dcs.sync)]
-    return "" if wins else _why(racing, dcs, dcs.sync)
+    return "" if wins else _why_none_wins(racing, dcs, dcs.sync)
 
 
-def _wins(one: Member, racing: list[Member], dcs: Dcs, sync: Sync) -> bool:
+def _wins(one: Member, racing: list[Member], dcs: ClusterState, sync: Sync) -> bool:
     if not one.eligible or one.timeline < dcs.timeline or _lags(one, dcs):
         return False
     if dcs.failsafe and one.name not in dcs.failsafe:
@@ -49,7 +50,7 @@ def _wins(one: Member, racing: list[Member], dcs: Dcs, sync: Sync) -> bool:
     return votes >= sync.quorum or (one.name == sync.leader and behind == rivals)
 
 
-def _lags(one: Member, dcs: Dcs) -> bool:
+def _lags(one: Member, dcs: ClusterState) -> bool:
     return dcs.position - one.position > dcs.most_lag
 
 
@@ -58,7 +59,7 @@ def _defers(one: Member, other: Member) -> bool:
     return (other.position, other.priority) > (one.position, one.priority)
 
 
-def _why(racing: list[Member], dcs: Dcs, sync: Sync) -> str:
+def _why_none_wins(racing: list[Member], dcs: ClusterState, sync: Sync) -> str:
     late = ", ".join(sorted(one.name for one in racing if _lags(one, dcs)))
     names = ", ".join(sorted(one.name for one in racing)) or "none"
     lag = (

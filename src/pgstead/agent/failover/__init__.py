@@ -1,0 +1,1 @@
+"""Fencing a silent leader through its standbys; docs/agent.md explains the protocol."""

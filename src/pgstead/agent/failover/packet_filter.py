@@ -1,0 +1,139 @@
+"""The agent's own table of nftables. Nothing else of the packet filter is read or changed."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address
+
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, GATE_SHUT
+
+_FILTER_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"
+
+_TABLE_TEXT = """\
+table inet {table}
+delete table inet {table}
+table inet {table} {{
+  set revoked {{ type ipv4_addr; flags timeout; {revoked} }}
+  set closed {{ type ipv4_addr; flags timeout; {closed} }}
+  chain input {{ type filter hook input priority -10; {inbound} }}
+  chain output {{ type filter hook output priority -10; {outbound} }}
+}}
+"""
+
+
+class PacketFilter:
+    """Blocks a revoked leader, and keeps the gate. Methods raise `OSError` if nft fails.
+
+    Both end by themselves `seconds` after they were last written, so that a dead agent leaves no
+    member cut off. By then Patroni's lease has ended the old leader.
+    """
+
+    def __init__(self, member: LocalMember, api_port: int) -> None:
+        self.table = re.sub(r"[^a-zA-Z0-9]", "_", f"pgstead_{member.cluster}_{member.name}")
+        self.seconds, self.written = 60, 0.0
+        self.revoked, self.gate = "", GATE_OPEN
+        self._member, self._ports = member, (member.port, api_port)
+        self._also: Sequence[int] = ()
+        self._lock = threading.RLock()
+
+    @property
+    def is_active(self) -> bool:
+        return bool(self.revoked) or self.gate != GATE_OPEN
+
+    def block(self, address: str, also: Sequence[int] = ()) -> None:
+        """Cut this host off from that PostgreSQL, its Patroni, and `also` those ports there."""
+        with self._lock:
+            self._also = also
+            self._write(address, self.gate)
+
+    def lift(self) -> None:
+        with self._lock:
+            self.revoked = ""  # if nft fails, the block is at least not renewed
+            self.block("")
+
+    def release_waiting(self) -> None:
+        """Only for speed: wake what waits here for the blocked host, such as HAProxy's clients."""
+        places = (f"dst {self.revoked}:{port}" for port in (*self._ports, *self._also))
+        _end_sockets(" or ".join(places))
+
+    def set_gate(self, state: str) -> None:
+        with self._lock:
+            self._write(self.revoked, state)
+        if state == GATE_SHUT:
+            own = f"{self._member.address}:{self._member.port}"
+            _end_sockets(f"src {own} or dst {own}")
+
+    def is_in_place(self) -> bool:
+        """Whether the rules are there; a reload of a firewall may flush them."""
+        with self._lock:
+            listed = _filter_program("nft", "list", "table", "inet", self.table)
+            return "@revoked" in listed.stdout and self.revoked in listed.stdout
+
+    def write(self) -> None:
+        """The table as it should be, with its time starting again."""
+        with self._lock:
+            self._write(self.revoked, self.gate)
+
+    def remove(self) -> None:
+        _filter_program("nft", "delete", "table", "inet", self.table)
+
+    def _write(self, revoked: str, gate: str) -> None:
+        def elements(address: str) -> str:
+            return f"elements = {{ {IPv4Address(address)} timeout {self.seconds}s }};"
+
+        def ports(*numbers: int) -> str:
+            return f"tcp dport {{ {', '.join(map(str, numbers))} }}"
+
+        own, (port, api) = self._member.address, self._ports
+        reset = "reject with tcp reset"
+        # The leader gets no reset: if it saw its standbys go, it would name none in `sync`, and
+        # nobody could be elected. Nor may it tell them that it goes on in failsafe mode.
+        inbound = [f"ip saddr @revoked {ports(port, api)} drop"]
+        outbound = [f"ip daddr @revoked {ports(port, api, *self._also)} {reset}"]
+        if gate == GATE_HELD:
+            inbound += [f"ip daddr @closed {ports(port)} drop"]
+            outbound += [f"ip saddr @closed tcp sport {port} drop"]
+        elif gate == GATE_SHUT:
+            inbound += [f"ip daddr @closed {ports(port)} {reset}"]
+            inbound += [f"ip daddr @closed {ports(api)} tcp flags syn {reset}"]
+            outbound += [f"ip saddr @closed tcp sport {port} tcp flags & rst == 0 drop"]
+        text = _TABLE_TEXT.format(
+            table=self.table,
+            revoked=elements(revoked) if revoked else "",
+            closed=elements(own) if gate != GATE_OPEN else "",
+            inbound="".join(f"{one};" for one in inbound),
+            outbound="".join(f"{one};" for one in outbound),
+        )
+        done = _filter_program("nft", "-f", "-", given=text)
+        if done.returncode:
+            said = done.stderr.strip().partition("\n")[0]
+            raise OSError(f"nft: {said.rpartition('Error: ')[2]}")
+        self.revoked, self.gate, self.written = revoked, gate, time.monotonic()
+
+
+def _filter_program(*words: str, given: str = "") -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(
+            words,
+            input=given,
+            capture_output=True,
+            text=True,
+            timeout=20,
+            check=False,
+            env={"PATH": f"{os.environ.get('PATH', '')}:{_FILTER_PATH}".lstrip(":")},
+        )
+    except subprocess.TimeoutExpired as error:
+        raise OSError(f"{words[0]} does not answer") from error
+
+
+def _end_sockets(which: str) -> None:
+    """Some kernels cannot; then those connections end with their next packet."""
+    with suppress(OSError):
+        _filter_program("ss", "-tnK", "state", "connected", which)

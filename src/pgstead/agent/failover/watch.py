@@ -1,0 +1,346 @@
+"""The task `failover`: observes, lets `decision.py` and `gate.py` decide, and acts."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from dataclasses import asdict, replace
+from typing import Any
+from urllib.parse import urlsplit
+
+from pgstead.agent.daemon.keys import FAILOVER_KEYS, PRESENCE_KEYS, VOTE_KEYS
+from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step
+from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
+from pgstead.agent.failover.invariants import check_step
+from pgstead.agent.failover.observation import (
+    REVOKED,
+    SUSPECTS,
+    EtcdView,
+    Observation,
+    Promise,
+    etcd_view,
+)
+from pgstead.agent.failover.packet_filter import PacketFilter
+from pgstead.agent.failover.probes import FollowerProbe, LeaderProbe, OwnProbe
+from pgstead.agent.failover.steps import (
+    Block,
+    CastVote,
+    Depose,
+    EndLease,
+    FailoverStep,
+    Lift,
+    MakePromise,
+    Wait,
+)
+
+_CALM_SECONDS, _CLOSE_SECONDS = 1.0, 0.02
+"""Between two reads of etcd: while all is well, and in the middle of a failover."""
+
+_FILTER_SECONDS, _BLOCK_SECONDS = 10.0, 0.2
+"""Between two checks of the packet filter: without a promise, and with one."""
+
+_LAST_SECONDS = 2
+"""A leader whose lease has no more left counts as silent, since Patroni would replace it anyway,
+and without fencing."""
+
+
+class Gatekeeper(threading.Thread):
+    """Keeps the gate of a primary, in a thread of its own: etcd may be slow to fail."""
+
+    def __init__(self, agent: Agent, own: OwnProbe, packets: PacketFilter, stall: float) -> None:
+        super().__init__(daemon=True)
+        self.tenure, self.ended = Tenure(), False
+        self._agent, self._own, self._packets, self._stall = agent, own, packets, stall
+        self._followers: dict[str, FollowerProbe] = {}
+
+    @property
+    def followed(self) -> float:
+        return max((one.followed for one in list(self._followers.values())), default=0.0)
+
+    def learn(self, view: EtcdView, asked: float) -> None:
+        """Ask the voters while this server is a primary that could be deposed."""
+        member = self._agent.member
+        tenure = self.tenure.after(view, member.name, asked)
+        self.tenure = tenure if self._own.server.primary else Tenure()
+        last = self.tenure.view
+        wanted = {last.addresses.get(one, "") for one in last.voters} - {""} if last else set()
+        for address in set(self._followers) - wanted:
+            self._followers.pop(address).ended = True
+        for address in wanted - set(self._followers):
+            self._followers[address] = FollowerProbe(member, address, self._stall / 5)
+            self._followers[address].start()
+
+    def run(self) -> None:
+        while not self.ended:
+            if not self._own.server.primary:
+                self.tenure = Tenure()
+            # A little longer than the standbys wait, so that holding never makes them suspect.
+            state = gate_state(self.tenure, self.followed, time.monotonic(), 1.2 * self._stall)
+            if state != self._packets.gate:
+                with suppress(OSError):  # the task reports a packet filter that fails
+                    self._packets.set_gate(state)
+                    self._agent.event("decided", self._words(state))
+            time.sleep(self._stall / (20 if self.tenure.view else 2))
+        for one in self._followers.values():
+            one.ended = True
+
+    def _words(self, state: str) -> str:
+        name = self._agent.member.name
+        if state == GATE_OPEN:
+            return f"{name} is open to clients again"
+        if state == GATE_HELD:
+            return (
+                f"{name} makes its clients wait: neither a standby nor etcd confirms that it leads"
+            )
+        return f"{name} is closed to clients: it may no longer be the leader"
+
+
+class FailoverWatch:
+    """`stall` is how long a leader may be silent; all other times are in proportion to it."""
+
+    def __init__(self, agent: Agent, stall: float) -> None:
+        self._agent, self._member, self._stall = agent, agent.member, stall
+        self._etcd = agent.etcd(timeout=max(stall, 1.0))
+        self._packets = _own_filter(agent)
+        self._own = OwnProbe(self._member, None, stall / 5)
+        self._gate = Gatekeeper(agent, self._own, self._packets, stall)
+        self._leader: LeaderProbe | None = None
+        self._promise, self._promised = _kept_promise(agent), float("-inf")
+        self._awake = time.monotonic()
+        """Since when this agent has listened to the current leader."""
+        self._term, self._told = 0, 0
+        self._check_filter_at = self._check_lease_at = 0.0
+        self._lease_ends, self._filter_trouble = False, ""
+
+    def run(self) -> None:
+        self._own.start()
+        self._gate.start()
+        while True:
+            seen = self._observe()
+            step = next_step(seen)
+            check_step(step, seen)
+            self._report(seen)
+            if isinstance(step, Wait):
+                self._wait(_CLOSE_SECONDS * self._stall if step.closely else _CALM_SECONDS)
+                continue
+            try:
+                self._act(step, seen)
+            except OSError as error:
+                self._agent.log(f"{type(step).__name__} failed: {error}")
+                time.sleep(0.1)
+
+    def close(self) -> None:
+        """The block stays for the next one; a gate that nobody keeps is open."""
+        for one in (self._own, self._gate, self._leader):
+            if one is not None:
+                one.ended = True
+        self._etcd.close()
+        if self._gate.is_alive():
+            self._gate.join()
+        if self._packets.gate != GATE_OPEN:
+            self._packets.set_gate(GATE_OPEN)
+
+    def _wait(self, seconds: float) -> None:
+        """At most so long: less as soon as the leader, or this leader's voters, are late."""
+        until, tick = time.monotonic() + seconds, min(self._stall / 10, seconds)
+        if self._silence(time.monotonic()) > 5 * self._stall:  # the others still hear it
+            time.sleep(self._stall / 4)
+        while time.monotonic() < until:
+            time.sleep(tick)
+            if self._lateness(time.monotonic()) > self._stall / 3:
+                return
+
+    def _lateness(self, now: float) -> float:
+        if self._gate.tenure.view is None:
+            return self._silence(now)
+        late = max(now - self._gate.followed, self._own.silence(now))
+        return late if self._gate.tenure.is_exposed(now) else 0.0
+
+    def _silence(self, now: float) -> float:
+        """A leader that never answered this agent is not silent: a firewall may be between."""
+        probe = self._leader
+        if probe is None or not probe.answered:
+            return 0.0
+        own = self._own
+        return min(probe.silence(now), now - own.received, now - self._awake, own.steady(now))
+
+    def _observe(self) -> Observation:
+        self._check_filter()
+        if self._leader is not None and self._silence(time.monotonic()) > self._stall / 3:
+            self._etcd.avoid(str(self._leader.address))
+        asked = time.monotonic()
+        try:
+            view = etcd_view(self._etcd.read())
+            self._follow(view, asked)
+        except OSError:
+            view = None
+        now, promise = time.monotonic(), self._promise
+        return Observation(
+            self._member.name,
+            view,
+            self._own.server,
+            silent=self._silence(now) > self._stall or self._lease_ends,
+            promise=promise,
+            blocks=promise is not None and self._packets.revoked == promise.address,
+            overdue=now - self._promised > 3 * self._stall,
+            trouble=self._filter_trouble,
+        )
+
+    def _follow(self, view: EtcdView, asked: float) -> None:
+        """Turn to the leader of this view."""
+        me = self._member.name
+        self._gate.learn(view, asked)
+        self._packets.seconds = 2 * view.cluster.ttl + 20
+        if view.failovers.get(self._term) == me and self._told != self._term and self._promise:
+            self._told, old = self._term, self._promise.leader
+            self._agent.event("done", f"deposed the leader {old}, so that a standby takes over")
+        address = view.addresses.get(view.leader) if view.leader != me else None
+        if view.term != self._term or address != (self._leader and self._leader.address):
+            if self._leader is not None:
+                self._leader.ended = True
+            self._term, self._awake, self._leader = view.term, asked, None
+            self._lease_ends, self._check_lease_at = False, 0.0
+            if address:
+                self._leader = LeaderProbe(self._member, address, self._stall / 10)
+                self._leader.start()
+        if address and view.cluster.leader and asked >= self._check_lease_at:
+            left = self._etcd.seconds_left(view.cluster.leader.lease)
+            self._check_lease_at = asked + max(left - _LAST_SECONDS - 1, 0)
+            self._lease_ends = 0 <= left <= _LAST_SECONDS and not self._is_in_failsafe()
+
+    def _is_in_failsafe(self) -> bool:
+        """Whether a leader without etcd has told this member that it goes on; if in doubt, yes."""
+        with suppress(OSError):
+            _, said = web_request(f"{self._member.api}/patroni", self._member.tls, timeout=1)
+            return not isinstance(said, dict) or bool(said.get("failsafe_mode_is_active"))
+        return True
+
+    def _check_filter(self) -> None:
+        packets, now = self._packets, time.monotonic()
+        if now < self._check_filter_at:
+            return
+        try:
+            if self._promise is not None and not packets.written:
+                packets.block(self._promise.address)
+            elif not packets.written or self._filter_trouble:
+                packets.write()
+            elif not packets.is_in_place():
+                packets.write()
+                self._agent.event(
+                    "seen", f"nftables table {packets.table} was flushed; restored it"
+                )
+            elif packets.is_active and now - packets.written > _FILTER_SECONDS:
+                packets.write()
+            self._filter_trouble = ""
+        except OSError as error:
+            self._filter_trouble, packets.revoked = f"no packet filter: {error}", ""
+        self._check_filter_at = time.monotonic() + (
+            _BLOCK_SECONDS if self._promise else _FILTER_SECONDS
+        )
+
+    def _report(self, seen: Observation) -> None:
+        reason = seen.trouble or self._unreadiness(seen)
+        self._agent.report("failover", ready=not reason, reason=reason)
+
+    def _unreadiness(self, seen: Observation) -> str:
+        view = seen.view
+        if view is None:
+            return "etcd does not answer"
+        lacking = ", ".join(one for one in view.voters if PRESENCE_KEYS + one not in view.keys)
+        leads, heard = view.leader == seen.me, self._leader and self._leader.answered
+        reasons = (
+            (lacking, f"no agent runs on {lacking}"),
+            (seen.promise, f"{seen.me} still refuses the former leader"),
+            (leads and not self._gate.followed, "no standby has answered yet"),
+            (not leads and not seen.server.streamed, f"{seen.me} has not streamed yet"),
+            (not leads and not heard, f"{view.leader} has not answered yet"),
+        )
+        return hindrance(view) or next((reason for holds, reason in reasons if holds), "")
+
+    def _act(self, step: FailoverStep, seen: Observation) -> None:
+        view, promise = seen.view, seen.promise
+        if isinstance(step, MakePromise):
+            self._keep(step.promise)
+            self._promised = time.monotonic()
+        elif isinstance(step, Block) and promise:
+            self._block(promise)
+        elif isinstance(step, CastVote) and view:
+            self._cast(step, view)
+        elif isinstance(step, Depose) and view:
+            record = f"{FAILOVER_KEYS}{view.term}"
+            self._etcd.write(
+                {"sync": view.keys["sync"].value, record: seen.me},
+                delete=["leader"],
+                leases={record: self._etcd.grant(FAILOVER_PERIOD)},
+                unchanged=step.unchanged,
+            )
+        elif isinstance(step, EndLease) and promise:
+            self._etcd.revoke(promise.lease)
+            self._promise = replace(promise, lease=0)
+        elif isinstance(step, Lift) and promise and view:
+            self._keep(None)
+            self._packets.lift()
+            self._awake = time.monotonic()
+            self._agent.event("decided", f"no longer refuses {promise.leader}; {view.leader} leads")
+
+    def _keep(self, promise: Promise | None) -> None:
+        self._agent.keep("promise", promise and asdict(promise))
+        self._promise = promise
+
+    def _block(self, promise: Promise) -> None:
+        """Etcd on the leader's host is blocked only for speed: Patroni would wait for it."""
+        login = self._member.etcd
+        places = [one.rpartition(":") for one in (login.endpoints if login else ())]
+        there = [int(port) for address, _, port in places if address == promise.address]
+        try:
+            self._packets.block(promise.address, there if len(places) > len(there) else ())
+        except OSError as error:
+            self._filter_trouble = f"no packet filter: {error}"
+            raise
+        self._check_filter_at = time.monotonic() + _BLOCK_SECONDS
+        threading.Thread(target=self._packets.release_waiting, daemon=True).start()
+
+    def _cast(self, step: CastVote, view: EtcdView) -> None:
+        key, lease = VOTE_KEYS + self._member.name, self._agent.lease
+        if not lease:
+            raise OSError("the agent has no lease in etcd")
+        vote = json.dumps({"state": step.state, "term": view.term})
+        if not self._etcd.write({key: vote}, leases={key: lease}, unchanged=step.unchanged):
+            return
+        if step.state == SUSPECTS:
+            silence = f"has been silent for {self._stall:g} s"
+            sign = "does not renew its lease" if self._lease_ends else silence
+            self._agent.event("seen", f"the leader {view.leader} {sign}")
+        elif step.state == REVOKED:
+            self._agent.event("decided", f"refuses to confirm the commits of {view.leader}")
+        else:
+            self._agent.event("seen", f"{view.leader} stays the leader")
+
+
+def _own_filter(agent: Agent) -> PacketFilter:
+    return PacketFilter(agent.member, urlsplit(str(agent.member.api)).port or 0)
+
+
+def _kept_promise(agent: Agent) -> Promise | None:
+    kept = agent.note("promise")
+    return Promise(**kept) if kept else None
+
+
+def restore_filter(agent: Agent, _settings: Mapping[str, Any]) -> None:
+    """While the agent does not run, only a promise is in force: at boot, before Patroni starts."""
+    promise, packets = _kept_promise(agent), _own_filter(agent)
+    if promise is None:
+        packets.remove()
+    else:
+        packets.block(promise.address)
+
+
+@task("failover", before=restore_filter, after=restore_filter, filters=True)
+def run_failover(agent: Agent, settings: Mapping[str, Any]) -> None:
+    with closing(FailoverWatch(agent, settings["stall"])) as watch:
+        watch.run()

@@ -1,0 +1,24 @@
+"""The agent's task that fences a silent leader through its standbys."""
+
+from __future__ import annotations
+
+from pgstead.machine import Package, Software
+from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.patroni_server.variables import PatroniServer
+
+
+def failover_task(site: Site) -> Task | None:
+    """Only where it can act; on one computer, the sentinel does this work."""
+    variables, context = site.variables, site.context
+    if not isinstance(variables, PatroniServer) or context.facts.shares_kernel:
+        return None
+    patroni = variables.patroni
+    synchronous = patroni.synchronous_settings
+    members = context.patroni_members[patroni.namespace, patroni.scope]
+    if not (variables.agent.failover and patroni.is_synchronous and synchronous.strict):
+        return None
+    if len(members) < synchronous.synchronous_node_count + 2:
+        return None
+    packages = (Package("nftables"), Package("iproute2")) if variables.install_dependencies else ()
+    settings = {"stall": variables.agent.stall}
+    return Task("failover", "failover/watch.py", settings, Software(packages), filters=True)
