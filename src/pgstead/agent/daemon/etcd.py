@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from pgstead.agent.daemon.member import EtcdLogin
 from pgstead.agent.daemon.web import WebLink
 
-_LOGIN_ERRORS = ("auth token", "user name is empty", "revision of auth store is old")
-"""After these a new login helps (etcd's api/v3rpc/rpctypes/error.go)."""
+_LOGIN_ERRORS = ("auth token", "user name is empty", "auth store is old", "permission denied")
+"""After these a login helps. Without one, the gateway acts as the user of its own certificate."""
 
 
 class EtcdValue(NamedTuple):

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from ipaddress import IPv4Address
+from socket import inet_aton, inet_ntoa
 
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, GATE_SHUT
@@ -32,7 +32,8 @@ class PacketFilter:
     """Blocks a revoked leader, and keeps the gate. Methods raise `OSError` if nft fails.
 
     Both end by themselves `seconds` after they were last written, so that a dead agent leaves no
-    member cut off. By then Patroni's lease has ended the old leader.
+    member cut off. By then Patroni's lease has ended the old leader. `written` is 0 while the
+    table may differ from `revoked`.
     """
 
     def __init__(self, member: LocalMember, api_port: int) -> None:
@@ -50,13 +51,15 @@ class PacketFilter:
     def block(self, address: str, also: Sequence[int] = ()) -> None:
         """Cut this host off from that PostgreSQL, its Patroni, and `also` those ports there."""
         with self._lock:
-            self._also = also
-            self._write(address, self.gate)
+            self.revoked, self._also = address, also
+            self.write()
+
+    def blocks(self, address: str) -> bool:
+        with self._lock:
+            return self.revoked == address and bool(self.written)
 
     def lift(self) -> None:
-        with self._lock:
-            self.revoked = ""  # if nft fails, the block is at least not renewed
-            self.block("")
+        self.block("")
 
     def release_waiting(self) -> None:
         """Only for speed: wake what waits here for the blocked host, such as HAProxy's clients."""
@@ -65,7 +68,7 @@ class PacketFilter:
 
     def set_gate(self, state: str) -> None:
         with self._lock:
-            self._write(self.revoked, state)
+            self._write(state)
         if state == GATE_SHUT:
             own = f"{self._member.address}:{self._member.port}"
             _end_sockets(f"src {own} or dst {own}")
@@ -79,14 +82,16 @@ class PacketFilter:
     def write(self) -> None:
         """The table as it should be, with its time starting again."""
         with self._lock:
-            self._write(self.revoked, self.gate)
+            self._write(self.gate)
 
     def remove(self) -> None:
         _filter_program("nft", "delete", "table", "inet", self.table)
 
-    def _write(self, revoked: str, gate: str) -> None:
+    def _write(self, gate: str) -> None:
+        revoked, self.written = self.revoked, 0.0
+
         def elements(address: str) -> str:
-            return f"elements = {{ {IPv4Address(address)} timeout {self.seconds}s }};"
+            return f"elements = {{ {inet_ntoa(inet_aton(address))} timeout {self.seconds}s }};"
 
         def ports(*numbers: int) -> str:
             return f"tcp dport {{ {', '.join(map(str, numbers))} }}"
@@ -115,7 +120,7 @@ class PacketFilter:
         if done.returncode:
             said = done.stderr.strip().partition("\n")[0]
             raise OSError(f"nft: {said.rpartition('Error: ')[2]}")
-        self.revoked, self.gate, self.written = revoked, gate, time.monotonic()
+        self.gate, self.written = gate, time.monotonic()
 
 
 def _filter_program(*words: str, given: str = "") -> subprocess.CompletedProcess[str]:

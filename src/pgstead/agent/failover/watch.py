@@ -111,6 +111,7 @@ class FailoverWatch:
         self._gate = Gatekeeper(agent, self._own, self._packets, stall)
         self._leader: LeaderProbe | None = None
         self._promise, self._promised = _kept_promise(agent), float("-inf")
+        self._packets.revoked = self._promise.address if self._promise else ""
         self._awake = time.monotonic()
         """Since when this agent has listened to the current leader."""
         self._term, self._told = 0, 0
@@ -186,7 +187,7 @@ class FailoverWatch:
             self._own.server,
             silent=self._silence(now) > self._stall or self._lease_ends,
             promise=promise,
-            blocks=promise is not None and self._packets.revoked == promise.address,
+            blocks=promise is not None and self._packets.blocks(promise.address),
             overdue=now - self._promised > 3 * self._stall,
             trouble=self._filter_trouble,
         )
@@ -225,9 +226,7 @@ class FailoverWatch:
         if now < self._check_filter_at:
             return
         try:
-            if self._promise is not None and not packets.written:
-                packets.block(self._promise.address)
-            elif not packets.written or self._filter_trouble:
+            if not packets.written or self._filter_trouble:
                 packets.write()
             elif not packets.is_in_place():
                 packets.write()
@@ -238,7 +237,7 @@ class FailoverWatch:
                 packets.write()
             self._filter_trouble = ""
         except OSError as error:
-            self._filter_trouble, packets.revoked = f"no packet filter: {error}", ""
+            self._filter_trouble = f"no packet filter: {error}"
         self._check_filter_at = time.monotonic() + (
             _BLOCK_SECONDS if self._promise else _FILTER_SECONDS
         )
