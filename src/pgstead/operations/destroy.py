@@ -14,6 +14,7 @@ from pgstead.engine.plan import MACHINE, Action, Change, Plan
 from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource, Steps
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
+from pgstead.membership import AGENT
 from pgstead.operations import platforms
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
@@ -61,6 +62,7 @@ def destroy(
             return Destroyed((), (), accepted=False)
         if delete_data and not delete_backups:
             asking.warn(_archive_last_writes(session, made))
+        _hold_agents(session)
         removed = run_recorded(
             session,
             "destroy",
@@ -76,6 +78,18 @@ def destroy(
         places = (*kept, backups) if backups else kept
         deleted = replace(doomed, old_data=gone)
         return Destroyed(removed, places, deleted, backups=backups, repositories=elsewhere)
+
+
+def _hold_agents(session: Session) -> None:
+    """Keep them from replacing a leader that is being removed; on this computer they never do."""
+    recorded = session.state.recorded().values()
+    if session.stack.platform.kind != "local" and any(
+        f"service:{AGENT}" in one.values for one in recorded
+    ):
+        # A session of its own: the materials that the file's machines need must not be saved.
+        other = replace(session)
+        other.platform = session.platform
+        session.closing.enter_context(other.agents_held("destroy"))
 
 
 def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -246,10 +247,16 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         trouble,
         tell,
         stop,
-        lambda: session.sentinels_held(DRILL),
+        lambda: _held(session),
         lambda since: _done(session, since),
         patience,
     )
+
+
+@contextmanager
+def _held(session: Session) -> Iterator[None]:
+    with session.sentinels_held(DRILL), session.agents_held(DRILL):
+        yield
 
 
 def _trouble(session: Session) -> str:

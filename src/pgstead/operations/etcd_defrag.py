@@ -44,6 +44,7 @@ def defrag(
     with open_session(file, command="etcd defrag") as session:
         session.must_exist()
         clusters = _clusters(session)
+        session.hold_agents("etcd defrag")
         return stoppable(
             lambda: tuple(_one(session, cluster, say) for cluster in clusters),
             message="interrupted: some members may not be defragmented yet, or still have an alarm",

@@ -85,10 +85,10 @@ def run_steps(
     tell: Tell = nobody,
     summary: str = "",
 ) -> None:
-    """Take these steps on a resource, and record them; `say` gets each one's title.
+    """Take these steps on a resource, with the agents held, and record them.
 
     On Ctrl-C `tell` is called at once, and `Interrupted` raised with the message and hint.
-    `summary` is what the history says once they are done.
+    `say` gets each step's title. `summary` is what the history says once they are done.
     """
 
     def work(journal: AppliedJournal) -> tuple[str, ...]:
@@ -100,6 +100,7 @@ def run_steps(
             journal.step_ended(number)
         return (resource,)
 
+    session.hold_agents(command)
     stoppable(
         lambda: run_recorded(session, command, work, summary), message=message, hint=hint, tell=tell
     )

@@ -34,6 +34,7 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
+        session.hold_agents("stop")
         groups = group(session.machines, session.materials.server_passwords)
         for scope in groups.patroni.values():
             if session.platform.kind != "memory" and scope.members.keys() & names:
@@ -60,6 +61,7 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
             session.must_not_rest(machine)
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
+        session.hold_agents("start")
         _stoppable(lambda: started(session, names), names, tell)
         return names
 

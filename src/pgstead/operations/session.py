@@ -6,6 +6,7 @@ Read it from top to bottom to see how a stack file becomes machines, and machine
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead import redaction, spec
+from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.agent.patroni.lost_slots import BY_RESTORE
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.postgres import spared
@@ -373,6 +375,40 @@ class Session:
                         holding.enter_context(held(place, command, platform.account.acting))
             yield
 
+    @contextmanager
+    def agents_held(self, command: str) -> Iterator[None]:
+        """Keep the stack's agents from failing over or repairing while the context lasts."""
+        from pgstead.clusters import agents, holds  # noqa: PLC0415 - start-up time
+        from pgstead.clusters.groups import group, those_made  # noqa: PLC0415
+
+        kind, recorded = self.stack.platform.kind, self.state.recorded()
+        who = f"`pgstead {command}` (process {os.getpid()})"
+
+        def acts(machine: Machine) -> bool:
+            wanted = not agents.ACTING.isdisjoint(agents.tasks_of(machine))
+            # The file may have just switched off what still runs.
+            return wanted or (kind != "local" and agents.has_agent(recorded, machine.name))
+
+        with ExitStack() as holding:
+            with suppress(PgsteadError):  # the command itself says so, if it needs the machines
+                machines = () if kind == "memory" else self.machines
+                groups = group(machines, self.materials.server_passwords)
+                for scope in groups.patroni.values():
+                    if any(acts(groups.machines[name]) for name in scope.members):
+                        client, key = agents.etcd_of(groups, scope), scope.prefix + HOLD_KEY
+                        made = bool(those_made(scope.members, recorded))
+                        holding.enter_context(holds.held(client, key, who, expected=made))
+            yield
+
+    def hold_agents(self, command: str) -> None:
+        """Hold the agents until the session ends. Call it once the user has answered."""
+        self.closing.enter_context(self.agents_held(command))
+
+    @cached_property
+    def closing(self) -> ExitStack:
+        """What ends with the session."""
+        return ExitStack()
+
     @property
     def broken(self) -> Path:
         """The file in which a drill notes what it breaks, until it is repaired."""
@@ -675,6 +711,7 @@ def open_session(
         closing.callback(state.close)
         held = closing.enter_context(lock(state, command)) if command else None
         session = Session(file, stack, state, held)
+        closing.enter_context(session.closing)
         if command and command not in ANYWHERE:
             session.must_be_at_home()
             session.settle()

@@ -54,6 +54,7 @@ def switchover(
         words = " or ".join(candidates)
         if not accept(leader.name, words):
             return None
+        session.hold_agents("switchover")
         named = None if to is None and _may_choose(view) else candidates[0]
         scopes = group(session.machines, session.materials.server_passwords).patroni
         scope = scopes.get(view.scope) or scopes[members[0].scope]

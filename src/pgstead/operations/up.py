@@ -142,6 +142,7 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
         refresh(made, session.state.record)
         _settled(session, made)
         return _result(session, made, ())
+    session.hold_agents("up")
     before = session.platform.kept()
     session.materials.mark_tried(passwords(session.machines))
     for cluster in made.renewed:

@@ -580,6 +580,7 @@ class Upgrade(Checks):
         """
         note, target = self.note, self.target
         self.say(f"bring PostgreSQL {note.old} back")
+        self.session.hold_agents(UPGRADE)
         if not note.stopping:
             if target.scope is not None:
                 self._resume()

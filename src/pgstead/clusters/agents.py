@@ -1,0 +1,134 @@
+"""The agents of a Patroni cluster: which tasks they have, and what they report in etcd."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any
+
+from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, HOLD_KEY, PRESENCE_KEYS
+from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.patroni.outside_etcd import as_patroni
+from pgstead.engine.resource import Recorded
+from pgstead.errors import ClientError
+from pgstead.machine import Machine
+from pgstead.membership import AGENT
+from pgstead.parallel import first_answer
+from pgstead.redaction import redact
+
+FAILOVER = "failover"
+
+ACTING = frozenset({FAILOVER, "repair"})
+"""The tasks that change a cluster, and that a command has to hold still."""
+
+
+@dataclass(frozen=True, slots=True)
+class AgentStatus:
+    """One machine's agent. `running` is None if that cannot be seen.
+
+    `errors` are those of the tasks that keep failing. `fast_failover` tells whether it could take
+    part in one now, and `reason` why not.
+    """
+
+    running: bool | None
+    tasks: tuple[str, ...] = ()
+    errors: Mapping[str, str] = field(default_factory=dict)
+    fast_failover: bool = False
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class AgentEvent:
+    """What an agent has `seen` or `done`; `at` is ISO 8601 in UTC, with milliseconds."""
+
+    at: str
+    kind: str
+    text: str
+    machine: str
+    task: str
+
+
+@dataclass(frozen=True, slots=True)
+class Reports:
+    """What etcd has of a cluster's agents: those that run, by machine, and who holds them."""
+
+    running: Mapping[str, AgentStatus]
+    events: tuple[AgentEvent, ...]
+    holder: str = ""
+
+
+def tasks_of(machine: Machine) -> tuple[str, ...]:
+    """The tasks that the stack file gives a machine's agent."""
+    for file in machine.software.files:
+        if file.service == AGENT and file.path.endswith("/settings.json"):
+            return tuple(json.loads(file.content)["tasks"])
+    return ()
+
+
+def has_agent(recorded: Mapping[str, Recorded], machine: str) -> bool:
+    """Whether `up` has put an agent on that machine."""
+    known = recorded.get(f"machine.{machine}")
+    return known is not None and bool(known.values.get(f"service:{AGENT}"))
+
+
+def etcd_of(groups: Groups, scope: PatroniScope) -> EtcdClient:
+    """A client of the etcd that has the agents' keys; it also works while passwords change."""
+    cluster = groups.etcd.get(scope.first.etcd_cluster or "")
+    if cluster is not None and cluster.access is not None:
+        return cluster.client()
+    return as_patroni(groups.machines[next(iter(scope.members))])
+
+
+def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
+    """None if etcd does not answer."""
+
+    def ask(place: tuple[str, int]) -> dict[str, str] | None:
+        with suppress(ClientError):
+            found = client.at(*place).range(scope.prefix + AGENT_KEYS)
+            return {one.key.removeprefix(scope.prefix): one.value for one in found}
+        return None
+
+    keys = first_answer(ask, {str(place): place for place in client.endpoints})
+    if keys is None:
+        return None
+    running: dict[str, AgentStatus] = {}
+    events: list[AgentEvent] = []
+    for machine, member in scope.members.items():
+        if (presence := keys.get(PRESENCE_KEYS + member.name)) is not None:
+            running[machine] = status_from(presence)
+        events += events_from(keys.get(EVENT_KEYS + member.name, ""), machine)
+    return Reports(running, tuple(events), _line(keys.get(HOLD_KEY, "")))
+
+
+def status_from(presence: str) -> AgentStatus:
+    """A running agent, by its report."""
+    try:
+        tasks: dict[str, dict[str, Any]] = json.loads(presence)["tasks"]
+        errors = {name: _line(one["error"]) for name, one in tasks.items() if one.get("error")}
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return AgentStatus(True, reason="its report cannot be read")
+    facts = tasks.get(FAILOVER)
+    if facts is None:
+        return AgentStatus(True, tuple(tasks), errors)
+    ready = bool(facts.get("ready")) and FAILOVER not in errors
+    reason = errors.get(FAILOVER) or _line(facts.get("reason") or "it is starting")
+    return AgentStatus(True, tuple(tasks), errors, ready, "" if ready else reason)
+
+
+def events_from(text: str, machine: str) -> Iterator[AgentEvent]:
+    """The events in an agent's list, as far as they can be read."""
+    with suppress(ValueError, TypeError):
+        for one in json.loads(text):
+            with suppress(ValueError, KeyError, TypeError, OverflowError, OSError):
+                at = datetime.fromtimestamp(one["at"], UTC).isoformat(timespec="milliseconds")
+                kind, words, task = (_line(one[key]) for key in ("kind", "text", "task"))
+                yield AgentEvent(at, kind, words, machine, task)
+
+
+def _line(text: object) -> str:
+    """A text from a machine, without secrets or control characters."""
+    return "".join(one if one.isprintable() else " " for one in redact(str(text))).strip()
