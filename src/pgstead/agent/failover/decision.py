@@ -48,39 +48,58 @@ def next_step(seen: Observation) -> FailoverStep:
 
 def hindrance(view: EtcdView) -> str:
     """Why no agent may depose this leader, whatever it does; empty if they may."""
-    cluster = view.cluster
     leader = view.members.get(view.leader)
-    standbys = [one for one in view.members.values() if one is not leader and one.running]
+    reasons = (
+        (view.cluster.failover, "a switchover or failover is requested"),
+        (not (leader and leader.running and leader.primary), "the leader is starting or stopping"),
+        (
+            len(view.failovers) >= MOST_FAILOVERS,
+            f"there were {MOST_FAILOVERS} failovers within {FAILOVER_PERIOD // 60} minutes",
+        ),
+    )
+    passing = next((reason for holds, reason in reasons if holds), "")
+    return lasting_hindrance(view) or passing or promotion_obstacle(view.cluster, view.standbys)
+
+
+def lasting_hindrance(view: EtcdView) -> str:
+    """The hindrances that a leader may rely on for some seconds after it last saw them."""
+    cluster = view.cluster
     reasons = (
         (not view.leader, "there is no leader"),
         (cluster.mode is Mode.ASYNCHRONOUS, "replication is asynchronous"),
         (not cluster.strict, "synchronous replication is not strict"),
         (cluster.paused, "Patroni is paused"),
         (view.held, f"{view.held} is changing the cluster"),
-        (cluster.failover, "a switchover or failover is requested"),
-        (not (leader and leader.running and leader.primary), "the leader is starting or stopping"),
-        (len(standbys) <= cluster.node_count, "too few standbys run for a new leader to write"),
-        (not view.voters, "there is no synchronous standby"),
         (
-            len(view.failovers) >= MOST_FAILOVERS,
-            f"there were {MOST_FAILOVERS} failovers within {FAILOVER_PERIOD // 60} minutes",
+            len(view.standbys) <= cluster.node_count,
+            "too few standbys run for a new leader to write",
         ),
+        (not view.voters, "there is no synchronous standby"),
     )
-    found = next((reason for holds, reason in reasons if holds), "")
-    return found or promotion_obstacle(cluster, standbys)
+    return next((reason for holds, reason in reasons if holds), "")
 
 
 def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     own, server = view.says(seen.me), seen.server
     able = server.standby and server.streamed and not seen.trouble and view.leader != seen.me
-    if not (seen.silent and able and not hindrance(view)):
+    if not (seen.silent and able and _race_is_over(seen, view) and not hindrance(view)):
         return _vote(seen, view, WITHDRAWN) if own in (SUSPECTS, REVOKED) else Wait()
     if own != SUSPECTS:
         return _vote(seen, view, SUSPECTS)
     if not _agree(view) or view.cluster.leader is None:
         return Wait(closely=True)
-    address, after = view.addresses[view.leader], view.votes[seen.me].revision
-    return MakePromise(Promise(view.leader, address, view.term, view.cluster.leader.lease, after))
+    lease, after = view.cluster.leader.lease, view.votes[seen.me].revision
+    return MakePromise(Promise(view.leader, view.address, view.term, lease, after))
+
+
+def _race_is_over(seen: Observation, view: EtcdView) -> bool:
+    """Whether no Patroni still acts on what it saw before this term.
+
+    One that found itself the best takes the key whenever that is free, with no second look at what
+    was confirmed meanwhile. Each of its loops ends within `ttl`, by writing its member's key.
+    """
+    others = view.revisions(*(f"members/{one}" for one in view.known if one != view.leader))
+    return seen.listened > view.cluster.ttl or all(one > view.term for one in others.values())
 
 
 def _agree(view: EtcdView) -> bool:
@@ -94,7 +113,8 @@ def _in_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> Fa
     own = view.says(seen.me)
     if own == WITHDRAWN:
         return Lift()
-    able = seen.blocks and seen.server.streamed
+    # With another lease, its Patroni has started again, and `EndLease` would miss it.
+    able = seen.blocks and seen.server.streamed and view.keys["leader"].lease == promise.lease
     if not own or not able or seen.overdue or hindrance(view) or not _agree(view):
         return _vote(seen, view, WITHDRAWN)
     if own == SUSPECTS:
@@ -111,15 +131,15 @@ def _in_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> Fa
 
 def _after_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> FailoverStep:
     """A new leader is not enough to lift the block: this server may still follow the old one."""
-    if view.leader == promise.leader:
-        return Lift()
     if not view.leader:
         return Wait(closely=not seen.overdue)
+    old, server = view.members.get(promise.leader), seen.server
+    leads_again = view.leader == promise.leader or view.address == promise.address
+    if leads_again or (old is not None and old.streams):
+        return Lift()
     if promise.lease:
         return EndLease()
-    old, server = view.members.get(promise.leader), seen.server
-    has_left = server.primary or server.sender not in ("", promise.address)
-    if has_left or (old is not None and old.streams):
+    if server.primary or server.sender not in ("", promise.address):
         return Lift()
     return Wait(closely=not seen.overdue)
 

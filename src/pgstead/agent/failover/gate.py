@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from pgstead.agent.failover.decision import hindrance
+from pgstead.agent.failover.decision import lasting_hindrance
 from pgstead.agent.failover.observation import REVOKED, EtcdView
 
 GATE_OPEN, GATE_HELD, GATE_SHUT = "open", "held", "shut"
@@ -23,8 +23,8 @@ class Tenure:
     """What a primary has learnt from etcd since it became one.
 
     `view` is the last in which it led, and `confirmed` the time at which it asked for that one.
-    `doubted` is whether the latest view no longer confirms it, `deposed` whether that says the
-    opposite.
+    `doubted` is whether the latest view no longer confirms it, `deposed` whether one since has
+    said the opposite.
     """
 
     view: EtcdView | None = None
@@ -36,21 +36,33 @@ class Tenure:
         if view.leader == me:
             revoked = bool(view.voters) and all(view.says(one) == REVOKED for one in view.voters)
             return Tenure(view, asked, doubted=revoked)
+        if self.view is None:
+            return self
         # A key that is only missing proves nothing: a primary in failsafe mode takes it again.
-        ended = self.view is not None and self.view.term in view.failovers
-        return replace(self, doubted=True, deposed=bool(view.leader) or ended)
+        if self.view.term in view.failovers or (view.leader and not view.cluster.paused):
+            return replace(self, doubted=True, deposed=True)
+        # While Patroni is paused, a primary without the key is somebody's own business.
+        return Tenure() if view.cluster.paused else replace(self, doubted=True)
 
     def is_exposed(self, now: float) -> bool:
         """Whether the standbys' agents might depose it without its knowing."""
         view = self.view
         if view is not None and now - self.confirmed > _LONGEST_HOLD:
             view = replace(view, held="")
-        return view is not None and not hindrance(view)
+        return view is not None and not lasting_hindrance(view)
 
 
-def gate_state(tenure: Tenure, followed: float, now: float, limit: float) -> str:
-    """`followed` is the time of the last question to which a voter said that it follows."""
+def gate_state(
+    tenure: Tenure, followed: float, now: float, limit: float, closed: float | None
+) -> str:
+    """`followed` is the time of the last question to which a voter said that it follows.
+
+    `closed` is since when the gate has not been open. Sessions end only after they have waited
+    for `limit`, since it may be this agent alone that has stalled.
+    """
+    if tenure.deposed:
+        return GATE_SHUT
     age = now - (followed if tenure.doubted else max(followed, tenure.confirmed))
-    if (age <= limit and not tenure.deposed) or not tenure.is_exposed(now):
+    if age <= limit or not tenure.is_exposed(now):
         return GATE_OPEN
-    return GATE_SHUT if tenure.deposed or age > 2 * limit else GATE_HELD
+    return GATE_SHUT if closed is not None and now - closed > limit else GATE_HELD

@@ -71,7 +71,7 @@ def _lifting_rules(
     left = seen.server.primary or follows_another or bool(old and old.streams)
     if view.term == promise.term:
         yield "a vote is withdrawn before its block goes", view.says(seen.me) == WITHDRAWN
-    elif view.leader != promise.leader:
+    elif view.leader != promise.leader and view.address != promise.address:
         yield "a deposed leader gets no confirmation again", bool(view.leader) and left
 
 

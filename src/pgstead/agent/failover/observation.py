@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pgstead.agent.daemon.etcd import EtcdValue
-from pgstead.agent.daemon.keys import FAILOVER_KEYS, HOLD_KEY, VOTE_KEYS
+from pgstead.agent.daemon.keys import EVENT_KEYS, FAILOVER_KEYS, HOLD_KEY, VOTE_KEYS
 from pgstead.agent.failover.cluster import (
     ClusterState,
     Member,
@@ -50,6 +50,22 @@ class EtcdView:
     @property
     def leader(self) -> str:
         return self.cluster.leader.member if self.cluster.leader else ""
+
+    @property
+    def address(self) -> str:
+        """The leader's; empty if it is not known."""
+        return self.addresses.get(self.leader, "")
+
+    @property
+    def standbys(self) -> list[Member]:
+        """Those that run."""
+        return [one for one in self.members.values() if one.name != self.leader and one.running]
+
+    @property
+    def known(self) -> set[str]:
+        """The members, with those whose key has gone with their lease: their events stay."""
+        told = (key[len(EVENT_KEYS) :] for key in self.keys if key.startswith(EVENT_KEYS))
+        return {*self.members, *told}
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -102,7 +118,7 @@ class Observation:
 
     `blocks` is whether the packet filter keeps the promise. That is `overdue` once the others had
     enough time to make theirs, or if an earlier process made it. `trouble` is why this agent
-    cannot take part.
+    cannot take part. It has `listened` to this term's leader for so many seconds.
     """
 
     me: str
@@ -113,6 +129,7 @@ class Observation:
     blocks: bool = False
     overdue: bool = False
     trouble: str = ""
+    listened: float = 0.0
 
 
 def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:

@@ -76,11 +76,14 @@ class Gatekeeper(threading.Thread):
             self._followers[address].start()
 
     def run(self) -> None:
+        closed: float | None = None
         while not self.ended:
             if not self._own.server.primary:
                 self.tenure = Tenure()
             # A little longer than the standbys wait, so that holding never makes them suspect.
-            state = gate_state(self.tenure, self.followed, time.monotonic(), 1.2 * self._stall)
+            now = time.monotonic()
+            state = gate_state(self.tenure, self.followed, now, 1.2 * self._stall, closed)
+            closed = None if state == GATE_OPEN else closed or now
             if state != self._packets.gate:
                 with suppress(OSError):  # the task reports a packet filter that fails
                     self._packets.set_gate(state)
@@ -190,6 +193,7 @@ class FailoverWatch:
             blocks=promise is not None and self._packets.blocks(promise.address),
             overdue=now - self._promised > 3 * self._stall,
             trouble=self._filter_trouble,
+            listened=now - self._awake,
         )
 
     def _follow(self, view: EtcdView, asked: float) -> None:
