@@ -10,7 +10,8 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -18,9 +19,14 @@ import psutil
 import psycopg
 import pytest
 
+from pgstead import agent
+from pgstead.agent.daemon.member import LocalMember, Tls
 from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.timelines import holes
+from pgstead.machine import File, path
 from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SCRIPT, restore_command
+from pgstead.modules.base import Facts
+from pgstead.modules.parts.scripts import python
 from pgstead.waiting import wait
 from support import lived_in
 from support.backup_server import USER, BackupServer, backup_server
@@ -68,15 +74,29 @@ def configure(server: BackupServer, **settings: Any) -> None:
 
 @contextmanager
 def schedule(server: BackupServer) -> Iterator[psutil.Process]:
-    """The service, which looks every second."""
+    """An agent with this task alone, which looks every second."""
     configure(server, pause=1)
-    words = ["/bin/sh", str(server.place(SCRIPT)), "schedule"]
-    with subprocess.Popen(words, user=USER, cwd="/", start_new_session=True) as process:
+    member = LocalMember("server", "main", "", 5432, str(server.data), "", "", "", "", Tls(""))
+    files = [str(server.place(one)) for one in (PROGRAM, PROGRAM_SETTINGS)]
+    settings = {
+        "member": asdict(member),
+        "folder": str(server.folder("/agent")),
+        "tasks": {"backup": {"program": files}},
+    }
+    server.push(File("/agent/agent.py", agent.joined("backups/jobs.py", "daemon/main.py")))
+    server.push(File("/agent/settings.json", json.dumps(settings)))
+    start = (
+        python(Facts("local", {})),
+        "-IS",
+        path("/agent/agent.py"),
+        path("/agent/settings.json"),
+    )
+    with subprocess.Popen([*map(server.resolved, start)], user=USER, cwd="/") as process:
         try:
             yield psutil.Process(process.pid)
         finally:
             assert process.poll() is None
-            os.killpg(process.pid, signal.SIGTERM)
+            process.terminate()
 
 
 def idle_looks(server: BackupServer, service: psutil.Process) -> None:
@@ -234,13 +254,16 @@ def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) 
 
 
 def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
-    """Meanwhile the service takes new settings and a new program, and stays the same process."""
+    """Meanwhile the agent is reloaded, and takes new settings and a new program."""
     server.ask("backup", kind="full")
     with schedule(server) as service:
         configure(server, verify=3600)
         (check,) = soon(lambda: jobs(service, "verify"), "a check")
         check.suspend()
         try:
+            threads = {one.id for one in service.threads()} - {service.pid}
+            service.send_signal(signal.SIGHUP)
+            soon(lambda: threads.isdisjoint(one.id for one in service.threads()), "the reload")
             program = server.place(PROGRAM)
             program.write_text(program.read_text().replace('"looked"', '"looked-again"'))
             soon((server.notes / "looked-again").exists, "the new program to run")
@@ -256,7 +279,38 @@ def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
     assert found.verified
     assert found.verified.ok, found.verified.said
     os.utime(server.notes / "looked", (time.time() - 300,) * 2)
-    assert "silent for 5 minutes" in catalog.warnings(seen(server))["schedule"]
+    assert "not looked for 5 minutes" in catalog.warnings(seen(server))["schedule"]
+
+
+def test_a_killed_backup_has_failed_and_one_that_the_agents_stop_ends_has_not(
+    server: BackupServer,
+) -> None:
+    """Each waits for its start in PostgreSQL, which needs a checkpoint."""
+    archive(server)
+    query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
+    checkpointer = psutil.Process(server.sql(query))
+
+    def copying(job: psutil.Process) -> list[psutil.Process]:
+        with suppress(psutil.NoSuchProcess):
+            return [one for one in job.children() if one.cmdline()[-1:] == ["backup"]]
+        return []
+
+    checkpointer.suspend()
+    try:
+        with schedule(server) as service:
+            (job,) = soon(lambda: jobs(service, "backup"), "a backup")
+            (pgbackrest,) = soon(lambda: copying(job), "pgBackRest")
+        assert not job.is_running()
+        assert not pgbackrest.is_running()
+        assert not seen(server).failed
+        with schedule(server) as service:
+            (job,) = soon(lambda: jobs(service, "backup"), "another backup")
+            (pgbackrest,) = soon(lambda: copying(job), "pgBackRest")
+            job.kill()
+            pgbackrest.kill()
+            assert "exit code -9" in soon(lambda: seen(server).failed, "the failure")
+    finally:
+        checkpointer.resume()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the member needs a mount namespace of its own")

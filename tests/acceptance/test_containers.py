@@ -263,8 +263,8 @@ def a_process_that_outlives_its_server_is_ended(stack: Stack) -> None:
     standby = next(name for name, role in stack.roles().items() if role != "leader")
     with under_a_writer(stack):
         outlived = inside(stack, standby, "sh", "-c", KILLED_BUT_FOR_ONE)
-        ended = f"ended {outlived}: its server is gone"
-        told = ("journalctl", "--unit", "postgres-orphans", "--output", "cat")
+        ended = f"ended PostgreSQL's process {outlived}: its server is gone"
+        told = ("journalctl", "--unit", "agent", "--output", "cat")
         slowly(lambda: ended in inside(stack, standby, *told), "the orphan to be ended")
 
 

@@ -256,7 +256,7 @@ def test_clients_of_an_unplugged_host_go_on_and_their_locks_are_released(
         finally:
             gone.plug_in()
         assert sum(1 for _ in unread) == rows
-    unit = f"--unit=pgstead_{stack.name}_{leader}_lost-clients"
+    unit = f"--unit=pgstead_{stack.name}_{leader}_agent"
     assert f": {gone.address}:" in host.run("journalctl", "--output=cat", unit).stdout
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, get_args
 from pydantic import TypeAdapter
 
 from pgstead.alerts.sender import Recipient
+from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.errors import SpecError, StateError
 from pgstead.machine import Directory, Machine, Service, Software, path
 from pgstead.membership import (
@@ -26,6 +27,7 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
+from pgstead.modules.backups.pgbackrest import SERVICE as BACKUPS
 from pgstead.redaction import remember
 from pgstead.sentinel.service import StackLocation, settings_file
 from pgstead.spec.backup import Backup
@@ -63,9 +65,11 @@ def _reduced(machines: Sequence[Machine]) -> Iterator[Machine]:
     for one in machines:
         if isinstance(one.membership, Watcher | AlertSender):
             continue
+        names = [each.name for each in one.software.services]
+        names += [BACKUPS] if has_backups(one) else []
         software = Software(
             directories=tuple(each for each in one.software.directories if each.data),
-            services=tuple(Service(each.name, ()) for each in one.software.services),
+            services=tuple(Service(name, ()) for name in dict.fromkeys(names)),
         )
         yield Machine(one.name, one.module, one.address, software, _member(one.membership))
 

@@ -41,14 +41,23 @@ def effect(change: Change) -> str:
 
 
 def differences(change: Change) -> list[Difference]:
-    """The differences, without the permissions of files that are missing anyway."""
+    """The differences, without what follows from a file or service being new or removed."""
     absent = {each.key for each in change.differences if each.before is None}
+    whole = {each.key for each in change.differences if _comes_or_goes(each)}
 
     def implied(difference: Difference) -> bool:
         kind, _, name = difference.key.partition(":")
+        if kind == "running":
+            return f"service:{name}" in whole
         return kind == "mode" and bool(absent & {f"file:{name}", f"directory:{name}"})
 
     return [each for each in change.differences if not implied(each)]
+
+
+def _comes_or_goes(difference: Difference) -> bool:
+    """Whether it is a service that is new, or no longer wanted."""
+    absent = difference.before is None or difference.after is None
+    return difference.key.startswith("service:") and absent and not difference.drift
 
 
 def _only_starts(change: Change) -> bool:
@@ -63,6 +72,9 @@ def in_words(difference: Difference) -> str:
     kind, _, name = difference.key.partition(":")
     if kind == "running" and difference.before in RUNS:
         return f"{name} {RUNS[str(difference.before)]}"
+    if _comes_or_goes(difference):
+        fate = "new, start it" if difference.before is None else "stop and remove it"
+        return f"service {name}: {fate}"
     if difference.key == DAMAGED:
         return f"replace its damaged data with a new copy from the leader: {difference.before}"
     origin = " (changed by hand)" if difference.drift else ""

@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead.errors import PgsteadError, SpecError
+from pgstead.membership import AGENT
+from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.operations.session import Session, open_session
 from pgstead.redaction import redact
 
@@ -164,15 +166,28 @@ def _sources(session: Session, machine: str | None, service: str | None) -> tupl
     found: list[Source] = []
     for one in session.machines if machine is None else (session.machine(machine),):
         names = [each.name for each in one.software.services if not each.guest_only]
-        if service and service not in names:
+        asked = service
+        if AGENT in names:
+            names = _before_agent(session, one.name, names)
+            asked = AGENT if service in FORMER_SERVICES and service not in names else service
+        if asked and asked not in names:
             hint = f"it has {', '.join(names)}"
-            if service.lower().startswith("postgres") and "patroni" in names:
+            if asked.lower().startswith("postgres") and "patroni" in names:
                 hint += "; PostgreSQL writes to the log of patroni"
             raise SpecError(f"{one.name} has no service {service}", hint=hint)
-        for name in [service] if service else names:
+        for name in [asked] if asked else names:
             label = one.name if len(names) == 1 else f"{one.name}/{name}"
             found.append(Source(label, name, _Ways(session, one.name)))
     return tuple(found)
+
+
+def _before_agent(session: Session, machine: str, names: list[str]) -> list[str]:
+    """Its services, with those that it still has in the agent's place until the next `up`."""
+    record = session.state.recorded().get(f"machine.{machine}")
+    former = [one for one in FORMER_SERVICES if record and f"service:{one}" in record.values]
+    if record is None or not former or f"service:{AGENT}" in record.values:
+        return names
+    return [*(one for one in names if one != AGENT), *former]
 
 
 @dataclass(slots=True)

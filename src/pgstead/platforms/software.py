@@ -180,7 +180,8 @@ def actions(
     restart = {
         name
         for name, effect in effects.items()
-        if effect is not OnChange.RELOAD or f"running:{name}" in changed
+        # A reload does not give a process another command line or other rights.
+        if effect is not OnChange.RELOAD or any(f"{kind}:{name}" in changed for kind in _OF_SERVICE)
     }
     return Actions(
         push=tuple(_paths(software, changed)),

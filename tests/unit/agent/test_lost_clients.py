@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 
-from pgstead.agent.postgres.lost_clients import Silent, Watch, silent
+from pgstead.agent.postgres.lost_clients import SilenceWatch, SilentClient, silent_clients
 
 
 def place(address: str, port: int) -> str:
@@ -28,15 +28,18 @@ def test_only_unanswered_data_and_window_probes_of_that_port_count() -> None:
         row(5, 1, 0, 0),  # data on its way
         row(6, 1, 11, 0, port=22),
     ]
-    found = list(silent("\n".join(rows), "10.0.0.1", 5432))
-    assert found == [Silent("1", "10.0.0.2:40000", 11), Silent("2", "10.0.0.2:40000", 3)]
-    assert not list(silent("\n".join(rows), "10.0.0.9", 5432))
+    found = list(silent_clients("\n".join(rows), "10.0.0.1", 5432))
+    assert found == [
+        SilentClient("1", "10.0.0.2:40000", 11),
+        SilentClient("2", "10.0.0.2:40000", 3),
+    ]
+    assert not list(silent_clients("\n".join(rows), "10.0.0.9", 5432))
 
 
 def lost_at(*tries: int) -> list[int]:
     """The seconds at which a connection is lost whose count was that, every two seconds."""
-    watch = Watch(8)
-    looks = {2 * n: [Silent("1", "", one)] if one else [] for n, one in enumerate(tries)}
+    watch = SilenceWatch(8)
+    looks = {2 * n: [SilentClient("1", "", one)] if one else [] for n, one in enumerate(tries)}
     return [now for now, found in looks.items() if watch.lost(found, now)]
 
 

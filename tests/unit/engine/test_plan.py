@@ -214,7 +214,7 @@ def test_a_stopped_service_is_repaired_first_and_disturbs_nobody() -> None:
 
 def test_a_service_beside_the_servers_starts_after_the_clusters_settings() -> None:
     """The same change may reload PostgreSQL, and then checks all of its settings."""
-    key = "running:lost-clients"
+    key = "running:agent"
     resource = machine("a", **{key: ("running", OnChange.RELOAD)})
     (change,) = one(resource, recorded(resource), Present({key: "stopped"})).pending
     assert (change.phase, change.exclusive) == (Phase.FILES, False)

@@ -78,6 +78,10 @@ def test_the_strongest_effect_on_a_service_counts() -> None:
     )
 
 
+def test_a_new_command_restarts_even_a_service_that_disturbs_nobody() -> None:
+    assert actions(SOFTWARE, {"service:app": OnChange.RELOAD}) == Actions(restart=("app",))
+
+
 def test_a_file_that_no_service_reads_is_just_pushed() -> None:
     changed = {"file:/etc/app/certificate": OnChange.RELOAD}
     assert actions(SOFTWARE, changed) == Actions(push=("/etc/app/certificate",))

@@ -1,9 +1,12 @@
-"""Backups fit into the user data of a machine that pgstead cannot reach."""
+"""Backups and the agent fit into the user data of a machine that pgstead cannot reach."""
 
 from __future__ import annotations
 
+import ast
+import base64
 import builtins
 import re
+import subprocess
 import symtable
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,12 +16,15 @@ import pytest
 pytest.importorskip("openstack")
 
 from pgstead import agent
+from pgstead.machine import Machine
 from pgstead.modules.backups.pgbackrest import program
 from pgstead.modules.backups.resident import VERBS, resident
 from pgstead.operations.session import open_session
-from pgstead.platforms.cloud_init import Access, whole_user_data
+from pgstead.platforms.cloud_init import Access, conventional
+from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
+from support.dummy_guest import cloud_configs
 
 STACK = """
 name: shop
@@ -30,13 +36,56 @@ backup:
 """
 
 
-def test_a_member_with_backups_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(MemoryPlatform, "delivery", "user_data", raising=False)
     (tmp_path / "stack.yaml").write_text(STACK)
     with open_session(tmp_path / "stack.yaml") as session:
-        machine = session.machine("postgres-1")
-    text = whole_user_data(machine, Access(authorized_keys=(), host_key=("private", "public")))
-    user_data.check_fits(machine, text)
+        return conventional(session.machine("postgres-1"))
+
+
+def text_of(machine: Machine) -> str:
+    access = Access(authorized_keys=(), host_key=("private", "public"))
+    return user_data.whole(machine, access, {}, ())
+
+
+def test_a_member_with_backups_and_the_agent_fits(member: Machine) -> None:
+    user_data.check_fits(member, text_of(member))
+
+
+def test_the_first_boot_unpacks_every_program_before_it_starts_any(
+    member: Machine, tmp_path: Path
+) -> None:
+    parts = cloud_configs(text_of(member))
+    written = {one["path"]: one for part in parts for one in part.get("write_files", ())}
+    (*unpack, archive, root), script = (one for part in parts for one in part.get("runcmd", ()))
+    assert (root, script, written[archive]["encoding"]) == ("/", [SCRIPT], "b64")
+    (tmp_path / "archive").write_bytes(base64.b64decode(written[archive]["content"]))
+    subprocess.run([*unpack, tmp_path / "archive", tmp_path / "root"], check=True)
+    for file in member.software.files:
+        if file.path not in written:
+            there = tmp_path / "root" / file.path.lstrip("/")
+            assert not file.secret
+            assert there.stat().st_mode & 0o777 == file.mode
+            same = meaning if file.path.endswith(".py") else str
+            assert same(there.read_text()) == same(file.content)
+
+
+def meaning(program: str) -> str:
+    """Its syntax tree without docstrings and the annotations of functions."""
+    tree = ast.parse(program)
+    for node in ast.walk(tree):
+        if isinstance(node, ast.arg):
+            node.annotation = None
+        if isinstance(node, ast.FunctionDef):
+            node.returns = None
+        if isinstance(node, ast.Module | ast.FunctionDef | ast.ClassDef):
+            node.body = [
+                one
+                for one in node.body
+                if not (isinstance(one, ast.Expr) and isinstance(one.value, ast.Constant))
+            ]
+    return ast.dump(tree)
 
 
 def globals_used(table: symtable.SymbolTable) -> Iterator[str]:
@@ -55,5 +104,5 @@ def test_the_resident_program_has_all_that_a_machine_calls_by_itself() -> None:
     script = (Path(agent.__file__).parent / "backups/pgbackrest.sh.j2").read_text()
     code = re.sub(r"(?m)^\s*#.*", "", script)
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}
-    called |= {*re.findall(r'jobs\.start\("(\w+)', text)}
+    called |= {"look", *re.findall(r'verb="(\w+)', text)}
     assert called - {"verify"} == set(VERBS) == set(defined["VERBS"])

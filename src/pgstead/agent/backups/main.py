@@ -37,7 +37,7 @@ from pgstead.agent.backups.replacement import (
     take_back,
 )
 from pgstead.agent.backups.repository import prepare_stanza
-from pgstead.agent.backups.schedule import run_schedule
+from pgstead.agent.backups.schedule import look_at_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server, read_text
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
 from pgstead.agent.backups.storage import repository_options
@@ -81,6 +81,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "full": is_wal_full,
     "info": read_stanza,
     "keep": keep_state,
+    "look": look_at_schedule,
     "missed": archive_missed,
     "moment": find_moment,
     "point": find_point,
@@ -91,7 +92,6 @@ VERBS: dict[str, Callable[..., Any]] = {
     "replace": replace_data,
     "restore": restore_copy,
     "room": restore_room,
-    "schedule": run_schedule,
     "standby-folders": prepare_standby,
     "standby-room": standby_room,
     "stanza": Server.stanza,

@@ -119,6 +119,9 @@ def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
         # A second one waits until the new program can take it.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
         os.execv(sys.executable, [sys.executable, "-IS", *sys.argv])  # noqa: S606
+    for name, each, settings in running:
+        if each.stop is not None:
+            each.stop(agent.for_task(name), settings)
     os._exit(0)  # tasks may be waiting in libpq
 
 

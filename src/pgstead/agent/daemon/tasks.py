@@ -69,7 +69,7 @@ class Agent:
     def log(self, text: str) -> None:
         """A line for the journal only."""
         with suppress(OSError):
-            sys.stderr.write(f"{self.task}: {text}\n")
+            sys.stderr.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {self.task}: {text}\n")
             sys.stderr.flush()
 
     def report(self, task: str, **facts: object) -> None:
@@ -121,13 +121,15 @@ TaskFunction = Callable[[Agent, Mapping[str, Any]], None]
 class AgentTask(NamedTuple):
     """`run` never returns. `before` and `after` run in processes of their own, around the service.
 
-    Only a task that `filters` packets may pass the agent's capability on to its children.
+    Only a task that `filters` packets may pass the agent's capability on to its children. `stop`
+    ends those when the agent stops, while `run` still runs; a reload leaves them alone.
     """
 
     run: TaskFunction
     before: TaskFunction | None = None
     after: TaskFunction | None = None
     filters: bool = False
+    stop: TaskFunction | None = None
 
 
 AGENT_TASKS: dict[str, AgentTask] = {}
@@ -139,11 +141,12 @@ def task(
     before: TaskFunction | None = None,
     after: TaskFunction | None = None,
     filters: bool = False,
+    stop: TaskFunction | None = None,
 ) -> Callable[[TaskFunction], TaskFunction]:
     """Make a function the task of that name; see `AgentTask`."""
 
     def register(run: TaskFunction) -> TaskFunction:
-        AGENT_TASKS[name] = AgentTask(run, before, after, filters)
+        AGENT_TASKS[name] = AgentTask(run, before, after, filters, stop)
         return run
 
     return register

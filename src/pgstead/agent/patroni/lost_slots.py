@@ -4,20 +4,13 @@ Patroni creates each slot of its `slots` that a primary lacks, and replaces one 
 invalidated, unless that is in `ignore_slots`. So pgstead lists each slot there too: it is then
 guarded. One that is lost moves from `slots` to the key `LOST`, with the reason.
 
-As Patroni's `pre_promote`: `lost_slots.py DATA URL CA CERTIFICATE KEY` does that for the guarded
-slots of which this standby has no copy. With `--watch` first, it runs as a service, and does that
-for a slot that is dropped on the primary.
+`pre_promote.py` does that before a promotion, and `dropped_slots.py` on a running primary.
 """
 
 from __future__ import annotations
 
 import json
-import os
-import signal
-import sys
-import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from typing import Any
 
 LOST = "pgstead_lost_slots"
@@ -60,56 +53,10 @@ def given_up(config: Mapping[str, Any], names: Collection[str], reason: str) -> 
     return {**unguarded(config, lost), "slots": slots, LOST: reasons}
 
 
-def before_promotion(data: str, *api: str) -> None:
-    """Give up the guarded slots that this server lacks."""
-
-    def lacks(name: str) -> bool:
-        return not os.path.isdir(f"{data}/pg_replslot/{name}")
-
-    with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
-        if any(map(lacks, guarded(json.load(file)))):
-            _give_up(lacks, BY_FAILOVER, *api)
-
-
-def watch(data: str, *api: str) -> None:
-    """Give up each guarded slot that is dropped while this server is the primary.
-
-    Patroni may be quicker to recreate it, so a slot is known by its folder, which is held open. The
-    new one is then dropped by Patroni, or reported by `status` if its subscriber has come back.
-    """
-    signal.signal(signal.SIGHUP, lambda *_: sys.exit())  # to be started again, as it is now
-    held: dict[str, int] = {}
-    server = ""
-    while True:
-        before, server = server, _primary(data)
-        dropped = {name for name, folder in held.items() if not os.fstat(folder).st_nlink}
-        try:
-            if dropped and server and server == before:
-                _give_up(dropped.__contains__, BY_DROP, *api)
-        except (OSError, ValueError) as error:
-            print(f"cannot tell Patroni of a dropped slot: {error}", file=sys.stderr)
-            time.sleep(2)
-            continue
-        for name in dropped if server == before else list(held):
-            os.close(held.pop(name))
-        with suppress(OSError):
-            for name in set(os.listdir(f"{data}/pg_replslot")) - held.keys() if server else ():
-                if not name.endswith(".tmp"):
-                    held[name] = os.open(f"{data}/pg_replslot/{name}", os.O_RDONLY)
-        time.sleep(0.25)
-
-
-def _primary(data: str) -> str:
-    """The process and the start time of the server, if it is a primary."""
-    with suppress(OSError), open(f"{data}/postmaster.pid", encoding="latin-1") as file:
-        if not os.path.exists(f"{data}/standby.signal"):
-            return "".join(file.readlines()[:3])
-    return ""
-
-
-def _give_up(
+def give_up_slots(
     is_lost: Callable[[str], bool], reason: str, url: str, authority: str, *client: str
-) -> None:
+) -> str:
+    """Tell Patroni of the guarded slots that are lost. Gives a line for the log, if any are."""
     import ssl  # noqa: PLC0415 - every failover waits for this program
     from urllib import request  # noqa: PLC0415
 
@@ -120,7 +67,7 @@ def _give_up(
         config = json.load(answer)
     lost = sorted(filter(is_lost, guarded(config)))
     if not lost:
-        return
+        return ""
     patch = {
         "slots": dict.fromkeys(lost),
         "ignore_slots": unguarded(config, lost)["ignore_slots"],
@@ -128,13 +75,4 @@ def _give_up(
     }
     asked = request.Request(f"{url}/config", json.dumps(patch).encode(), method="PATCH")  # noqa: S310
     opener.open(asked, timeout=5).close()
-    print(f"replication slot {', '.join(lost)} was lost in {reason}", file=sys.stderr)
-
-
-if __name__ == "__main__":
-    if sys.argv[1] == "--watch":
-        watch(*sys.argv[2:])
-    try:
-        before_promotion(*sys.argv[1:])
-    except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
-        print(f"cannot check the replication slots: {error}", file=sys.stderr)
+    return f"replication slot {', '.join(lost)} was lost in {reason}"

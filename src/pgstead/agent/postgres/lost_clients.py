@@ -1,4 +1,4 @@
-"""lost_clients ADDRESS PORT SECONDS: end PostgreSQL's sessions whose clients acknowledge nothing.
+"""The agent's task that ends PostgreSQL's sessions whose clients acknowledge nothing.
 
 The kernel sends no keepalives while data is unacknowledged. It sends the data again for 15 minutes,
 and the session keeps its locks for as long. `tcp_user_timeout` would shorten that, but also ends
@@ -13,12 +13,12 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-PAUSE = 2.0
+from pgstead.agent.daemon.tasks import Agent, task
 
 LEAST_TRIES = 3
 """A lost packet or two say nothing. The kernel also skips answers to probes that come fast."""
@@ -27,7 +27,7 @@ ESTABLISHED, RETRANSMITS, PROBES_WINDOW = "01", "01", "04"
 """A state and two timers, as /proc/net/tcp has them (the kernel's proc_net_tcp.rst)."""
 
 
-class Silent(NamedTuple):
+class SilentClient(NamedTuple):
     """A connection on which the kernel's last `tries` got no answer."""
 
     inode: str
@@ -35,29 +35,29 @@ class Silent(NamedTuple):
     tries: int
 
 
-def silent(table: str, address: str, port: int) -> Iterator[Silent]:
+def silent_clients(table: str, address: str, port: int) -> Iterator[SilentClient]:
     """The connections to that port that wait for an acknowledgement."""
     for line in table.splitlines()[1:]:
         _, local, remote, state, _, timer, retransmits, _, probes, inode, *_ = line.split()
         counts = {RETRANSMITS: int(retransmits, 16), PROBES_WINDOW: int(probes)}
         tries = counts.get(timer.partition(":")[0], 0)
-        if tries and state == ESTABLISHED and _place(local) == (address, port):
-            yield Silent(inode, "{}:{}".format(*_place(remote)), tries)
+        if tries and state == ESTABLISHED and _socket_place(local) == (address, port):
+            yield SilentClient(inode, "{}:{}".format(*_socket_place(remote)), tries)
 
 
-def _place(text: str) -> tuple[str, int]:
+def _socket_place(text: str) -> tuple[str, int]:
     address, _, port = text.partition(":")
     return socket.inet_ntoa(int(address, 16).to_bytes(4, sys.byteorder)), int(port, 16)
 
 
-class Watch:
+class SilenceWatch:
     """Remembers since when each connection is silent."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
         self.known: dict[str, tuple[float, int]] = {}
 
-    def lost(self, found: list[Silent], now: float) -> list[Silent]:
+    def lost(self, found: list[SilentClient], now: float) -> list[SilentClient]:
         """Those that have been silent for long enough. An answer resets the kernel's count."""
         before, self.known = self.known, {}
         for one in found:
@@ -70,7 +70,7 @@ class Watch:
         ]
 
 
-def backends(inodes: set[str]) -> Iterator[tuple[int, str]]:
+def _backends_with(inodes: set[str]) -> Iterator[tuple[int, str]]:
     """The processes that have those sockets, by the title of a session: never the postmaster."""
     wanted = {f"socket:[{inode}]": inode for inode in inodes}
     for process in Path("/proc").glob("[0-9]*"):
@@ -83,19 +83,15 @@ def backends(inodes: set[str]) -> Iterator[tuple[int, str]]:
                         yield int(process.name), inode
 
 
-def main() -> None:
-    address, port, seconds = sys.argv[1], int(sys.argv[2]), float(sys.argv[3])
-    signal.signal(signal.SIGHUP, lambda *_: sys.exit())  # to be started again, as it is now
-    watch = Watch(seconds)
+@task("lost-clients")
+def run_lost_clients(agent: Agent, settings: Mapping[str, Any]) -> None:
+    """A client may be silent for `seconds`."""
+    member, watch = agent.member, SilenceWatch(settings["seconds"])
     while True:
-        found = list(silent(Path("/proc/net/tcp").read_text(), address, port))
+        found = list(silent_clients(Path("/proc/net/tcp").read_text(), member.address, member.port))
         if peers := {one.inode: one.peer for one in watch.lost(found, time.monotonic())}:
-            for pid, inode in backends(set(peers)):
+            for pid, inode in _backends_with(set(peers)):
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGTERM)  # as pg_terminate_backend() does
-                    sys.stderr.write(f"ended session {pid}: {peers[inode]} does not answer\n")
-        time.sleep(PAUSE)
-
-
-if __name__ == "__main__":
-    main()
+                    agent.log(f"ended session {pid}: {peers[inode]} does not answer")
+        agent.pause(2)

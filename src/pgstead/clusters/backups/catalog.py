@@ -23,7 +23,7 @@ from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.modules.backups.pgbackrest import SERVICE
+from pgstead.membership import AGENT
 from pgstead.parallel import together
 from pgstead.spec.backup import DAY, MINUTE, Backup, seconds
 from pgstead.waiting import waiting_for
@@ -345,8 +345,8 @@ def warnings(found: Backups) -> dict[str, str]:
         said["leader"] = f"only a standby can list them; {found.leader_error}"
     if found.schedule_idle_seconds > SILENT:
         said["schedule"] = (
-            f"no backup is being scheduled: the leader's service `{SERVICE}` has been silent for"
-            f" {found.schedule_idle_seconds // 60} minutes. `pgstead logs MACHINE {SERVICE}` may"
+            f"no backup is being scheduled: the leader's agent has not looked for"
+            f" {found.schedule_idle_seconds // 60} minutes. `pgstead logs MACHINE {AGENT}` may"
             " say why, and `pgstead backup` takes one now"
         )
     if found.backup_idle_seconds > STALLED:

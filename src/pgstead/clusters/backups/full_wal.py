@@ -20,7 +20,7 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
-from pgstead.modules.backups.pgbackrest import SERVICE
+from pgstead.modules.backups.pgbackrest import PROGRAM_SETTINGS, SERVICE
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
@@ -54,8 +54,14 @@ def found(
 
 
 def has_backups(machine: Machine) -> bool:
-    """Whether its PostgreSQL archives WAL by pgstead's script."""
-    return any(one.name == SERVICE for one in machine.software.services)
+    """Whether its PostgreSQL archives WAL by pgstead's script, or its etcd takes snapshots.
+
+    The sender of alerts knows a machine without its files, and has the service's name for both.
+    """
+    software = machine.software
+    return any(one.path == PROGRAM_SETTINGS for one in software.files) or any(
+        one.name == SERVICE for one in software.services
+    )
 
 
 def is_full(platform: Platform, machine: str) -> bool:

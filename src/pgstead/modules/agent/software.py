@@ -19,6 +19,7 @@ from pgstead.machine import (
     path,
 )
 from pgstead.membership import AGENT, PatroniMember, StandaloneServer
+from pgstead.modules.agent import upkeep
 from pgstead.modules.agent.failover import failover_task
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
@@ -34,7 +35,13 @@ CONFIGURATION = "/etc/pgstead-agent"
 SETTINGS = f"{CONFIGURATION}/settings.json"
 NOTES = "/var/lib/pgstead-agent"
 
-TASKS: Sequence[Callable[[Site], Task | None]] = (failover_task,)
+TASKS: Sequence[Callable[[Site], Task | None]] = (
+    failover_task,
+    upkeep.backup_task,
+    upkeep.lost_clients_task,
+    upkeep.lost_slots_task,
+    upkeep.orphans_task,
+)
 """Each gives a machine's task, or None if it has no need of it."""
 
 

@@ -15,7 +15,6 @@ from pgstead.machine import (
     File,
     OnChange,
     Package,
-    Service,
     Software,
     binary,
     directory_of,
@@ -27,7 +26,7 @@ from pgstead.modules.backups.resident import resident
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import PackageSource, from_postgresql
-from pgstead.modules.parts.scripts import DONE, FOLDER, call, folders, python, script, step, word
+from pgstead.modules.parts.scripts import DONE, FOLDER, folders, python, script, step, word
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.backup import DAY, S3, Backup, Repository, Sftp, seconds
@@ -62,7 +61,7 @@ PROGRAM = f"{FOLDER}/backups.py"
 """Does all but what runs for each WAL segment. Root starts it, so nobody else may change it."""
 
 SERVICE = "backup"
-"""Takes the backups that are due."""
+"""The agent's task that takes the backups that are due."""
 
 SETTINGS = "/etc/pgbackrest"
 CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
@@ -171,9 +170,6 @@ def backup_software(
             _program_settings(server, context.backups, s3),
             File(PROGRAM, text, mode=0o644, on_change=OnChange.RELOAD),
             _script(context, server, context.backups, s3),
-        ),
-        services=(
-            Service(SERVICE, call("pgbackrest", "schedule"), user="postgres", stop_seconds=20),
         ),
     )
     if install and source == "postgresql" and not context.facts.shares_kernel:

@@ -10,8 +10,9 @@ import ast
 import re
 from collections.abc import Iterator
 from functools import cache
+from itertools import accumulate
 
-VERBS = ("backup", "closed", "copy", "missed", "ready", "schedule")
+VERBS = ("backup", "closed", "copy", "look", "missed", "ready")
 
 _TABLE = re.compile(r"(?<=^VERBS: ).*?^}", re.MULTILINE | re.DOTALL)
 _ENTRY = re.compile(r'^    "([\w-]+)": .*\n', re.MULTILINE)
@@ -26,6 +27,30 @@ def resident(program: str) -> str:
     lines = text.splitlines(keepends=True)
     pieces = ("".join(_code(one, lines)) for one in _needed(ast.parse(text).body))
     return "".join(dict.fromkeys(pieces))  # the joined files repeat their imports
+
+
+@cache
+def bare(program: str) -> str:
+    """Any program without comments, docstrings and the annotations of its functions."""
+    lines = program.encode().splitlines(keepends=True)
+    starts = [0, *accumulate(map(len, lines))]
+    code, cuts = bytearray(program.encode()), []
+
+    def end(node: ast.expr) -> int:
+        return starts[(node.end_lineno or 1) - 1] + (node.end_col_offset or 0)
+
+    for node in ast.walk(ast.parse(program)):
+        if isinstance(node, ast.arg) and node.annotation:
+            begin = starts[node.lineno - 1] + node.col_offset + len(node.arg)
+            cuts.append((begin, end(node.annotation)))
+        elif isinstance(node, ast.FunctionDef) and node.returns:
+            cuts.append((code.rindex(b" -> ", 0, end(node.returns)), end(node.returns)))
+    for begin, stop in sorted(cuts, reverse=True):
+        del code[begin:stop]
+    text = code.decode()
+    kept = (one for one in ast.parse(text).body if not _is_docstring(one))
+    left = text.splitlines(keepends=True)
+    return "".join(line for one in kept for line in _code(one, left))
 
 
 def _needed(statements: list[ast.stmt]) -> list[ast.stmt]:

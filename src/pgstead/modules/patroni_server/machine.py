@@ -50,14 +50,12 @@ from pgstead.modules.parts.locales import (
 )
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
-from pgstead.modules.parts.scripts import DONE, call, folders, python, script, step
+from pgstead.modules.parts.scripts import DONE, folders, python, script, step
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
-from pgstead.modules.patroni_server.lost_clients import lost_clients_software
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
-from pgstead.modules.patroni_server.timings import server_timings
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
@@ -125,9 +123,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             services=(_service(variables, context),),
         ),
         _watchdog(variables, context),
-        _orphans(context),
-        _slot_check(variables, context, address, tls),
-        lost_clients_software(server_timings(variables.postgres), context.facts, address),
+        _slot_check(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
             context,
@@ -256,25 +252,17 @@ def _program(variables: PatroniServer, context: Context) -> str:
     return binary("patroni")
 
 
-def _slot_check(
-    variables: PatroniServer, context: Context, address: str, tls: Credentials
-) -> Software:
+def _slot_check(variables: PatroniServer) -> Software:
     if not is_logical(variables.postgres):
         return Software()
-    text, name = agent.source("patroni/lost_slots.py"), "lost-slots"
-    command = _slot_command(context, address, tls, "--watch")
-    return Software(
-        directories=folders(),
-        files=(File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD, service=name),),
-        services=(
-            Service(name, command, user="postgres", stop_seconds=5, on_change=OnChange.RELOAD),
-        ),
-    )
+    text = agent.source("patroni/pre_promote.py")
+    file = File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD)
+    return Software(directories=folders(), files=(file,))
 
 
-def _slot_command(context: Context, address: str, tls: Credentials, *how: str) -> tuple[str, ...]:
-    """The command that notes which subscribers' slots are lost."""
-    program = (python(context.facts), "-IS", path(SLOT_CHECK), *how)
+def _slot_command(context: Context, address: str, tls: Credentials) -> tuple[str, ...]:
+    """The command that notes which subscribers' slots a promotion loses."""
+    program = (python(context.facts), "-IS", path(SLOT_CHECK))
     client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
     return (*program, path(DATA), f"https://{address}:{API_PORT}", *client)
 
@@ -521,30 +509,6 @@ def _networks(postgres: Postgres, context: Context) -> Iterator[str]:
             "postgres.allowed_networks is not given: any address may try to log in, with"
             " TLS and a password."
         )
-
-
-ORPHANS = "postgres-orphans"
-
-
-def _orphans(context: Context) -> Software:
-    """A script that ends backends that outlive their server; it checks every two seconds.
-
-    Where machines share a kernel, pgstead's own supervisor does it.
-    """
-    if context.facts.shares_kernel:
-        return Software()
-    service = Service(ORPHANS, call(ORPHANS), user="postgres", stop_seconds=5, guest_only=True)
-    return Software(
-        directories=folders(),
-        files=(
-            script(
-                "patroni/postgres-orphans.sh.j2",
-                service=ORPHANS,
-                shared=context.facts.shares_host,
-            ),
-        ),
-        services=(service,),
-    )
 
 
 OUTPUTS: Mapping[str, Output] = {"endpoint": endpoint(PORT), "api_endpoint": endpoint(API_PORT)}

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
+import io
 import json
+import lzma
+import tarfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from email.mime.multipart import MIMEMultipart
@@ -89,16 +93,22 @@ def whole_user_data(
     *,
     bindings: Mapping[str, str] = MappingProxyType({}),
     data_ids: Sequence[str] = (),
+    archived: Sequence[File] = (),
 ) -> str:
     """User data that sets up a machine completely.
 
     `bindings` replace bootstrap-only values in its files; `data_ids` are the names that its
-    data disk may have in /dev/disk/by-id.
+    data disk may have in /dev/disk/by-id. Files that are `archived` come in one compressed archive,
+    in place of the machine's own of those paths.
     """
+    paths = {one.path for one in archived}
     parts = {
         "access.yml": _access(machine, access),
         "packages.yml": _packages(machine, access),
-        "files.yml": _files(machine, bindings),
+        "files.yml": _files(
+            [one for one in machine.software.files if one.path not in paths], bindings
+        ),
+        "archive.yml": _archive(archived),
         "services.yml": _services(machine, data_ids),
     }
     return _multipart({name: _cloud_config(part) for name, part in parts.items() if part})
@@ -206,13 +216,31 @@ def apt_version(version: str) -> str:
     return version if "-" in version else f"{version}*"
 
 
-def _files(machine: Machine, bindings: Mapping[str, str]) -> dict[str, Any]:
+def _files(wanted: Sequence[File], bindings: Mapping[str, str]) -> dict[str, Any]:
     """Written after packages are installed (`defer`); the script sets their owners."""
-    files = [
-        _file(one.path, f"{one.mode & 0o7777:04o}", one.bound(bindings))
-        for one in machine.software.files
-    ]
+    files = [_file(one.path, f"{one.mode & 0o7777:04o}", one.bound(bindings)) for one in wanted]
     return {"write_files": files} if files else {}
+
+
+_ARCHIVE = "/run/pgstead-files.tar.xz"
+
+
+def _archive(files: Sequence[File]) -> dict[str, Any]:
+    """Unpacked before the script runs. An image may lack xz, but cloud-init needs Python."""
+    if not files:
+        return {}
+    whole = io.BytesIO()
+    with tarfile.open(fileobj=whole, mode="w", format=tarfile.USTAR_FORMAT) as archive:
+        for one in files:
+            entry, content = tarfile.TarInfo(one.path.lstrip("/")), one.content.encode()
+            entry.size, entry.mode = len(content), one.mode
+            archive.addfile(entry, io.BytesIO(content))
+    for_text = {"id": lzma.FILTER_LZMA2, "preset": 6 | lzma.PRESET_EXTREME, "pb": 0}
+    text = base64.b64encode(lzma.compress(whole.getvalue(), filters=[for_text])).decode()
+    return {
+        "write_files": [{**_file(_ARCHIVE, "0600", text), "encoding": "b64"}],
+        "runcmd": [["python3", "-m", "tarfile", "--extract", _ARCHIVE, "/"]],
+    }
 
 
 def _services(machine: Machine, data_ids: Sequence[str]) -> dict[str, Any]:

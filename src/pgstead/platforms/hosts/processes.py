@@ -6,10 +6,12 @@ import json
 import signal
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 
 from pgstead import agent
 from pgstead.errors import PlatformError, Refused
 from pgstead.platforms.base import Power
+from pgstead.platforms.cloud_init.units import UNITS
 from pgstead.platforms.faults import Process
 from pgstead.platforms.hosts.places import Places
 from pgstead.reach.base import Finished
@@ -33,14 +35,23 @@ class Processes:
     def start(self) -> None:
         """Start the services, and let go on what stands still."""
         self.signal([one.identity for one in self.running()], signal.SIGCONT)
-        self._systemctl("enable", "-q", *self.units)
-        self._systemctl("start", *self.units)
+        units = self._installed()
+        self._systemctl("enable", "-q", *units)
+        self._systemctl("start", *units)
 
     def stop(self) -> None:
         """Stop the services cleanly, the last one first; they stay off when the host reboots."""
-        self._systemctl("disable", "-q", *self.units)
-        for unit in reversed(self.units):
+        units = self._installed()
+        self._systemctl("disable", "-q", *units)
+        for unit in reversed(units):
             self._systemctl("stop", unit)
+
+    def _installed(self) -> Sequence[str]:
+        """The units that the host has: until the next `up`, they may not be the wanted ones."""
+        words = ["find", UNITS, "-maxdepth", "1", "-name", f"{self.places.units}*.service"]
+        found = [PurePosixPath(one).stem for one in self._done(words).stdout.split()]
+        wanted = [one for one in self.units if one in found]
+        return [*wanted, *sorted(set(found) - set(wanted))] or self.units
 
     def restart(self, service: str) -> None:
         """Restart one service."""
@@ -70,7 +81,7 @@ class Processes:
             return
         found = self.must_be(boot)
         # systemd must not start again what dies: a stop that is under way keeps it from that.
-        self._systemctl("stop", "--no-block", *self.units)
+        self._systemctl("stop", "--no-block", f"{self.places.units}*")
         self.signal([one.identity for one in found], signal.SIGKILL)
 
         def gone() -> bool:

@@ -7,9 +7,13 @@ import gzip
 import hashlib
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 
 from pgstead.errors import PlatformError
-from pgstead.machine import Machine
+from pgstead.machine import File, Machine
+from pgstead.modules.backups.resident import bare
+from pgstead.modules.parts.scripts import FOLDER
 from pgstead.platforms.cloud_init import (
     Access,
     access_user_data,
@@ -42,7 +46,23 @@ def text(
     )
     if reached:
         return access_user_data(machine, access)
-    return whole_user_data(machine, access, bindings=bindings, data_ids=data_ids)
+    return whole(machine, access, bindings, data_ids)
+
+
+def whole(
+    machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
+) -> str:
+    """User data with everything. If that is too large, pgstead's programs are packed tighter."""
+    made = partial(whole_user_data, machine, access, bindings=bindings, data_ids=data_ids)
+    plain = made()
+    if len(packed(plain)) <= LIMIT:
+        return plain
+    own = (one for one in machine.software.files if one.path.startswith(f"{FOLDER}/"))
+    return made(archived=[_shortened(one) for one in own if not one.secret])
+
+
+def _shortened(file: File) -> File:
+    return replace(file, content=bare(file.content)) if file.path.endswith(".py") else file
 
 
 def mark(content: str, bindings: Mapping[str, str]) -> str:

@@ -1,0 +1,135 @@
+"""The agent's task that starts the backups and checks that are due, and follows them.
+
+The backup program decides, in a short look, so that it need not stay in memory. Each job is a
+process of its own, so that none holds up the other or the next look.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from pgstead.agent.daemon.tasks import Agent, task
+
+_JOBS_NOTE = "backup-jobs"
+
+_RUN_CACHED = """
+import sys, importlib.machinery as machinery
+_, sys.pycache_prefix, *sys.argv = sys.argv
+__file__ = sys.argv[0]
+code = machinery.SourceFileLoader("main", __file__).get_code("main")
+sys.pycache_prefix = None
+exec(code)"""
+"""Runs a program with its bytecode kept in a folder. To compile it would be most of a look."""
+
+
+class _BackupJobs:
+    """The task's children by verb: the `pid` of each, when it `began`, and its request."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.running: dict[str, dict[str, Any]] = {}
+        # subprocess would reap a child whose object is gone, and its exit code would be lost.
+        self._started: dict[str, subprocess.Popen[bytes]] = {}
+
+    def start(self, verb: str, words: list[str], request: object, **output: Any) -> Any:
+        with self.lock:
+            began = time.time()
+            self._started[verb] = process = subprocess.Popen(words, **output)
+            self.running[verb] = {"pid": process.pid, "began": began, "request": request}
+        return process
+
+    def ended(self) -> dict[str, dict[str, Any]]:
+        """Those that have ended since the last call, each with its exit `code`."""
+        found = {}
+        with self.lock:
+            for verb, job in list(self.running.items()):
+                try:
+                    pid, status = os.waitpid(job["pid"], os.WNOHANG)
+                except ChildProcessError:  # an earlier agent's, or a look that was waited for
+                    del self.running[verb]
+                    continue
+                if pid:
+                    code = os.waitstatus_to_exitcode(status)
+                    found[verb] = {**self.running.pop(verb), "code": code}
+        return found
+
+
+_BACKUP_JOBS = _BackupJobs()
+
+
+def end_backup_jobs(_agent: Agent, _settings: Mapping[str, Any]) -> None:
+    """Let them clean up. The lock is kept, so that nothing starts any more."""
+    jobs = _BACKUP_JOBS
+    jobs.lock.acquire()
+    jobs.ended()
+    for job in jobs.running.values():
+        with suppress(ProcessLookupError):
+            os.kill(job["pid"], signal.SIGTERM)
+    until = time.monotonic() + 15
+    while jobs.running and time.monotonic() < until:
+        time.sleep(0.1)
+        jobs.ended()
+
+
+@task("backup", stop=end_backup_jobs)
+def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
+    """Look after each pause, and as soon as PostgreSQL has started."""
+    with _BACKUP_JOBS.lock:  # jobs outlive a reload
+        _BACKUP_JOBS.running = _BACKUP_JOBS.running or agent.note(_JOBS_NOTE) or {}
+    server, due, retry = "", 0.0, 1.0
+    while True:
+        before, server = server, _ready_postmaster(agent.member.data)
+        if server and server != before:
+            due, retry = 0.0, 1.0
+        if time.monotonic() >= due:
+            found = _look_and_start(agent, settings["program"])
+            silent = server and not found["answers"]
+            due = time.monotonic() + min(found["pause"], retry if silent else found["pause"])
+            retry = min(2 * retry, found["pause"]) if silent else 1.0
+        agent.pause(1)
+
+
+def _ready_postmaster(data: str) -> str:
+    """Its process and start time, if it takes connections (utils/pidfile.h)."""
+    with suppress(OSError), open(f"{data}/postmaster.pid", encoding="latin-1") as file:
+        lines = file.readlines()
+        if "".join(lines[7:8]).startswith("ready"):
+            return lines[0] + lines[2]
+    return ""
+
+
+def _look_and_start(agent: Agent, program: list[str]) -> Any:
+    """The answer of `schedule.look_at_schedule`, whose job has been started."""
+    jobs, python = _BACKUP_JOBS, [sys.executable, "-IS"]
+    ended = jobs.ended()
+    for verb, job in ended.items():
+        agent.log(f"{verb} ended with exit code {job['code']}")
+    request = json.dumps({"running": jobs.running, "ended": ended})
+    words = [*python, "-c", _RUN_CACHED, f"{agent.folder}/bytecode", *program, "look", request]
+    look = jobs.start("look", words, {}, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    said, complained = look.communicate()
+    with jobs.lock:
+        jobs.running.pop("look", None)
+    if look.returncode != 0:
+        last = os.fsdecode(complained).strip().rpartition("\n")[2]
+        raise OSError(f"cannot tell what is due: {last or f'exit code {look.returncode}'}")
+    found = json.loads(said.splitlines()[-1])["answer"]
+    if found["said"]:
+        agent.log(found["said"])
+    if verb := found["verb"]:
+        words = [*python, *program, verb, json.dumps(found["request"])]
+        words = ["nice", "-n", "19", *words] if verb == "verify" else words
+        jobs.start(verb, words, found["request"], stdout=subprocess.DEVNULL)
+    if verb or ended:
+        with suppress(OSError):  # the disk may be full
+            agent.keep(_JOBS_NOTE, jobs.running)
+    return found

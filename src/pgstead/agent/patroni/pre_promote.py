@@ -1,0 +1,29 @@
+"""lost_slots.py DATA URL CA CERTIFICATE KEY: Patroni's `pre_promote`.
+
+It gives up the guarded slots of which this standby has no copy.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from pgstead.agent.patroni.lost_slots import BY_FAILOVER, give_up_slots, guarded
+
+
+def before_promotion(data: str, *api: str) -> None:
+    def lacks(name: str) -> bool:
+        return not os.path.isdir(f"{data}/pg_replslot/{name}")
+
+    with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
+        slots = guarded(json.load(file))
+    if any(map(lacks, slots)) and (said := give_up_slots(lacks, BY_FAILOVER, *api)):
+        print(said, file=sys.stderr)
+
+
+if __name__ == "__main__":
+    try:
+        before_promotion(*sys.argv[1:])
+    except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
+        print(f"cannot check the replication slots: {error}", file=sys.stderr)

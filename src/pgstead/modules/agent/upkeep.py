@@ -1,0 +1,51 @@
+"""The agent's tasks that look after one server: its backups, its sessions and its slots."""
+
+from __future__ import annotations
+
+from pgstead.machine import path
+from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SERVICE
+from pgstead.modules.patroni_server.settings import is_logical
+from pgstead.modules.patroni_server.timings import server_timings
+from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.timings.worst_case import KERNEL_GIVES_UP
+
+LOST_CLIENTS, LOST_SLOTS, ORPHANS = "lost-clients", "lost-slots", "postgres-orphans"
+
+FORMER_SERVICES = (SERVICE, LOST_CLIENTS, LOST_SLOTS, ORPHANS)
+"""A machine has these as services of their own until the first `up` with the agent."""
+
+
+def backup_task(site: Site) -> Task | None:
+    if not any(one.path == PROGRAM for one in site.machine.software.files):
+        return None
+    return Task(SERVICE, "backups/jobs.py", {"program": [path(PROGRAM), path(PROGRAM_SETTINGS)]})
+
+
+def lost_clients_task(site: Site) -> Task | None:
+    """It gives a client as long as the keepalives do.
+
+    There is none where those are slower than the kernel itself, where `tcp_user_timeout` does its
+    work, or on one computer, where no client's machine can vanish.
+    """
+    if not isinstance(site.variables, PatroniServer) or site.context.facts.shares_kernel:
+        return None
+    timings = server_timings(site.variables.postgres)
+    seconds = timings.keepalives_idle + timings.keepalives_interval * timings.keepalives_count
+    if timings.tcp_user_timeout or seconds >= KERNEL_GIVES_UP:
+        return None
+    return Task(LOST_CLIENTS, "postgres/lost_clients.py", {"seconds": seconds})
+
+
+def lost_slots_task(site: Site) -> Task | None:
+    if not isinstance(site.variables, PatroniServer) or not is_logical(site.variables.postgres):
+        return None
+    return Task(LOST_SLOTS, "patroni/dropped_slots.py")
+
+
+def orphans_task(site: Site) -> Task | None:
+    """Where machines share a kernel, pgstead's own supervisor does its work."""
+    facts = site.context.facts
+    if not isinstance(site.variables, PatroniServer) or facts.shares_kernel:
+        return None
+    return Task(ORPHANS, "patroni/orphans.py", {"shared": facts.shares_host})
