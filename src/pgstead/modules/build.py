@@ -17,7 +17,7 @@ from pgstead.certificates import Authority
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
-from pgstead.modules.agent.software import agent_software
+from pgstead.modules.agent.software import agent_software, left_out
 from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
 from pgstead.modules.base import Context
@@ -276,7 +276,17 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
             return one
         site = Site(stack, replace(context, module=one.module.key), variables, machine, machines)
         software = combine(machine.software, agent_software(site))
-        return replace(one, machine=replace(machine, software=software))
+        if without := left_out(site):
+            warning = (
+                f"the agent runs without {' and '.join(without)}: with platform.delivery user_data,"
+                " there is no room beside the programs for backups or for an upgrade's fallback."
+                " Use delivery reach."
+            )
+            machine = replace(machine, warnings=(*machine.warnings, warning))
+            if isinstance(variables, PatroniServer):  # for the timings
+                off = variables.agent.model_copy(update={"failover": False})
+                variables = variables.model_copy(update={"agent": off})
+        return replace(one, variables=variables, machine=replace(machine, software=software))
 
     return [added(one) for one in built]
 

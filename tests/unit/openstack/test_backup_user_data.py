@@ -5,10 +5,11 @@ from __future__ import annotations
 import ast
 import base64
 import builtins
+import json
 import re
 import subprocess
 import symtable
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,8 +18,11 @@ pytest.importorskip("openstack")
 
 from pgstead import agent
 from pgstead.machine import Machine
+from pgstead.modules.agent.software import SETTINGS
+from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.modules.backups.pgbackrest import program
 from pgstead.modules.backups.resident import VERBS, resident
+from pgstead.modules.build import Blueprint
 from pgstead.operations.session import open_session
 from pgstead.platforms.cloud_init import Access, conventional
 from pgstead.platforms.cloud_init.script import SCRIPT
@@ -26,22 +30,34 @@ from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
 from support.dummy_guest import cloud_configs
 
-STACK = """
-name: shop
-platform: {kind: memory}
-cluster: {postgres: {version: 17, slots: {cdc: {database: app}}}}
-backup:
-  repository:
-    s3: {bucket: shop, endpoint: "https://s3.example.org", key: a, secret: b}
-"""
+S3 = {"bucket": "shop", "endpoint": "https://s3.example.org", "key": "a", "secret": "b"}
+BACKUP = {"repository": {"s3": S3}}
 
 
 @pytest.fixture
-def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+def built(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Blueprint]:
+    """A cluster with all that adds to a member's user data, and those further sections."""
     monkeypatch.setattr(MemoryPlatform, "delivery", "user_data", raising=False)
-    (tmp_path / "stack.yaml").write_text(STACK)
-    with open_session(tmp_path / "stack.yaml") as session:
-        return conventional(session.machine("postgres-1"))
+
+    def build(upgrade: object = None, **sections: object) -> Blueprint:
+        postgres = {"version": 17, "slots": {"cdc": {"database": "app"}}, "upgrade": upgrade or {}}
+        cluster = {"postgres": postgres, "load_balancer": {"metrics": {}}}
+        tree = {"name": "shop", "platform": {"kind": "memory"}, "cluster": cluster}
+        tree["alerts"] = {"webhook": "https://alerts.example.org/shop"}
+        (tmp_path / "stack.yaml").write_text(json.dumps(tree | sections))
+        with open_session(tmp_path / "stack.yaml") as session:
+            return session.blueprint
+
+    return build
+
+
+def member_of(blueprint: Blueprint) -> Machine:
+    return conventional(next(one for one in blueprint.machines if one.name == "postgres-1"))
+
+
+def tasks_of(machine: Machine) -> set[str]:
+    (settings,) = (one for one in machine.software.files if one.path == SETTINGS)
+    return set(json.loads(settings.content)["tasks"])
 
 
 def text_of(machine: Machine) -> str:
@@ -49,13 +65,32 @@ def text_of(machine: Machine) -> str:
     return user_data.whole(machine, access, {}, ())
 
 
-def test_a_member_with_backups_and_the_agent_fits(member: Machine) -> None:
+def test_a_member_without_backups_fits_with_fast_failover(built: Callable[..., Blueprint]) -> None:
+    blueprint = built()
+    member = member_of(blueprint)
     user_data.check_fits(member, text_of(member))
+    assert "failover" in tasks_of(member)
+    assert not [one for one in blueprint.warnings if "no room" in one]
+
+
+@pytest.mark.parametrize(
+    "more", [{"backup": BACKUP}, {"upgrade": {"fallback": "1d"}}], ids=["backup", "fallback"]
+)
+def test_beside_large_programs_tasks_are_left_out_with_a_warning(
+    built: Callable[..., Blueprint], more: dict[str, object]
+) -> None:
+    blueprint = built(**more)
+    member = member_of(blueprint)
+    user_data.check_fits(member, text_of(member))
+    assert tasks_of(member) | {"backup"} == set(FORMER_SERVICES)
+    assert ("backup" in tasks_of(member)) == ("backup" in more)
+    assert [one for one in blueprint.warnings if "runs without failover" in one]
 
 
 def test_the_first_boot_unpacks_every_program_before_it_starts_any(
-    member: Machine, tmp_path: Path
+    built: Callable[..., Blueprint], tmp_path: Path
 ) -> None:
+    member = member_of(built(backup=BACKUP))
     parts = cloud_configs(text_of(member))
     written = {one["path"]: one for part in parts for one in part.get("write_files", ())}
     (*unpack, archive, root), script = (one for part in parts for one in part.get("runcmd", ()))

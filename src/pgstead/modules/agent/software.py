@@ -44,10 +44,28 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
 )
 """Each gives a machine's task, or None if it has no need of it."""
 
+_ROOM = 50_000
+"""Characters of other programs beside which all tasks fit into OpenStack's user data. A count, not
+the compressed size: that differs with each certificate, and each change replaces the machine."""
+
+
+def left_out(site: Site) -> list[str]:
+    """The tasks for which the machine's user data has no room."""
+    programs = (one for one in site.machine.software.files if one.path.startswith(f"{FOLDER}/"))
+    in_user_data = getattr(site.stack.platform, "delivery", None) == "user_data"
+    if not in_user_data or sum(len(one.content) for one in programs) <= _ROOM:
+        return []
+    return [one.name for one in _tasks(site) if one.name not in upkeep.FORMER_SERVICES]
+
+
+def _tasks(site: Site) -> list[Task]:
+    return [found for one in TASKS if (found := one(site)) is not None]
+
 
 def agent_software(site: Site) -> Software:
     """No change to it disturbs PostgreSQL."""
-    tasks = [found for one in TASKS if (found := one(site)) is not None]
+    without = left_out(site)
+    tasks = [one for one in _tasks(site) if one.name not in without]
     if not tasks:
         return Software()
     settings = {
