@@ -34,6 +34,8 @@ class Etcd:
 
     def __init__(self, login: EtcdLogin, near: str = "", timeout: float = 3.0) -> None:
         self.timeout = timeout
+        self.elections = 0
+        """Raft's term at the last `read`."""
         self._login, self._token = login, ""
         places = sorted(login.endpoints, key=lambda one: one.rpartition(":")[0] != near)
         self._links = [WebLink(one, login.tls) for one in places]
@@ -53,6 +55,7 @@ class Etcd:
         start = self._login.prefix + below
         end = start[:-1] + chr(ord(start[-1]) + 1)
         found = self._call("kv/range", {"key": _base64(start), "range_end": _base64(end)})
+        self.elections = int(found["header"].get("raft_term", 0))
         return {
             _from_base64(one["key"])[len(self._login.prefix) :]: EtcdValue(
                 _from_base64(one.get("value", "")),

@@ -65,8 +65,9 @@ def _announce(agent: Agent, _settings: Mapping[str, Any]) -> None:
     with closing(agent.etcd()) as etcd:
         while True:
             agent.changed.clear()
+            reports = {key: one for key, one in agent.reports.items() if key != agent.task}
             wanted = {
-                PRESENCE_KEYS + name: json.dumps({"tasks": agent.reports}),
+                PRESENCE_KEYS + name: json.dumps({"tasks": reports}),
                 EVENT_KEYS + name: json.dumps(agent.events),
             }
             try:

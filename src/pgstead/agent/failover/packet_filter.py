@@ -7,7 +7,7 @@ import re
 import subprocess
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from socket import inet_aton, inet_ntoa
 
@@ -61,9 +61,15 @@ class PacketFilter:
     def lift(self) -> None:
         self.block("")
 
-    def release_waiting(self) -> None:
-        """Only for speed: wake what waits here for the blocked host, such as HAProxy's clients."""
-        places = (f"dst {self.revoked}:{port}" for port in (*self._ports, *self._also))
+    def release_waiting(self, etcd: Sequence[str] = ()) -> None:
+        """Only for speed: wake what waits here for the blocked host, such as HAProxy's clients.
+
+        Also end Patroni's connections to these members of `etcd`: a request that they passed on to
+        a leader of theirs that has died is never answered.
+        """
+        places = [f"dst {self.revoked}:{port}" for port in (*self._ports, *self._also)]
+        with suppress(OSError):
+            places += [f"( src {own} and dst {peer} )" for own, peer in _patronis_sockets(etcd)]
         _end_sockets(" or ".join(places))
 
     def set_gate(self, state: str) -> None:
@@ -136,6 +142,21 @@ def _filter_program(*words: str, given: str = "") -> subprocess.CompletedProcess
         )
     except subprocess.TimeoutExpired as error:
         raise OSError(f"{words[0]} does not answer") from error
+
+
+def _patronis_sockets(peers: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Both ends of the connections to `peers` that this user has in other processes."""
+    if not peers:
+        return
+    own = set()
+    for number in os.listdir("/proc/self/fd"):
+        with suppress(OSError):
+            own.add(f"ino:{os.fstat(int(number)).st_ino}")
+    which = " or ".join(f"dst {one}" for one in peers)
+    for line in _filter_program("ss", "-tnHe", "state", "established", which).stdout.splitlines():
+        words = line.split()
+        if f"uid:{os.getuid()}" in words and own.isdisjoint(words):
+            yield words[2], words[3]
 
 
 def _end_sockets(which: str) -> None:

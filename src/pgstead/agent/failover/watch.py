@@ -117,7 +117,7 @@ class FailoverWatch:
         self._packets.revoked = self._promise.address if self._promise else ""
         self._awake = time.monotonic()
         """Since when this agent has listened to the current leader."""
-        self._term, self._told = 0, 0
+        self._term = self._told = self._calm_elections = 0
         self._check_filter_at = self._check_lease_at = 0.0
         self._lease_ends, self._filter_trouble = False, ""
 
@@ -200,6 +200,8 @@ class FailoverWatch:
         """Turn to the leader of this view."""
         me = self._member.name
         self._gate.learn(view, asked)
+        if self._leader is None or self._leader.silence(time.monotonic()) < self._stall / 5:
+            self._calm_elections = self._etcd.elections
         self._packets.seconds = 2 * view.cluster.ttl + 20
         if view.failovers.get(self._term) == me and self._told != self._term and self._promise:
             self._told, old = self._term, self._promise.leader
@@ -298,7 +300,8 @@ class FailoverWatch:
     def _block(self, promise: Promise) -> None:
         """Etcd on the leader's host is blocked only for speed: Patroni would wait for it."""
         login = self._member.etcd
-        places = [one.rpartition(":") for one in (login.endpoints if login else ())]
+        endpoints = login.endpoints if login else []
+        places = [one.rpartition(":") for one in endpoints]
         there = [int(port) for address, _, port in places if address == promise.address]
         try:
             self._packets.block(promise.address, there if len(places) > len(there) else ())
@@ -306,7 +309,8 @@ class FailoverWatch:
             self._filter_trouble = f"no packet filter: {error}"
             raise
         self._check_filter_at = time.monotonic() + _BLOCK_SECONDS
-        threading.Thread(target=self._packets.release_waiting, daemon=True).start()
+        stuck = endpoints if self._etcd.elections != self._calm_elections else []
+        threading.Thread(target=self._packets.release_waiting, args=[stuck], daemon=True).start()
 
     def _cast(self, step: CastVote, view: EtcdView) -> None:
         key, lease = VOTE_KEYS + self._member.name, self._agent.lease
