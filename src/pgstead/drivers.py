@@ -24,7 +24,7 @@ class Driver(StrEnum):
     DUMP = "dump"
 
 
-_FAST = {
+TIMEOUTS = {
     "connect_timeout": "2",
     "tcp_user_timeout": "1000",
     "keepalives_idle": "1",
@@ -80,7 +80,7 @@ def connection_string(connection: Connection, driver: Driver, *, with_password: 
 def _for(connection: Connection, driver: Driver) -> Connection:
     """The connection with the hosts and the options that the driver takes."""
     endpoint = connection.endpoint
-    options = {**(_PATIENT if driver is Driver.DUMP else _FAST), **dict(endpoint.options)}
+    options = {**(_PATIENT if driver is Driver.DUMP else TIMEOUTS), **dict(endpoint.options)}
     if driver is Driver.DUMP:
         options.pop("tcp_user_timeout", None)
     elif driver is Driver.ASYNCPG:

@@ -32,6 +32,7 @@ def plan(
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.status_view import show_versions  # noqa: PLC0415
+    from pgstead.operations.agents import obstacles  # noqa: PLC0415
     from pgstead.operations.plan import footprint, make, requests, save  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import older_versions  # noqa: PLC0415
@@ -44,11 +45,15 @@ def plan(
         uses = footprint(session)
         sent = requests(session)
         versions = older_versions(session)
+        slow = obstacles(session)
     if form is Format.JSON:
-        print_json({**plan_view.as_json(made, sent, uses), "versions": list(versions)})
+        more = {"versions": list(versions), "fast_failover": list(slow)}
+        print_json({**plan_view.as_json(made, sent, uses), **more})
     else:
         plan_view.show(made, out(), uses)
         show_versions(versions, out())
+        for sentence in slow:
+            out().print(sentence, style="yellow", markup=False, highlight=False)
     if made.refused:
         return 1
     return PENDING if detailed_exitcode and (made.pending or made.unknown or made.left_out) else 0

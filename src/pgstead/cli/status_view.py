@@ -12,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from pgstead.clusters.condition import Condition, in_words
+from pgstead.operations.agents import READY
 from pgstead.operations.results import MemberStatus, Status
 
 SOON = 30
@@ -48,10 +49,23 @@ def _below(status: Status) -> Iterator[Text]:
     for sentence in status.upgrade:
         yield Text(sentence, style="yellow")
     yield from _versions(status.versions)
-    for event in status.events:
-        yield Text(f"sentinel {event.at} {event.kind}: {event.text}", style="dim")
+    yield from _agents(status)
+    events = [(one.at, "sentinel", one.kind.value, one.text) for one in status.events]
+    events += [
+        (one.at, f"agent of {one.machine}", one.kind, one.text) for one in status.agent_events
+    ]
+    for at, who, kind, text in sorted(events, key=lambda one: one[0]):
+        yield Text(f"{who} {at} {kind}: {text}", style="dim")
     if status.whole:
         yield Text("All members are healthy.", style="green")
+
+
+def _agents(status: Status) -> Iterator[Text]:
+    running = [one for one in status.members if one.agent and one.agent.running]
+    if running:
+        yield Text(f"agents run on {', '.join(one.machine for one in running)}", style="dim")
+    for sentence in status.fast_failover:
+        yield Text(sentence, style="dim" if sentence.endswith(READY) else "yellow")
 
 
 def show_versions(sentences: Sequence[str], console: Console) -> None:
@@ -96,6 +110,8 @@ def as_json(status: Status) -> dict[str, Any]:
         "problems": list(status.problems),
         "members": [_json(member) for member in status.members],
         "events": [asdict(event) for event in status.events],
+        "agent_events": [asdict(event) for event in status.agent_events],
+        "fast_failover": list(status.fast_failover),
         "backups": list(status.backups),
         "alerts": status.alerts,
         "versions": list(status.versions),
@@ -117,6 +133,7 @@ def _json(member: MemberStatus) -> dict[str, Any]:
         "timeline": member.timeline,
         "pending_restart": member.pending_restart,
         "certificate_expires": expires.isoformat() if expires else None,
+        "agent": asdict(member.agent) if member.agent else None,
         **_condition(member.condition or Condition()),
     }
 

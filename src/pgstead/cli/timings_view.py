@@ -31,8 +31,8 @@ def show(reports: Sequence[Report], console: Console) -> None:
         console.print(_settings(report, short=width < WIDTH), width=width)
         console.print(Text("\nWorst-case write outage", style="bold"))
         console.print(_faults(report), width=width)
-        if report.sentinel:
-            console.print(Text(f"\n{report.sentinel}"), width=width)
+        for words in filter(None, (report.agents, report.sentinel)):
+            console.print(Text(f"\n{words}"), width=width)
 
 
 def _settings(report: Report, *, short: bool) -> Table:
@@ -60,6 +60,10 @@ def _faults(report: Report) -> Table:
     table.add_column("at most", justify="right", no_wrap=True)
     table.add_column("because", overflow="fold")
     for fault, bound in report.faults.items():
+        if faster := report.with_agents.get(fault):
+            table.add_row(Text(fault), Text(_seconds(faster)), Text(faster.reason))
+            table.add_row(*map(Text, ("  without agents", _seconds(bound), bound.reason)))
+            continue
         table.add_row(Text(fault), Text(_seconds(bound)), Text(bound.reason))
     return table
 
@@ -100,6 +104,8 @@ def _json(report: Report) -> dict[str, Any]:
         "settings": [_setting(line) for line in report.settings],
         "worst_cases": [_fault(fault, bound) for fault, bound in report.faults.items()],
         "sentinel": report.sentinel or None,
+        "with_agents": [_fault(fault, bound) for fault, bound in report.with_agents.items()],
+        "agents": report.agents,
     }
 
 

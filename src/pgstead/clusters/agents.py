@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, HOLD_KEY, PRESENCE_KEYS
+from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, PRESENCE_KEYS
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.patroni.outside_etcd import as_patroni
@@ -54,11 +54,10 @@ class AgentEvent:
 
 @dataclass(frozen=True, slots=True)
 class Reports:
-    """What etcd has of a cluster's agents: those that run, by machine, and who holds them."""
+    """What etcd has of a cluster's agents: those that run, by machine, and events."""
 
     running: Mapping[str, AgentStatus]
     events: tuple[AgentEvent, ...]
-    holder: str = ""
 
 
 def tasks_of(machine: Machine) -> tuple[str, ...]:
@@ -101,7 +100,7 @@ def reports(client: EtcdClient, scope: PatroniScope) -> Reports | None:
         if (presence := keys.get(PRESENCE_KEYS + member.name)) is not None:
             running[machine] = status_from(presence)
         events += events_from(keys.get(EVENT_KEYS + member.name, ""), machine)
-    return Reports(running, tuple(events), _line(keys.get(HOLD_KEY, "")))
+    return Reports(running, tuple(events))
 
 
 def status_from(presence: str) -> AgentStatus:

@@ -21,7 +21,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
-from pgstead.operations import drill_reports, plan, sentinel_events
+from pgstead.operations import agents, drill_reports, plan, sentinel_events
 from pgstead.operations.connect import reachable
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.poller import Look, Slowly, Watcher
@@ -199,13 +199,14 @@ class Board:
                 found = [
                     *_commands(session, self._record.commands),
                     *_sentinels(session, self._opened),
+                    *_agents(session),
                     *_leaders(session),
                 ]
         except Exception:  # noqa: BLE001 - as above
             return None
-        # Patroni forgets its leaders with an upgrade or a restore.
+        # Patroni forgets its leaders with an upgrade or a restore, and etcd may be down.
         known = self._events.known or ()
-        found += [one for one in known if one.kind == "leader" and one not in found]
+        found += [one for one in known if one.kind in ("leader", "agent") and one not in found]
         return tuple(sorted(found, key=lambda one: one.at, reverse=True)[:SHOWN_EVENTS])
 
     # -- changes
@@ -278,6 +279,11 @@ def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
             elif ending:
                 yield Event(at, "sentinel", ending)
                 ending = ""
+
+
+def _agents(session: Session) -> Iterator[Event]:
+    for one in agents.look(session).events:
+        yield Event(datetime.fromisoformat(one.at), "agent", f"agent of {one.machine}: {one.text}")
 
 
 def _leaders(session: Session) -> Iterator[Event]:

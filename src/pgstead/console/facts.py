@@ -46,7 +46,7 @@ class Archive:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened: a `command`, another `leader`, or what a `sentinel` tells."""
+    """What happened: a `command`, another `leader`, or a `sentinel`'s or `agent`'s event."""
 
     at: datetime
     kind: str

@@ -65,7 +65,8 @@ class Headline:
 class Card:
     """A machine in the picture; `at` is where its middle is, in percent of the row's width.
 
-    `wrong` says what is wrong with it, and `planned` what the plan would change.
+    `wrong` says what is wrong with it, and `planned` what the plan would change. `agent` is the
+    state of its agent, if that is known.
     """
 
     machine: str
@@ -79,6 +80,7 @@ class Card:
     at: float
     wrong: tuple[str, ...] = ()
     planned: str = ""
+    agent: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,7 +314,14 @@ def _card(
         round(at, 2),
         wrong,
         _mark(own),
+        _agent(member),
     )
+
+
+def _agent(member: MemberStatus) -> str:
+    if member.agent is None or member.agent.running is None:
+        return ""
+    return "down" if not member.agent.running else "failing" if member.agent.errors else "runs"
 
 
 def _wrong(member: MemberStatus, status: Status) -> Iterator[str]:

@@ -12,10 +12,10 @@ from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.checks import Built
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.patroni_server.timings import server_timings
-from pgstead.modules.patroni_server.variables import Patroni, PatroniServer
+from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.timings.rules import findings
-from pgstead.timings.settings import Client, Etcd, Replication, Settings
+from pgstead.timings.settings import Client, Etcd, Settings
 from pgstead.timings.table import reads
 
 __all__ = ["ClusterTimings", "cluster_timings", "joint_cautions"]
@@ -50,26 +50,15 @@ def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> C
         scope,
         Settings(
             patroni=variables.patroni.timings,
-            replication=_replication(variables.patroni, len(members)),
+            replication=variables.patroni.replication(len(members)),
             server=server_timings(variables.postgres),
             client=Client(**reads("client", variables.postgres.client, module=True)),
+            agent=variables.agent_timings,
         ),
-        dict.fromkeys(("patroni", "replication", "server", "client"), key),
+        dict.fromkeys(("agent", "patroni", "replication", "server", "client"), key),
     )
     addresses = {one.machine.address for one in members}
     return _with_balancer(_with_etcd(found, first, built), addresses, built)
-
-
-def _replication(patroni: Patroni, members: int) -> Replication:
-    """Who confirms a write in a cluster of so many members."""
-    settings = patroni.synchronous_settings
-    return Replication(
-        members=members,
-        synchronous=patroni.is_synchronous,
-        strict=patroni.is_synchronous and settings.strict,
-        node_count=settings.synchronous_node_count if patroni.is_synchronous else 0,
-        quorum=patroni.is_synchronous and settings.mode == "quorum",
-    )
 
 
 def _with_etcd(found: ClusterTimings, member: Built, built: Iterable[Built]) -> ClusterTimings:
@@ -118,6 +107,6 @@ def joint_cautions(clusters: Iterable[ClusterTimings]) -> Iterator[tuple[str, st
 
 
 def _parts(settings: Settings) -> Iterator[Settings]:
-    yield Settings(patroni=settings.patroni)
+    yield Settings(patroni=settings.patroni, agent=settings.agent)
     yield Settings(etcd=settings.etcd)
     yield Settings(balancer=settings.balancer)

@@ -19,8 +19,20 @@ cluster:
     members: 3
     # a write is confirmed once a second server has it on disk
     synchronous: {strict: true, node_count: 1}
+AGENT
     # PostgreSQL's own settings
     #parameters: {max_connections: 200, work_mem: 16MB}
+"""
+
+_AGENT = """\
+    # an agent beside each server replaces a dead leader within seconds; see `pgstead timings`
+    #agent: {failover: false}
+"""
+
+_TIMINGS = """\
+
+  # the leader may be silent for so many seconds without a failover; 1 by default
+  #timings: {stall: 3}
 """
 
 _LOCAL = """\
@@ -188,7 +200,9 @@ def init(file: Path, kind: Kind, *, overwrite: bool = False) -> None:
 
 def stack_text(kind: Kind, name: str) -> str:
     """The stack file for that platform."""
-    return _TEXTS[kind].replace("CLUSTER\n", _CLUSTER, 1).replace("name: NAME", f"name: {name}")
+    agent, timings = ("", "") if kind == "local" else (_AGENT, _TIMINGS)
+    text = _TEXTS[kind].replace("CLUSTER\n", _CLUSTER.replace("AGENT\n", agent), 1) + timings
+    return text.replace("name: NAME", f"name: {name}")
 
 
 def name_for(folder: str) -> str:

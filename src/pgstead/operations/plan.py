@@ -17,7 +17,7 @@ from pgstead.machine import Machine, OnChange
 from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
-from pgstead.operations import preflight
+from pgstead.operations import agents, preflight
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
@@ -68,6 +68,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         from pgstead.operations.backups import repository_change  # noqa: PLC0415 - start-up time
 
         made = repository_change.explained(session, made)
+    made = agents.offered(session, made)
     return made.with_last(_leaders(session)) if _moves_leaders(made) else made
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.clusters.agents import AgentEvent, AgentStatus
 from pgstead.clusters.condition import Condition
 from pgstead.sentinel.events import Event
 
@@ -18,6 +19,7 @@ class MemberStatus:
     learner, load balancer, standalone. `lag` is in bytes. `reason` explains the state, if there is
     more to say. `condition` is None if the machine holds no data, or did not answer in time.
     `primaries` is the number of servers to which a load balancer sends writes, if it tells.
+    `agent` is None for a machine without one.
     """
 
     machine: str
@@ -32,6 +34,7 @@ class MemberStatus:
     reason: str = ""
     condition: Condition | None = None
     primaries: int = 0
+    agent: AgentStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,8 @@ class Status:
     overdue backups, alerts that cannot be sent. `writes_wait` tells that the leader confirms no
     write, since no standby could have it too. `upgrade` are sentences about a major upgrade that
     is at work, or can be rolled back. `postgresql` are the versions that its servers say they run.
+    `agent_events` are the last of its agents', the oldest first. `fast_failover` is a sentence for
+    each cluster whose agents have that task.
     """
 
     name: str
@@ -59,6 +64,8 @@ class Status:
     writes_wait: bool = False
     upgrade: tuple[str, ...] = ()
     postgresql: tuple[str, ...] = ()
+    agent_events: tuple[AgentEvent, ...] = ()
+    fast_failover: tuple[str, ...] = ()
 
     @property
     def title(self) -> str:

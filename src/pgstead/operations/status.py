@@ -38,7 +38,7 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
-from pgstead.operations import sentinel_events
+from pgstead.operations import agents, sentinel_events
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session
 from pgstead.operations.switchover import view_of
@@ -56,7 +56,7 @@ BETWEEN_LOOKS = 0.5
 """Seconds between two checks while waiting for a stack: each asks every member."""
 
 SHOWN_EVENTS = 5
-"""How many of the sentinel's latest events are shown."""
+"""How many of the sentinel's latest events are shown, and how many of the agents'."""
 
 _WITHOUT_API = (Watcher, AlertSender)
 
@@ -88,7 +88,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     session.use_running()
     groups = group(session.machines, session.materials.server_passwords)
     known = {one.machine: one for one in earlier.members} if earlier else {}
-    with ThreadPoolExecutor(3) as pool:
+    with ThreadPoolExecutor(4) as pool:
+        reported = pool.submit(agents.look, session) if conditions else None
         upgrade = pool.submit(_upgrade, session, groups) if conditions else None
         settings = pool.submit(_settings, session, groups) if conditions else None
         asking = pool.submit(_programs, session) if conditions else None
@@ -121,6 +122,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         upgrade.result() if upgrade else (),
         tuple(sorted(filter(None, runs))),
     )
+    if reported:
+        now = agents.added(session, now, reported.result(), SHOWN_EVENTS)
     return now if earlier is None else _with_earlier(now, earlier)
 
 
@@ -152,9 +155,16 @@ def _made(session: Session) -> StackView:
 
 
 def _with_earlier(now: Status, earlier: Status) -> Status:
-    """What was seen now, with what an earlier look knows of settings, backups and versions."""
+    """What was seen now, with an earlier look's settings, backups, versions and agents."""
+    known = {one.machine: one.agent for one in earlier.members if one.healthy}
     return replace(
         now,
+        members=tuple(
+            replace(one, agent=known.get(one.machine)) if one.healthy else one
+            for one in now.members
+        ),
+        agent_events=earlier.agent_events,
+        fast_failover=earlier.fast_failover,
         problems=(*dict.fromkeys((*now.problems, *earlier.lasting)),),
         backups=earlier.backups,
         alerts=earlier.alerts,

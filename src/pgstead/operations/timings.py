@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.drivers import TIMEOUTS
 from pgstead.errors import SpecError
-from pgstead.operations.session import open_session
+from pgstead.operations import agents
+from pgstead.operations.session import Session, open_session
 from pgstead.spec import Stack, Tree, TreePath
 from pgstead.spec.hosts import HostsPlatform
-from pgstead.timings.table import TABLE, Timing
+from pgstead.timings.fast_failover import with_agents
+from pgstead.timings.settings import Client
+from pgstead.timings.table import BY_KEY, TABLE, Timing
 from pgstead.timings.targets import LEAST_TTL, TARGETS, calmest
 from pgstead.timings.worst_case import worst_cases
 
@@ -23,6 +27,11 @@ if TYPE_CHECKING:
 __all__ = ["Report", "SettingLine", "timings"]
 
 DEFAULT = "default"
+
+WITH_AGENTS = (
+    "The agents' figures are for clients of `pgstead dsn --for libpq`. Those without agents hold"
+    " whenever the agents cannot act; `pgstead status` shows whether they can."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +52,7 @@ class Report:
     """The timings of one Patroni cluster; `faults` are how long writes stop at most, by fault.
 
     `sentinel` says what a sentinel changes about that on hosts; it is empty elsewhere.
+    `with_agents` are the bounds that the agents shorten, and `agents` says whether they do.
     """
 
     scope: str
@@ -50,6 +60,8 @@ class Report:
     settings: tuple[SettingLine, ...]
     faults: Mapping[str, Bound]
     sentinel: str = ""
+    with_agents: Mapping[str, Bound] = field(default_factory=dict)
+    agents: str = ""
 
 
 def timings(file: Path) -> tuple[tuple[Report, ...], tuple[str, ...]]:
@@ -64,10 +76,11 @@ def timings(file: Path) -> tuple[tuple[Report, ...], tuple[str, ...]]:
                 f"{file}: there is no Patroni cluster, whose timings could add up",
                 hint="A standalone server has none; a `cluster`, or patroni-server modules, do.",
             )
-        return tuple(_report(session.stack, one) for one in found), session.warnings
+        return tuple(_report(session, one) for one in found), session.warnings
 
 
-def _report(stack: Stack, cluster: ClusterTimings) -> Report:
+def _report(session: Session, cluster: ClusterTimings) -> Report:
+    stack = session.stack
     cluster = _with_round_trip(stack, cluster)
     lines = tuple(
         _line(stack, cluster, setting)
@@ -77,7 +90,19 @@ def _report(stack: Stack, cluster: ClusterTimings) -> Report:
     )
     target = None if stack.cluster is None else stack.cluster.timings.target or "fast"
     faults = worst_cases(cluster.settings)
-    return Report(cluster.scope, target, lines, faults, with_a_sentinel(stack))
+    report = Report(cluster.scope, target, lines, faults, with_a_sentinel(stack))
+    if words := agents.without_fast_failover(session, cluster):
+        return replace(report, agents=words)
+    settings = replace(cluster.settings, client=_as_in_dsn(cluster.settings.client))
+    faster = with_agents(settings, shares_hosts=session.facts.shares_host)
+    return replace(report, with_agents=faster, agents=WITH_AGENTS)
+
+
+def _as_in_dsn(given: Client | None) -> Client:
+    """The timeouts of `pgstead dsn --for libpq`."""
+    usual = {name: BY_KEY[f"client.{name}"].value(int(one)) for name, one in TIMEOUTS.items()}
+    own = {name: one for name, one in asdict(given or Client()).items() if one is not None}
+    return Client(**usual | own)
 
 
 def with_a_sentinel(stack: Stack) -> str:

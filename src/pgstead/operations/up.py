@@ -19,6 +19,7 @@ from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
+from pgstead.operations import agents
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
@@ -161,6 +162,7 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
             await_logins(group(session.machines), session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None
+        agents.await_reports(session, made)
     aside = tuple(place for place in session.platform.kept() if place not in before)
     return _result(session, made, changed, first_write=written, ready=ready, put_aside=aside)
 

@@ -110,6 +110,18 @@ class Upgrade(Model):
         return seconds(self.fallback) if self.fallback else 0
 
 
+class Agent(Model):
+    """The agent beside each PostgreSQL server."""
+
+    failover: bool = Field(
+        True,
+        description=(
+            "Whether the agents replace a leader that is silent for timings.stall, instead of"
+            " waiting for its lease to expire. Not on the platform local."
+        ),
+    )
+
+
 class Postgres(Model):
     """The PostgreSQL servers, run by Patroni."""
 
@@ -235,6 +247,7 @@ class Postgres(Model):
             " softdog, a virtual device (i6300esb), or none (off)."
         ),
     )
+    agent: Agent = Field(default_factory=Agent, description="The agent beside each server.")
     patroni_version: Annotated[Text, Field(pattern=r"^\d+(\.\d+)*$")] | None = Field(
         None, description="Version of Patroni to install on virtual machines, 4.0 or newer."
     )
@@ -459,6 +472,7 @@ class Cluster(Model):
         """The cluster's timings and what else decides how long writes stop, in seconds."""
         found = self.timings.settings(etcd_members=self.etcd.members)
         assert found.patroni is not None  # noqa: S101 - a cluster's always is
+        assert found.agent is not None  # noqa: S101 - as above
         off = self.postgres.watchdog == "off"
         given = self.postgres.replication
         return replace(
@@ -472,6 +486,7 @@ class Cluster(Model):
                 quorum=given is not None and given.mode == "quorum",
             ),
             balancer=found.balancer if self.load_balancer.members else None,
+            agent=replace(found.agent, failover=self.postgres.agent.failover),
         )
 
 
@@ -626,8 +641,8 @@ def _target(cluster: Cluster, settings: Settings) -> Iterator[Finding]:
         return
     reason = (
         f"if the leader's machine dies, these timings cause a write outage of up to {needed:g} s;"
-        " allow"
-        " more, or run `pgstead sentinel`"
+        " allow more: a target holds even without the agents or `pgstead sentinel`, which are"
+        " faster"
     )
     alone = "there is no standby that could take over"
     words = alone if cluster.postgres.members == 1 else reason

@@ -248,8 +248,16 @@ def _patroni(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[st
             "password": _password("etcd-patroni"),
         },
         "patroni": {**_patroni_settings(cluster, stack, name), **guests.patroni()},
+        **_agent(cluster),
         **({"metrics": True} if cluster.load_balancer.metrics else {}),
     }
+
+
+def _agent(cluster: Cluster) -> dict[str, Tree]:
+    """What differs from the module's defaults."""
+    found = cluster.postgres.agent.model_dump(exclude_defaults=True)
+    found |= cluster.timings.model_dump(include={"stall"}, exclude_none=True)
+    return {"agent": found} if found else {}
 
 
 def _postgres(cluster: Cluster) -> dict[str, Tree]:

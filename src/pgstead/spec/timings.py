@@ -15,7 +15,7 @@ from pydantic import AfterValidator, Field, ValidationError, WithJsonSchema, mod
 from pgstead.spec.models import Duration, Model, duration
 from pgstead.timings import settings as plain
 from pgstead.timings.table import BY_KEY, reads, seconds
-from pgstead.timings.targets import LEAST_TTL, LONGEST_TTL, TARGETS, calmest, merged
+from pgstead.timings.targets import LEAST_TTL, LONGEST_TTL, TARGETS, calmest, merged, stall_for
 
 __all__ = ["Timings", "seconds_of"]
 
@@ -118,8 +118,9 @@ class Timings(Model):
         " fast (the default): the fastest safe set. patroni: what Patroni, HAProxy and PostgreSQL"
         " do by default. seeds: the example of the Terraform modules. slow: for machines that"
         " stall for seconds. A time such as 40s: the most tolerant set whose write outage is no"
-        " longer than that when the leader's machine is lost.",
+        " longer than that when the leader's machine is lost, even without the agents.",
     )
+    stall: float | None = _timing("agent.stall")
     ttl: int = _timing("patroni.ttl")
     loop_wait: int = _timing("patroni.loop_wait")
     retry_timeout: int = _timing("patroni.retry_timeout")
@@ -167,6 +168,7 @@ class Timings(Model):
             etcd=plain.Etcd(members=etcd_members, **reads("etcd", self)),
             balancer=plain.Balancer(**reads("balancer", self)),
             client=plain.Client(**reads("client", self)),
+            agent=plain.Agent(stall=self.stall or stall_for(self.ttl)),
         )
 
 

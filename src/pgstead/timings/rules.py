@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from pgstead.timings.settings import Balancer, Etcd, Patroni, Settings
-from pgstead.timings.table import BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG
+from pgstead.timings.settings import Agent, Balancer, Etcd, Patroni, Settings
+from pgstead.timings.table import AGENT, BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG
 from pgstead.timings.worst_case import marked_down
 
 POOLS = "PgBouncer's server_idle_timeout and HikariCP's idleTimeout are 600 s by default"
@@ -57,6 +57,8 @@ def findings(settings: Settings) -> Iterator[Finding]:
     if settings.patroni is not None:
         yield from _patroni(settings.patroni)
         yield from _watchdog(settings.patroni)
+        if settings.agent is not None:
+            yield from _stall(settings.agent, settings.patroni)
     if settings.etcd is not None:
         yield from _etcd(settings.etcd)
     if settings.balancer is not None:
@@ -119,6 +121,13 @@ def _watchdog(patroni: Patroni) -> Iterator[Finding]:
             " watchdog, and does not lead if one is required"
         )
         yield Finding(key, f"{margin:g}", None, why, WATCHDOG)
+
+
+def _stall(agent: Agent, patroni: Patroni) -> Iterator[Finding]:
+    most = max(patroni.ttl, LEAST_TTL) / 2
+    if agent.failover and agent.stall > most:
+        why = "after a longer stall, the watchdog or Patroni may replace the leader anyway"
+        yield Finding("agent.stall", f"{agent.stall:g}", f"at most ttl / 2 = {most:g}", why, AGENT)
 
 
 def _etcd(etcd: Etcd) -> Iterator[Finding]:

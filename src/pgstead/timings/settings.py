@@ -92,6 +92,14 @@ class Client:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Agent:
+    """Whether the agents should fail over, and after how long a silence of the leader."""
+
+    stall: float
+    failover: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All timings. A part that the stack does not have, or does not know, is None."""
 
@@ -101,6 +109,7 @@ class Settings:
     etcd: Etcd | None = None
     balancer: Balancer | None = None
     client: Client | None = None
+    agent: Agent | None = None
 
     def value(self, key: str) -> object:
         """The setting of that key, `part.name`; None where there is no such part."""

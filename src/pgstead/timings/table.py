@@ -22,9 +22,11 @@ HAPROXY = "https://docs.haproxy.org/2.6/configuration.html"
 POSTGRESQL = "https://www.postgresql.org/docs/current/runtime-config-connection.html"
 REPLICATION = "https://www.postgresql.org/docs/current/runtime-config-replication.html"
 LIBPQ = "https://www.postgresql.org/docs/current/libpq-connect.html"
+AGENT = "docs/agent.md"
 
 MODULES: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
+        "agent": ("agent",),
         "patroni": ("patroni",),
         "server": ("postgres", "params"),
         "etcd": ("etcd",),
@@ -57,7 +59,7 @@ class Timing:
     """A timing, one entry of the table.
 
     `cluster` is its key below `cluster.timings`, `module` the one below its part's place in
-    `MODULES`; the latter is empty for what no module says. `written` is the unit of a whole
+    `MODULES`; the latter is empty for what no module says. `written` is the unit of a
     number, `s` or `ms`; `time` for a text with its own unit, such as 300ms; empty for what is no
     time. `limits` are those of a number in a cluster: at least, at most.
     """
@@ -175,6 +177,20 @@ def _tcp(
 
 
 TABLE: tuple[Timing, ...] = (
+    Timing(
+        key="agent.stall",
+        cluster="stall",
+        module="stall",
+        written="s",
+        default=None,
+        limits=(1, 60),
+        meaning=(
+            "How long the leader may be silent before the agents replace it: a shorter stall causes"
+            " no failover. At most half of ttl. By default it follows ttl: 1 for 20, 3 for 30, 10"
+            " for 60."
+        ),
+        source=AGENT,
+    ),
     Timing(
         key="patroni.ttl",
         cluster="ttl",

@@ -70,6 +70,7 @@ _SEEDS: Mapping[str, Any] = {
 pools."""
 
 _SLOW: Mapping[str, Any] = {
+    "stall": 10,
     "ttl": 60,
     "loop_wait": 5,
     "retry_timeout": 10,
@@ -100,6 +101,14 @@ def calmest(ttl: int) -> dict[str, Any]:
     loop_wait = max(1, min(ttl // _LOOP_WAITS - 1, _LOOP_WAITS))
     retry = min(10, (ttl - loop_wait) // 2 - (ttl == LEAST_TTL))
     return {"ttl": ttl, "loop_wait": loop_wait, "retry_timeout": retry}
+
+
+def stall_for(ttl: float) -> int:
+    """The agents' default limit: who chose a longer lease expects longer stalls.
+
+    It is 1 s for the shortest lease, 10 s for that of `slow`, and a minute at most.
+    """
+    return max(1, min(60, 1 + int(ttl - LEAST_TTL) * 9 // 40))
 
 
 def merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:

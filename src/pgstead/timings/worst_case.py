@@ -205,12 +205,12 @@ def _handed_over(settings: Settings, patroni: Patroni) -> list[Term]:
 
 
 def _leader_dead(settings: Settings, patroni: Patroni) -> Bound:
-    return _unhung(settings, total(lease(patroni), takeover(settings, patroni)), "dead")
+    return unhung(settings, total(lease(patroni), takeover(settings, patroni)), "dead")
 
 
 def _frozen(settings: Settings, patroni: Patroni) -> Bound:
     over = total(lease(patroni), takeover(settings, patroni))
-    return _unhung(settings, over, "frozen")
+    return unhung(settings, over, "frozen")
 
 
 def _bulk_load(settings: Settings, patroni: Patroni) -> Bound:
@@ -227,10 +227,10 @@ def _under_load(settings: Settings, patroni: Patroni, what: str) -> Bound:
             "until the machine is back, where standbys lack more than maximum_lag_on_failover"
         )
     over = total(lease(patroni), replay(), takeover(settings, patroni))
-    return _unhung(settings, over, what)
+    return unhung(settings, over, what)
 
 
-def _unhung(settings: Settings, over: Bound, what: str) -> Bound:
+def unhung(settings: Settings, over: Bound, what: str) -> Bound:
     """That bound, or a longer one if a client's session hangs on the old primary for longer."""
     balancer = settings.balancer
     if balancer is None:
@@ -358,7 +358,7 @@ def _both_leaders_dead(settings: Settings, patroni: Patroni) -> Bound:
     etcd = settings.etcd
     first = election(etcd) if etcd else ()
     over = total(first, lease(patroni), takeover(settings, patroni))
-    return _unhung(settings, over, "dead")
+    return unhung(settings, over, "dead")
 
 
 def _etcd_down(settings: Settings, patroni: Patroni) -> Bound:

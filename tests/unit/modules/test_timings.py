@@ -44,6 +44,7 @@ def test_each_cluster_has_its_own_with_what_serves_it() -> None:
     assert settings.etcd is not None
     assert settings.etcd.members == 3
     assert found.modules == {
+        "agent": "postgres-1",
         "patroni": "postgres-1",
         "replication": "postgres-1",
         "server": "postgres-1",

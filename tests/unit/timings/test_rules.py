@@ -133,10 +133,10 @@ def test_the_table_knows_every_setting_once(clock: Clock) -> None:
     settings = clock()
     fields = {
         f"{part}.{name}"
-        for part in ("patroni", "server", "etcd", "balancer", "client")
+        for part in ("agent", "patroni", "server", "etcd", "balancer", "client")
         for name in type(getattr(settings, part)).__dataclass_fields__
     }
-    assert set(BY_KEY) == fields - {"etcd.members"}
+    assert set(BY_KEY) == fields - {"etcd.members", "agent.failover"}
     assert len(TABLE) == len(BY_KEY)
 
 

@@ -116,6 +116,10 @@ def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
     while not heard:
         time.sleep(0.5)
         stored = _store_events(agent, stored)
+        if agent.member.etcd is None:  # `status` reads it here
+            with suppress(OSError):
+                if (presence := {"tasks": agent.reports}) != agent.note("presence"):
+                    agent.keep("presence", presence)
     if set(heard) == {signal.SIGHUP}:
         # A second one waits until the new program can take it.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])

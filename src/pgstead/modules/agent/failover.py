@@ -5,6 +5,8 @@ from __future__ import annotations
 from pgstead.machine import Package, Software
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.patroni_server.variables import PatroniServer
+from pgstead.timings.fast_failover import obstacle
+from pgstead.timings.settings import Settings
 
 
 def failover_task(site: Site) -> Task | None:
@@ -13,12 +15,10 @@ def failover_task(site: Site) -> Task | None:
     if not isinstance(variables, PatroniServer) or context.facts.shares_kernel:
         return None
     patroni = variables.patroni
-    synchronous = patroni.synchronous_settings
     members = context.patroni_members[patroni.namespace, patroni.scope]
-    if not (variables.agent.failover and patroni.is_synchronous and synchronous.strict):
-        return None
-    if len(members) < synchronous.synchronous_node_count + 2:
+    agent = variables.agent_timings
+    if obstacle(Settings(replication=patroni.replication(len(members)), agent=agent)):
         return None
     packages = (Package("nftables"), Package("iproute2")) if variables.install_dependencies else ()
-    settings = {"stall": variables.agent.stall}
+    settings = {"stall": float(agent.stall)}
     return Task("failover", "failover/watch.py", settings, Software(packages), filters=True)

@@ -452,9 +452,10 @@ NOT_LOCAL = (
 
 def cautions(variables: PatroniServer, context: Context) -> tuple[str, ...]:
     """Warnings about these variables, in whole sentences."""
+    timings = Settings(patroni=variables.patroni.timings, agent=variables.agent_timings)
     return (
         *lifetime_cautions(variables),
-        *(found.warning for found in findings(Settings(patroni=variables.patroni.timings))),
+        *(found.warning for found in findings(timings)),
         *_replication(variables.patroni),
         *_passwords(variables.postgres),
         *_networks(variables.postgres, context),

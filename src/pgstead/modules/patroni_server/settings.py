@@ -105,6 +105,7 @@ def shared(variables: PatroniServer) -> tuple[str, dict[str, object]]:
     }
     values |= {f"postgres.{key}": value for key, value in postgres.model_dump(exclude=own).items()}
     values["postgres.params"] = _parameters(postgres)
+    values |= {f"agent.{key}": value for key, value in variables.agent.model_dump().items()}
     values["etcd.endpoints"] = sorted(variables.etcd.endpoints)
     return f"Patroni scope {patroni.namespace.rstrip('/')}/{patroni.scope}", values
 

@@ -38,6 +38,7 @@ from pgstead.spec.parameters.lists import as_meant
 from pgstead.timings import settings as plain
 from pgstead.timings.settings import WatchdogMode
 from pgstead.timings.table import meaning, reads
+from pgstead.timings.targets import stall_for
 
 __all__ = [
     "Application",
@@ -352,6 +353,17 @@ class Patroni(Model):
         found = reads("patroni", self, module=True)
         return plain.Patroni(**found | ({"watchdog_mode": "off"} if self.watchdog == "off" else {}))
 
+    def replication(self, members: int) -> plain.Replication:
+        """Who confirms a write in a cluster of so many members."""
+        settings, synchronous = self.synchronous_settings, self.is_synchronous
+        return plain.Replication(
+            members=members,
+            synchronous=synchronous,
+            strict=synchronous and settings.strict,
+            node_count=settings.synchronous_node_count if synchronous else 0,
+            quorum=synchronous and settings.mode == "quorum",
+        )
+
 
 class Agent(Model):
     """The agent beside PostgreSQL. Not on the platform local."""
@@ -360,11 +372,7 @@ class Agent(Model):
         default=True,
         description="Whether the agents replace a silent leader before its lease expires.",
     )
-    stall: float = Field(
-        default=1.0,
-        ge=0.5,
-        description="Seconds that the leader may be silent without causing a failover.",
-    )
+    stall: float | None = Field(default=None, ge=1, le=60, description=meaning("agent.stall"))
 
 
 _GIVEN = (
@@ -452,6 +460,12 @@ class PatroniServer(DataMachineVariables):
         if self.ca is None and lacking:
             raise ValueError(f"give `ca`, which issues certificates, or also {', '.join(lacking)}")
         return self
+
+    @property
+    def agent_timings(self) -> plain.Agent:
+        """Its agent's settings, with the default that fits the lease."""
+        stall = self.agent.stall or stall_for(self.patroni.ttl)
+        return plain.Agent(stall=stall, failover=self.agent.failover)
 
     @property
     def member(self) -> str:

@@ -1,0 +1,238 @@
+"""What `status`, `plan` and `timings` say about a stack's agents."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
+
+from pgstead.clusters import agents
+from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
+from pgstead.clusters.condition import Problem
+from pgstead.clusters.groups import Groups, group, was_made
+from pgstead.engine.plan import MACHINE, RUNNING, Action, Plan
+from pgstead.engine.resource import Present, Recorded
+from pgstead.errors import PgsteadError
+from pgstead.membership import AGENT
+from pgstead.modules.agent.software import NOTES
+from pgstead.platforms.software import STOPPED
+from pgstead.timings.fast_failover import obstacle
+from pgstead.timings.worst_case import outage_of_a_dead_leader
+from pgstead.waiting import latest
+
+if TYPE_CHECKING:
+    from pgstead.modules.timings import ClusterTimings
+    from pgstead.operations.results import Status
+    from pgstead.operations.session import Session
+
+RETURNING = 8.0
+"""Seconds that `status` gives a missing agent: it reports a moment after its start, or etcd's."""
+
+STARTING = 60.0
+"""Seconds that `up` waits for a new agent's first report; an emulated machine needs many."""
+
+READY = "fast failover is ready"
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """The agents that `up` has set up, by machine, and their events, the oldest first."""
+
+    agents: Mapping[str, AgentStatus] = field(default_factory=dict)
+    events: tuple[AgentEvent, ...] = ()
+
+    def missing(self, among: Collection[str]) -> list[str]:
+        """Those of these machines whose agent does not run."""
+        return [name for name, one in self.agents.items() if name in among and one.running is False]
+
+
+def look(session: Session) -> Seen:
+    """Ask etcd; for a standalone server, its machine."""
+    recorded = session.state.recorded()
+    if session.platform.kind == "memory" or not recorded:
+        return Seen()
+    groups = _groups(session)
+    found: dict[str, AgentStatus] = {}
+    events: list[AgentEvent] = []
+    for scope in groups.patroni.values():
+        if names := [name for name in scope.members if has_agent(recorded, name)]:
+            said = agents.reports(agents.etcd_of(groups, scope), scope)
+            absent = AgentStatus(False, reason="its agent does not run")
+            unknown = AgentStatus(None, reason="etcd does not answer")
+            found |= {name: said.running.get(name, absent) if said else unknown for name in names}
+            events += said.events if said else ()
+    for name in groups.standalone:
+        if has_agent(recorded, name):
+            found[name] = AgentStatus(None)
+            with suppress(PgsteadError):
+                found[name] = _standalone(session, recorded[f"{MACHINE}.{name}"])
+                if found[name].running is not None:
+                    own = session.platform.reach(name).read(f"{NOTES}/events")
+                    events += agents.events_from(own or "", name)
+    return Seen(found, tuple(sorted(events, key=lambda one: one.at)))
+
+
+def _standalone(session: Session, known: Recorded) -> AgentStatus:
+    platform, name = session.platform, known.address.removeprefix(f"{MACHINE}.")
+    seen = platform.observe({known.address: known}, session.materials.digest)[known.address]
+    state = seen.values.get(f"{RUNNING}{AGENT}") if isinstance(seen, Present) else None
+    if not isinstance(state, str):
+        return AgentStatus(None)
+    if state == STOPPED:
+        return AgentStatus(False)
+    return agents.status_from(platform.reach(name).read(f"{NOTES}/presence") or '{"tasks": {}}')
+
+
+def _groups(session: Session) -> Groups:
+    return group(session.machines, session.materials.server_passwords)
+
+
+def _once_running(session: Session, names: Collection[str], seconds: float) -> Seen:
+    return latest(
+        lambda: look(session),
+        lambda seen: not seen.missing(names),
+        deadline=seconds,
+        interval=(0.2, 1.0),
+        what="the agents to report",
+    )
+
+
+def await_reports(session: Session, plan: Plan) -> None:
+    """Wait until the agents that this plan has started report; `status` names one that does not."""
+    started = {
+        change.address.removeprefix(f"{MACHINE}.")
+        for change in plan.pending
+        if change.action in (Action.CREATE, Action.REPLACE)
+        or change.changed.keys() & {f"service:{AGENT}", f"{RUNNING}{AGENT}"}
+    }
+    running = [one.name for one in session.machines if one.name in started and one.guest.running]
+    if running:
+        _once_running(session, running, STARTING)
+
+
+# -- status
+
+
+def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
+    """The status with its agents, their problems, and their `last` events.
+
+    An agent is no problem of its own on a member that is down, or while a command is at work.
+    """
+    healthy = {one.machine for one in status.members if one.healthy}
+    judged = healthy if any(_problems(session, seen, healthy)) and session.is_idle else set()
+    if seen.missing(judged):
+        seen = _once_running(session, judged, RETURNING)
+    problems, real = tuple(_problems(session, seen, judged)), status.platform != "memory"
+    return replace(
+        status,
+        members=tuple(replace(one, agent=seen.agents.get(one.machine)) for one in status.members),
+        problems=(*status.problems, *problems),
+        lasting=(*status.lasting, *problems),
+        agent_events=seen.events[-last:],
+        fast_failover=tuple(_readiness(session, seen)) if healthy and real else (),
+    )
+
+
+def _problems(session: Session, seen: Seen, machines: Collection[str]) -> Iterator[str]:
+    for name in seen.missing(machines):
+        words = (
+            f"{name}: its agent does not run, or cannot report; `pgstead up {session.file}` starts"
+            f" it, and `pgstead logs {session.file} {name} {AGENT}` shows why"
+        )
+        yield Problem(words, f"{name} agent")
+    for name, one in seen.agents.items():
+        for task, error in one.errors.items() if name in machines else ():
+            yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
+
+
+def _readiness(session: Session, seen: Seen) -> Iterator[str]:
+    clusters = session.blueprint.timings if _may_fail_over(session) else ()
+    for cluster in clusters:
+        name = f"{cluster.scope}: " if len(clusters) > 1 else ""
+        members = _groups(session).patroni[cluster.scope].members
+        if why := obstacle(cluster.settings):
+            yield f"{name}no fast failover: {why}"
+        elif not any(one in seen.agents for one in members):
+            yield f"{name}no fast failover yet: `pgstead up {session.file}` adds the agents"
+        elif why := _unready(seen, members):
+            yield f"{name}fast failover is not ready: {why}"
+        else:
+            yield f"{name}{READY}"
+
+
+def _unready(seen: Seen, machines: Iterable[str]) -> str:
+    """What keeps these machines' agents from acting; each reason once."""
+    found: dict[str, list[str]] = {}
+    for name in machines:
+        one = seen.agents.get(name)
+        if one is None or not one.fast_failover:
+            reason = one.reason if one else "it has no agent yet"
+            found.setdefault(reason or "`pgstead up` has yet to switch it on", []).append(name)
+    return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in found.items())
+
+
+# -- plan and timings
+
+
+def _may_fail_over(session: Session) -> bool:
+    return session.stack.platform.kind != "local"
+
+
+def offered(session: Session, plan: Plan) -> Plan:
+    """The plan, with what an existing cluster gains by its first agents."""
+    recorded = {one.address: one.recorded for one in plan.pending if one.recorded}
+    told: dict[str, str] = {}
+    for cluster in session.blueprint.timings if recorded else ():
+        names = list(_groups(session).patroni[cluster.scope].members)
+        made = [name for name in names if was_made(recorded.get(f"{MACHINE}.{name}"))]
+        if not made or any(has_agent(session.state.recorded(), name) for name in names):
+            continue
+        if FAILOVER in tasks_of(session.machine(made[0])) and not obstacle(cluster.settings):
+            told[f"{MACHINE}.{made[0]}"] = _offer(session, cluster)
+    changes = tuple(
+        replace(one, reasons=(*one.reasons, told[one.address])) if one.address in told else one
+        for one in plan.changes
+    )
+    return replace(plan, changes=changes) if told else plan
+
+
+def _offer(session: Session, cluster: ClusterTimings) -> str:
+    settings = cluster.settings
+    assert settings.agent is not None  # noqa: S101 - there is no obstacle
+    assert settings.patroni is not None  # noqa: S101 - as above
+    where = "cluster.postgres" if session.stack.cluster else "each patroni-server"
+    return (
+        f"each member gets an agent, which replaces a leader that is silent for"
+        f" {settings.agent.stall:g} s instead of {settings.patroni.ttl:g} s; this needs no restart"
+        f" of PostgreSQL; to decline, set `agent: {{failover: false}}` in {where}"
+    )
+
+
+def obstacles(session: Session) -> tuple[str, ...]:
+    """For each cluster that could have fast failover on its platform: why not, if it has none."""
+    clusters = session.blueprint.timings if _may_fail_over(session) else ()
+    return tuple(filter(None, (without_fast_failover(session, one) for one in clusters)))
+
+
+def without_fast_failover(session: Session, cluster: ClusterTimings) -> str:
+    """Why the agents cannot fail over, and what a failure then costs; empty if they can.
+
+    Only the agents know whether their hosts have a packet filter.
+    """
+    why, when = obstacle(cluster.settings), ""
+    if not _may_fail_over(session):
+        why = "the platform local has a sentinel instead"
+    elif not why and session.is_idle:
+        seen, members = look(session), _groups(session).patroni[cluster.scope].members
+        able = {name for name, one in seen.agents.items() if FAILOVER in one.tasks}
+        why, when = _unready(seen, (name for name in members if name in able)), " now"
+    if not why:
+        return ""
+    seconds = outage_of_a_dead_leader(cluster.settings)
+    cost = "until it is back" if math.isinf(seconds) else f"for up to {seconds:g} s"
+    return (
+        f"{cluster.scope} has no fast failover by agents{when}: {why}. Without a sentinel, writes"
+        f" stop {cost} if the leader's machine dies."
+    )
