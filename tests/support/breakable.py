@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 from pgstead.clusters.groups import group
 from pgstead.drills.cluster import DrilledCluster
@@ -21,7 +21,7 @@ from pgstead.membership import (
     TlsClient,
 )
 from pgstead.platforms.base import Platform, Power
-from pgstead.platforms.faults import Breakage, Cut, Process
+from pgstead.platforms.faults import Breakage, Cut, HostFault, Process
 from pgstead.reach.base import Finished
 
 TLS = TlsClient("", "", "")
@@ -107,6 +107,28 @@ class Breakable:
         self.done.append((what, *words))
         if what in self.failing:
             raise PlatformError(f"{what} fails") if what != "freeze" else Refused("another boot")
+
+
+@dataclass
+class BreakableHosts(Breakable):
+    """A platform whose machines share hosts; `silenced` are the ports of the last fault."""
+
+    NOW: ClassVar[float] = 1000.0
+    silenced: set[int] = field(default_factory=set)
+
+    def break_host(
+        self,
+        how: HostFault,
+        machines: Sequence[str],
+        ports: Collection[int],
+        virtual_ip: str | None,
+    ) -> float:
+        self._do("break_host", how, machines, virtual_ip)
+        self.silenced = set(ports)
+        return self.NOW
+
+    def restore_host(self, machines: Sequence[str]) -> None:
+        self._do("restore_host", machines)
 
 
 @dataclass(frozen=True)

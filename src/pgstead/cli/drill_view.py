@@ -41,7 +41,10 @@ class Progress:
             self.status.update(Text(f"{self.round}: {what}"))
 
     def round_ended(self, verdict: Verdict) -> None:
-        """Print the round's result in one line."""
+        """Print the round's result in one line, after what agents and sentinels did."""
+        for one in verdict.heard:
+            after = _seconds(one.at - verdict.struck)
+            self.console.print(Text(f"{self.round}: after {after}, {one.text}", style="dim"))
         style = "green" if verdict.sound else "red"
         line = Text.assemble((f"{self.round}: ", "dim"), (_in_a_line(verdict), style))
         self.console.print(line)
@@ -68,6 +71,8 @@ def _in_a_line(verdict: Verdict) -> str:
         words.append(f"read outage {_seconds(verdict.read_outage)}")
     if verdict.rows:
         words.append(f"{len(verdict.rows.lost)} of {verdict.rows.acknowledged} rows lost")
+    if verdict.old_leader:
+        words.append(f"the old leader answered reads for {_seconds(verdict.old_leader.reads_for)}")
     if verdict.whole is not None:
         words.append(f"recovered after {_seconds(verdict.whole)}")
     return ", ".join([*words, *filter(None, [verdict.problem])])
@@ -103,9 +108,15 @@ def show(done: Drilled, console: Console) -> None:
     table.add_column("fault", no_wrap=True)
     for column in COLUMNS:
         table.add_column(column, justify="right")
-    for verdicts in by_fault(done.verdicts).values():
-        table.add_row(*_row(summarise(verdicts)))
+    every = [summarise(verdicts) for verdicts in by_fault(done.verdicts).values()]
+    for series in every:
+        table.add_row(*_row(series))
     console.print(table)
+    for series in every:
+        if series.old_leader_reads:
+            reads = f"answered reads for {_spread(series.old_leader_reads)} s"
+            stale = f"stale reads: {series.stale_reads}"
+            console.print(Text(f"{series.fault}: the old leader {reads} on its host; {stale}"))
     legend = (
         "Times are in seconds: median / p95 / max. Ghosts are unacknowledged commits: rows that"
         " were written although the client got an error; TL counts new timelines."

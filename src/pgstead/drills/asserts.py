@@ -47,6 +47,9 @@ SECONDS: Mapping[str, Callable[[Verdict], float | None]] = {
     "write_outage": lambda verdict: verdict.write_outage,
     "read_outage": lambda verdict: verdict.read_outage,
     "whole": lambda verdict: verdict.whole,
+    "old_leader_reads": lambda verdict: (
+        verdict.old_leader.reads_for if verdict.old_leader else None
+    ),
 }
 COUNTS: Mapping[str, Callable[[Verdict], float | None]] = {
     "lost": _rows(lambda rows: len(rows.lost)),

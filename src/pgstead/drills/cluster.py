@@ -10,6 +10,7 @@ from pgstead.clients.patroni import ClusterView
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.drills.host import NO_HOSTS, LeaderHost, leader_host, why_not_whole
 from pgstead.errors import NotReady, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer
@@ -23,6 +24,7 @@ class DrilledCluster:
     `synchronous` are the `standbys` that commits may wait for. `etcd` is empty and `etcd_leader`
     None if the stack has no etcd of its own. The file `notes` says what has to be repaired, from
     before each fault until it is: for the next command if the drill is killed (`faults.notes`).
+    `host` is the leader's, if faults can hit all of it; otherwise `no_host` says why they cannot.
     """
 
     platform: Platform
@@ -35,6 +37,8 @@ class DrilledCluster:
     etcd_leader: str | None
     load_balancers: tuple[str, ...]
     notes: Path | None = None
+    host: LeaderHost | None = None
+    no_host: str = NO_HOSTS
 
     @property
     def machines(self) -> Mapping[str, Machine]:
@@ -58,6 +62,7 @@ def look(platform: Platform, groups: Groups, notes: Path | None = None) -> Drill
         if not member.is_leader and (machine := scope.machine_of(member.name))
     }
     etcd = {k: role for each in groups.etcd.values() for k, role in roles(each).items()}
+    no_host = why_not_whole(platform, groups, leader)
     return DrilledCluster(
         platform,
         groups,
@@ -69,6 +74,8 @@ def look(platform: Platform, groups: Groups, notes: Path | None = None) -> Drill
         next((name for name, role in etcd.items() if role == "leader"), None),
         balancers(groups),
         notes,
+        None if no_host else leader_host(groups, scope, leader),
+        no_host or "",
     )
 
 

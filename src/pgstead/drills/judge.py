@@ -10,6 +10,7 @@ from pgstead.drills.ledger import Attempt, Heard, Ledger, Log, Work
 from pgstead.drills.verdict import (
     STEP,
     ClientVerdict,
+    OldLeader,
     Promotion,
     Pulse,
     RowsVerdict,
@@ -29,6 +30,7 @@ def judge(ledger: Ledger, found: Sequence[int] | None) -> Verdict:
         return None if moment is None else moment - course.called
 
     watched = ledger.of(Work.WATCH)
+    writers = (*ledger.of(Work.WRITE), *ledger.of(Work.LOCAL_WRITE))
     return Verdict(
         ledger.fault,
         ledger.number,
@@ -38,14 +40,34 @@ def judge(ledger: Ledger, found: Sequence[int] | None) -> Verdict:
         after(course.restored),
         after(course.whole),
         ledger.unaided,
-        tuple(_client(log, ledger) for log in ledger.logs if log.work is not Work.WATCH),
-        None if found is None else rows(ledger.of(Work.WRITE), found),
+        tuple(_client(log, ledger) for log in ledger.logs if log.work in (Work.WRITE, Work.READ)),
+        None if found is None else rows(writers, found),
         promotions(watched, course.called),
         timelines(watched),
-        turns(ledger.of(Work.WRITE), course.called),
+        turns(writers, course.called),
         tuple(Heard(one.at - course.called, one.text) for one in ledger.heard),
         _pulse(ledger),
         ledger.problem,
+        _old_leader(ledger),
+    )
+
+
+def _old_leader(ledger: Ledger) -> OldLeader | None:
+    def answered(work: Work) -> list[Attempt]:
+        return [each for log in ledger.of(work) for each in log.attempts if each.acknowledged]
+
+    course, reads = ledger.course, answered(Work.LOCAL_READ)
+    if not reads:
+        return None
+    elsewhere = [each.ended for each in answered(Work.WRITE) if each.said != reads[0].said]
+    if not elsewhere:
+        return None
+    before = [each.ended for each in reads if each.ended < (course.repairing or ledger.ended)]
+    replaced = min(elsewhere)
+    return OldLeader(
+        len(answered(Work.LOCAL_WRITE)),
+        max([course.struck, *before]) - course.struck,
+        sum(each.sent > replaced for each in reads),
     )
 
 
@@ -134,10 +156,11 @@ def turns(logs: Iterable[Log], since: float) -> int:
     """How often, from `since` on, a write was acknowledged by another server than the one before.
 
     A failover or switchover counts once. Two servers that accept writes at the same time count many
-    times, since clients are connected to both.
+    times, since clients are connected to both. Writes are ordered by when they were sent: a frozen
+    host delivers the answer to an old one when it thaws.
     """
     said = sorted(
-        (each.ended, each.said)
+        (each.sent, each.said)
         for log in logs
         for each in log.attempts
         if each.acknowledged and each.said and each.ended >= since

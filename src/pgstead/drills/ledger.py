@@ -11,9 +11,13 @@ from enum import StrEnum
 
 
 class Work(StrEnum):
+    """What a client does. The local ones run on the host that led at first, and stay with it."""
+
     WRITE = "write"
     READ = "read"
     WATCH = "watch"
+    LOCAL_WRITE = "local-write"
+    LOCAL_READ = "local-read"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +55,7 @@ class Course:
     """What happened when in a round; None if it did not happen.
 
     `called` is when the drill began to break something, `struck` when that took effect; `damage`
-    says what was broken.
+    says what was broken. The repair began at `repairing`, and ended at `restored`.
     """
 
     called: float
@@ -59,6 +63,7 @@ class Course:
     damage: str
     restored: float | None = None
     whole: float | None = None
+    repairing: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

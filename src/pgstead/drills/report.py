@@ -57,13 +57,14 @@ def _outcome(outcome: Outcome) -> dict[str, Any]:
 
 def _series(series: Series, titles: Mapping[str, str]) -> dict[str, Any]:
     told = asdict(series)
-    for name in ("write_outage", "read_outage", "whole"):
+    for name in ("write_outage", "read_outage", "whole", "old_leader_reads"):
         if told[name]:
             told[name] = {key: _rounded(figure) for key, figure in told[name].items()}
     return {**told, "title": titles.get(series.fault, ""), "unsound": list(series.unsound)}
 
 
 def _round(verdict: Verdict) -> dict[str, Any]:
+    old = verdict.old_leader
     return {
         "fault": verdict.fault,
         "number": verdict.number,
@@ -80,6 +81,7 @@ def _round(verdict: Verdict) -> dict[str, Any]:
         "promotions": [{**asdict(one), "at": _rounded(one.at)} for one in verdict.promotions],
         "timelines": list(verdict.timelines),
         "rivals": verdict.rivals,
+        "old_leader": {**asdict(old), "reads_for": _rounded(old.reads_for)} if old else None,
         "heard": [{"at": _rounded(one.at), "text": redact(one.text)} for one in verdict.heard],
         "rows": _rows(verdict.rows) if verdict.rows else None,
         "clients": [_client(client) for client in verdict.clients],

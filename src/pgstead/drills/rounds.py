@@ -29,7 +29,7 @@ BASELINE_DEADLINE = 30.0
 STEADY = 1.0
 """Writes count as recovered after so many seconds without a long gap."""
 
-LOOKS = (0.25, 1.0)
+LOOKS = (0.25, 0.5)
 """Seconds between two health checks, which ask every member; the first and the longest pause."""
 
 RESTORING = 60.0
@@ -47,13 +47,16 @@ class _Notes:
     struck: float = 0.0
     ended: float = 0.0
     damage: str = ""
+    repairing: float | None = None
     restored: float | None = None
     whole: float | None = None
     unaided: bool = True
     problem: str = ""
 
     def course(self) -> Course:
-        return Course(self.called, self.struck, self.damage, self.restored, self.whole)
+        return Course(
+            self.called, self.struck, self.damage, self.restored, self.whole, self.repairing
+        )
 
 
 def run(setup: DrillSetup, fault: Fault, number: int) -> Verdict:
@@ -67,7 +70,7 @@ def run(setup: DrillSetup, fault: Fault, number: int) -> Verdict:
     started, began = datetime.now(UTC), time.monotonic()
     notes = _Notes()
     with _table(setup) as table:
-        with _writing(setup, notes) as load:
+        with _writing(setup, cluster, fault, notes) as load:
             _disturb(setup, fault, cluster, load, notes)
         found = _found(table, notes)
     ledger = Ledger(
@@ -97,8 +100,10 @@ def _table(setup: DrillSetup) -> Iterator[Rows]:
 
 
 @contextmanager
-def _writing(setup: DrillSetup, notes: _Notes) -> Iterator[Clients]:
-    load = setup.start()
+def _writing(
+    setup: DrillSetup, cluster: DrilledCluster, fault: Fault, notes: _Notes
+) -> Iterator[Clients]:
+    load = setup.start_for(cluster, fault.name) if setup.start_for else setup.start()
     try:
         yield load
     finally:
@@ -118,6 +123,7 @@ def _disturb(
         setup.tell(damage.what)
         _endure(setup, damage, load, notes)
     finally:
+        notes.repairing = time.monotonic()
         _restore(setup, damage)
         notes.restored = time.monotonic()
     try:

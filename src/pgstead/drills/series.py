@@ -25,6 +25,7 @@ class Series:
 
     `lost`, `ghosts` and `duplicates` are numbers of rows in all rounds; None if the rows of a round
     could not be read. `unsound` are the numbers of the rounds that failed (`Verdict.sound`).
+    `old_leader_reads` is for how long a replaced leader still answered reads on its own host.
     """
 
     fault: str
@@ -38,6 +39,8 @@ class Series:
     duplicates: int | None
     timeline_changes: int | None
     unsound: tuple[int, ...]
+    old_leader_reads: Spread | None = None
+    stale_reads: int | None = None
 
 
 def by_fault(verdicts: Iterable[Verdict]) -> Mapping[str, Sequence[Verdict]]:
@@ -51,6 +54,7 @@ def by_fault(verdicts: Iterable[Verdict]) -> Mapping[str, Sequence[Verdict]]:
 def summarise(verdicts: Sequence[Verdict]) -> Series:
     """The series of one fault's rounds; there is at least one."""
     rows = [verdict.rows for verdict in verdicts]
+    old = [verdict.old_leader for verdict in verdicts if verdict.old_leader]
     return Series(
         verdicts[0].fault,
         len(verdicts),
@@ -63,6 +67,8 @@ def summarise(verdicts: Sequence[Verdict]) -> Series:
         _sum(len(each.duplicates) if each else None for each in rows),
         _sum(verdict.timeline_changes for verdict in verdicts),
         tuple(verdict.number for verdict in verdicts if not verdict.sound),
+        _spread([each.reads_for for each in old]),
+        sum(each.stale_reads for each in old) if old else None,
     )
 
 

@@ -75,8 +75,9 @@ class DrillSetup:
     `start` starts the clients. `look` waits until the cluster is healthy and describes it, or
     raises `NotReady`. `trouble` says what is wrong with it, if anything. `tell` reports what the
     drill does. `step` keeps sentinels still while the drill breaks or repairs
-    something. `heard` gives what sentinels did since a time. `patience` is how many seconds to wait
-    for writes to continue, and then for the cluster to be healthy.
+    something. `heard` gives what sentinels and agents did since a time. `patience` is how many
+    seconds to wait for writes to continue, and then for the cluster to be healthy. `start_for`
+    replaces `start` where the clients depend on the leader and on the fault's name.
     """
 
     table: Rows
@@ -88,3 +89,4 @@ class DrillSetup:
     step: Callable[[], AbstractContextManager[None]] = nullcontext
     heard: Callable[[datetime], Iterable[tuple[datetime, str]]] = lambda _: ()
     patience: float = 300.0
+    start_for: Callable[[DrilledCluster, str], Clients] | None = None

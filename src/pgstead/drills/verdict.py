@@ -70,12 +70,27 @@ class Pulse:
 
 
 @dataclass(frozen=True, slots=True)
+class OldLeader:
+    """What the clients on the host of a leader that was replaced got from it, as a primary.
+
+    `acknowledged` counts the writer's rows. `reads_for` is the seconds from the fault to the last
+    read that it answered before the repair. `stale_reads` were sent after the new leader had
+    confirmed a write, and still answered.
+    """
+
+    acknowledged: int
+    reads_for: float
+    stale_reads: int
+
+
+@dataclass(frozen=True, slots=True)
 class Verdict:
     """The result of one round. Seconds count from when the drill began to break something.
 
     `rows` is None if they could not be read. `whole` is when the cluster was healthy again, None if
     it did not get healthy. `timelines` is empty if no member could be watched. `turns` is how often
-    a write was acknowledged by another server than the one before.
+    a write was acknowledged by another server than the one before. `old_leader` is None unless
+    clients stayed with a leader that was replaced.
     """
 
     fault: str
@@ -94,6 +109,7 @@ class Verdict:
     heard: tuple[Heard, ...]
     pulse: Pulse
     problem: str
+    old_leader: OldLeader | None = None
 
     @property
     def write_outage(self) -> float:

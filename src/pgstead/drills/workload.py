@@ -9,6 +9,7 @@ import itertools
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pgstead.drills.ledger import Attempt, Log, Work
@@ -39,7 +40,8 @@ class Style:
 
     It `reconnects` for each statement, or keeps its connection until that breaks. `timeout` is for
     answers and `connect_timeout` for connections, in seconds; None waits for ever, as libpq does by
-    default. `pause` is the seconds between two statements.
+    default. `pause` is the seconds between two statements. `in_order`, it tries its addresses as
+    libpq does: from the first one on, each time that it connects.
     """
 
     name: str
@@ -48,6 +50,7 @@ class Style:
     timeout: float | None = None
     connect_timeout: float | None = None
     pause: float = 0.01
+    in_order: bool = False
 
 
 class Client:
@@ -58,6 +61,7 @@ class Client:
     ) -> None:
         self.style = style
         self.name = name or style.name
+        self._listed = addresses
         self._addresses = itertools.cycle(addresses)
         self._rows = rows
         self._ending = threading.Event()
@@ -120,7 +124,12 @@ class Client:
         """Raises `CalledOff` as soon as the clients end, since no row is on its way yet."""
         opening = Patience(self.style.connect_timeout, self._ending.is_set)
         answers = Patience(self.style.timeout, self._over.is_set)
-        return connect(next(self._addresses), opening, answers)
+        if not self.style.in_order:
+            return connect(next(self._addresses), opening, answers)
+        for address in self._listed[:-1]:
+            with suppress(Failed):
+                return connect(address, opening, answers)
+        return connect(self._listed[-1], opening, answers)
 
     def _statement(self) -> tuple[int | None, str]:
         if self.style.work is Work.WRITE:
@@ -229,10 +238,14 @@ class Endpoints:
     members: dict[str, str]
 
 
-def start(endpoints: Endpoints) -> Load:
-    """Start all clients; the reader only if there is a read-only endpoint."""
+def start(endpoints: Endpoints, writers: Sequence[tuple[Style, Sequence[str]]] = ()) -> Load:
+    """Start all clients; the reader only if there is a read-only endpoint.
+
+    `writers` replace the usual ones, each with its addresses.
+    """
     rows = numbering()
-    clients = [Client(style, endpoints.primary, rows) for style in WRITERS]
+    writers = writers or [(style, endpoints.primary) for style in WRITERS]
+    clients = [Client(style, addresses, rows) for style, addresses in writers]
     if endpoints.replica:
         clients.append(Client(READER, endpoints.replica, rows))
     clients += [Client(WATCHER, [uri], rows, name=name) for name, uri in endpoints.members.items()]

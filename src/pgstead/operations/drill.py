@@ -17,9 +17,11 @@ from pgstead.connection import Connection, Endpoint, Target
 from pgstead.drills import asserts, rounds
 from pgstead.drills.cluster import DrilledCluster, look, scope_of
 from pgstead.drills.fault import Fault
-from pgstead.drills.faults import ALL
+from pgstead.drills.faults import ALL, FREEZING
+from pgstead.drills.host import NO_HOSTS
+from pgstead.drills.host_clients import start_on_hosts
 from pgstead.drills.result import Drilled
-from pgstead.drills.setup import DrillSetup, Stop
+from pgstead.drills.setup import Clients, DrillSetup, Stop
 from pgstead.drills.table import Table
 from pgstead.drills.verdict import Verdict
 from pgstead.drills.workload import Endpoints, start
@@ -240,6 +242,19 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
             hint="a drill needs a healthy cluster to start with; see `pgstead status`",
         )
     endpoints = _endpoints(session)
+    primary = connections(session)[Target.PRIMARY]
+
+    def start_for(cluster: DrilledCluster, fault: str) -> Clients:
+        if cluster.host is None:
+            if cluster.no_host != NO_HOSTS:
+                tell(f"a fault of the leader spares the rest of its host: {cluster.no_host}")
+            return start(endpoints)
+        commit = str(parameters(cluster.scope.first.settings).get("synchronous_commit", "on"))
+        frozen = fault in FREEZING
+        return start_on_hosts(
+            cluster, cluster.host, endpoints, primary, frozen=frozen, commit=commit, tell=tell
+        )
+
     return DrillSetup(
         Table(endpoints.primary, stop.pause),
         lambda: start(endpoints),
@@ -250,6 +265,7 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         lambda: _held(session),
         lambda since: _done(session, since),
         patience,
+        start_for,
     )
 
 

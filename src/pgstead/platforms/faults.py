@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from pgstead.errors import Refused
 
@@ -79,6 +79,34 @@ class Breaking(Protocol):
 
     def set_clock(self, machine: str) -> None:
         """Set the machine's clock to this machine's time."""
+
+
+class HostFault(Enum):
+    """What can happen to a whole host."""
+
+    DEAD = "dead"
+    UNPLUGGED = "unplugged"
+    FROZEN = "frozen"
+
+
+@runtime_checkable
+class BreaksHosts(Protocol):
+    """A `Breaking` for machines that share hosts. A host's ssh and other software stay usable."""
+
+    def break_host(
+        self,
+        how: HostFault,
+        machines: Sequence[str],
+        ports: Collection[int],
+        virtual_ip: str | None,
+    ) -> float:
+        """Break all `machines` of one host; gives the host's time, in seconds since 1970.
+
+        A host that is dead or unplugged loses all packets of these TCP `ports`, and `virtual_ip`.
+        """
+
+    def restore_host(self, machines: Sequence[str]) -> None:
+        """Let their packets pass, and their processes go on or start."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -157,6 +157,7 @@ ALONE = until("until the machine is back: there is no standby that could take ov
 NEED_A_STANDBY = frozenset(
     (
         "leader-dead",
+        "leader-unplugged",
         "leader-frozen",
         "postgres-frozen",
         "bulk-load",
@@ -437,6 +438,7 @@ FAULTS: Mapping[str, Formula] = MappingProxyType(
         "etcd-leader-dead": _etcd_leader_dead,
         "both-leaders-dead": _both_leaders_dead,
         "all-dead": _all_dead,
+        "leader-unplugged": _leader_dead,
         "leader-frozen": _frozen,
         "postgres-frozen": _frozen,
         "bulk-load": _bulk_load,

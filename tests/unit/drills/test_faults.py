@@ -12,14 +12,16 @@ from typing import Any
 
 import pytest
 
+from pgstead.clusters.groups import group
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import ALL
 from pgstead.drills.faults.load import BulkLoad
 from pgstead.drills.faults.notes import Notes, bring_back
 from pgstead.drills.faults.repair import KINDS, Start, from_words, to_words
+from pgstead.drills.host import NO_HOSTS, LeaderHost, why_not_whole
 from pgstead.errors import PlatformError, Refused, StateError
-from pgstead.platforms.faults import Breakage, Cut
-from support.breakable import Breakable, cluster_of
+from pgstead.platforms.faults import Breakage, Cut, HostFault
+from support.breakable import Breakable, BreakableHosts, cluster_of
 
 
 @pytest.fixture
@@ -37,7 +39,7 @@ def test_every_fault_has_a_name_and_a_title_of_its_own() -> None:
 def test_none_is_refused_where_everything_is_there(platform: Breakable) -> None:
     cluster = cluster_of(platform)
     refused = {name: why for name, one in ALL.items() if (why := one.refused(cluster))}
-    assert refused == {"restore": "there are no backups"}
+    assert refused == {"restore": "there are no backups", "leader-unplugged": NO_HOSTS}
 
 
 @pytest.mark.parametrize(
@@ -271,6 +273,7 @@ BREAKS = sorted(
     ALL.keys()
     - {"switchover", "restore", "postgres-killed", "patroni-killed", "load-balancer-killed"}
     - NEEDS_A_SERVER
+    - {"leader-unplugged"}
 )
 
 
@@ -292,6 +295,45 @@ def test_another_process_brings_back_what_one_that_was_killed_left(
     assert words
     assert not noting.exists()
     assert bring_back(platform, noting) == ()
+
+
+@pytest.mark.parametrize("how", HostFault)
+def test_the_leaders_whole_host_is_broken_at_once_and_repaired_by_another_process(
+    noting: Path, how: HostFault
+) -> None:
+    platform, here = BreakableHosts(), ("etcd-1", "postgres-1", "load-balancer-1")
+    host = LeaderHost("10.0.0.10", here, "10.0.0.100", ahead=900.0)
+    cluster = replace(cluster_of(platform, notes=noting), host=host)
+    fault = ALL[f"leader-{how.value}"]
+    assert fault.refused(cluster) is None
+    assert fault.strike(cluster).at == BreakableHosts.NOW - 900
+    assert bring_back(platform, noting, leaving=True)
+    assert platform.done == [("break_host", how, here, "10.0.0.100"), ("restore_host", here)]
+    assert {2379, 2380, 4443, 5432} <= platform.silenced
+    assert 22 not in platform.silenced
+
+
+@pytest.mark.parametrize(
+    ("shared", "why"),
+    [
+        (("etcd-1",), None),
+        (("etcd-1", "etcd-2"), "etcd has no majority"),
+        (("load-balancer-1",), "the only load balancer"),
+    ],
+)
+def test_a_host_is_spared_if_the_others_cannot_serve_without_it(
+    shared: tuple[str, ...], why: str | None
+) -> None:
+    cluster = cluster_of(BreakableHosts())
+    machines: list[Any] = list(cluster.machines.values())
+    places = {one.name: f"192.0.2.{number + 1}" for number, one in enumerate(machines)}
+    places |= dict.fromkeys(shared, places["postgres-1"])
+    groups = group(
+        replace(one, address=at, membership=replace(one.membership, address=at))
+        for one, at in zip(machines, places.values(), strict=True)
+    )
+    said = why_not_whole(cluster.platform, groups, "postgres-1")
+    assert said is None if why is None else why in (said or "")
 
 
 def test_what_fails_to_come_back_stays_noted(platform: Breakable, noting: Path) -> None:
@@ -342,6 +384,7 @@ def test_one_machine_that_does_not_start_keeps_no_other_from_it() -> None:
 
 def test_every_kind_of_undoing_is_read_as_it_was_written() -> None:
     given = {"machine": "m", "program": "p", "path": "/p", "layers": (("a", "b"), ("c",))}
+    given["machines"] = ("a", "b")
     for kind in KINDS.values():
         wanted = inspect.signature(kind).parameters
         made = kind(**{name: given[name] for name in wanted})

@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pgstead.drills.judge import NOTICED, counts, gaps, judge, promotions, rows, timelines
-from pgstead.drills.ledger import Attempt, Work
+from pgstead.drills.ledger import Attempt, Course, Work
+from pgstead.drills.verdict import OldLeader, Verdict
 from support.drills import BEGAN, ENDED, STRUCK, attempts, every, ledger, log, verdict
 
 
@@ -167,3 +168,44 @@ def test_acknowledgements_are_counted_in_tenths_of_a_second() -> None:
     told = counts([log(attempts([0.01, 0.02, 0.11])), log(attempts([0.15, 0.35]))], 0.0, 0.39)
     assert told == (2, 2, 0, 1)
     assert sum(told) == 5
+
+
+def _with_clients_on_the_old_leader(*late: Attempt, lost: bool = False) -> Verdict:
+    """The leader is cut off at `STRUCK`, answers reads for 1 s more, and is replaced after 2 s."""
+    far = [
+        *attempts([STRUCK - 1, STRUCK + 0.01], said="old"),
+        *attempts(every(0.1, STRUCK + 2, ENDED), first=3, said="new"),
+    ]
+    near = [Attempt(1000, STRUCK - 1, STRUCK - 1, said="old"), *(one for one in late if one.row)]
+    reads = [Attempt(None, at, at, said="old") for at in (STRUCK - 1, STRUCK + 1)]
+    logs = (
+        log(far),
+        log(near, "local-writer", Work.LOCAL_WRITE),
+        log([*reads, *(one for one in late if not one.row)], "local-reader", Work.LOCAL_READ),
+        log(attempts([STRUCK - 1], said="00000001"), "postgres-1", Work.WATCH),
+        log(attempts([STRUCK + 2], said="00000002"), "postgres-2", Work.WATCH),
+    )
+    course = Course(STRUCK, STRUCK, "unplugged", STRUCK + 5, STRUCK + 8, STRUCK + 4)
+    found = [one.row or 0 for one in (*far, *(() if lost else near))]
+    return judge(ledger(*logs, course=course), found)
+
+
+def test_clients_on_the_old_leader_tell_how_long_it_read_and_are_no_outage() -> None:
+    judged = _with_clients_on_the_old_leader(Attempt(None, STRUCK + 4.5, STRUCK + 4.5, said="old"))
+    assert judged.sound
+    assert judged.old_leader == OldLeader(acknowledged=1, reads_for=1.0, stale_reads=1)
+    assert judged.write_outage == pytest.approx(1.99)
+
+
+def test_a_row_that_was_acknowledged_on_the_old_leaders_host_must_be_there() -> None:
+    judged = _with_clients_on_the_old_leader(lost=True)
+    assert judged.rows is not None
+    assert judged.rows.lost == (1000,)
+
+
+@pytest.mark.parametrize(("sent", "rivals"), [(STRUCK + 0.001, False), (STRUCK + 3.05, True)])
+def test_a_late_answer_of_the_old_leader_is_no_rival_but_a_late_write_is(
+    sent: float, *, rivals: bool
+) -> None:
+    late = Attempt(1001, sent, STRUCK + 4.55, said="old")
+    assert _with_clients_on_the_old_leader(late).rivals is rivals

@@ -94,6 +94,22 @@ def test_after_an_error_it_goes_to_the_next_host_with_a_new_row(serve: Serve) ->
     assert [each.acknowledged for each in attempts[:3]] == [True, False, True]
 
 
+def test_like_libpq_it_begins_with_the_first_host_each_time(
+    serve: Serve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = serve(Failed("server closed the connection"), most=2)
+
+    def connect(uri: str, patience: Patience, answers: Patience) -> FakeServer:
+        server.connect(uri, patience, answers)
+        if uri == "dead":
+            raise Failed("timed out")
+        return server
+
+    monkeypatch.setattr(module, "connect", connect)
+    ran(server, Style("it", Work.WRITE, pause=0.0, in_order=True), "dead", "two", "three")
+    assert server.hosts == ["dead", "two", "dead", "two"]
+
+
 def test_a_reconnecting_client_has_a_connection_for_each_statement(serve: Serve) -> None:
     server = serve(most=3)
     ran(server, Style("it", Work.READ, reconnects=True, pause=0.0))

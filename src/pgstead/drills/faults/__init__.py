@@ -18,17 +18,19 @@ from pgstead.drills.faults import (
     disk,
     etcd,
     freeze,
+    hosts,
     load,
     machines,
     planned,
     processes,
 )
 
-__all__ = ["ALL"]
+__all__ = ["ALL", "FREEZING"]
 
 _EVERY: tuple[Fault, ...] = (
     *processes.FAULTS,
     *machines.FAULTS,
+    *hosts.FAULTS,
     *freeze.FAULTS,
     *load.FAULTS,
     *planned.FAULTS,
@@ -41,3 +43,6 @@ _EVERY: tuple[Fault, ...] = (
 
 ALL: Mapping[str, Fault] = MappingProxyType({fault.name: fault for fault in _EVERY})
 """Every fault by its name."""
+
+FREEZING = frozenset(("leader-frozen", "bulk-load-frozen"))
+"""The faults that freeze the leader's whole host, where machines share hosts."""

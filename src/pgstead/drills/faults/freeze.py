@@ -8,16 +8,17 @@ from dataclasses import dataclass
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck, beginning, strike
+from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.processes import out_of_reach, running, told
 from pgstead.drills.faults.repair import Continue, Thaw
-from pgstead.platforms.faults import Breakage
+from pgstead.platforms.faults import Breakage, HostFault
 
 PROGRAM = "postgres"
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderFrozen:
-    """Freezes the leader's whole machine."""
+    """Freezes the leader's whole machine, and the others on its host where that is possible."""
 
     name: str = "leader-frozen"
     title: str = "the leader's machine frozen"
@@ -29,6 +30,8 @@ class LeaderFrozen:
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Freeze it."""
+        if cluster.host:
+            return strike_host(cluster, cluster.host, HostFault.FROZEN)
         machine, platform = cluster.leader, cluster.platform
         boot = platform.power(machine).boot
         act = beginning(lambda: platform.breaking().freeze(machine, boot))

@@ -12,6 +12,7 @@ from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.damage import Struck
 from pgstead.drills.faults.freeze import LeaderFrozen
 from pgstead.drills.faults.machines import LEADER_DEAD, Dead
+from pgstead.drills.host import superuser_login
 from pgstead.drills.table import TABLE
 from pgstead.drills.wire import Patience, Wire, connect
 from pgstead.waiting import wait
@@ -40,7 +41,9 @@ def loaded(cluster: DrilledCluster) -> Iterator[None]:
     The transaction ends with its connection; it leaves only dead rows, in a table that is dropped.
     """
     with pem_file(cluster.scope.members[cluster.leader].operator.ca) as ca:
-        login = _login(cluster, ca)
+        login = superuser_login(
+            cluster.scope, cluster.leader, ca, cluster.scope.access.databases[0].name
+        )
         with closing(connect(login, Patience(SECONDS))) as load:
             with closing(connect(login, Patience(SECONDS))) as watcher:
                 begun = _written(watcher)
@@ -57,23 +60,6 @@ def loaded(cluster: DrilledCluster) -> Iterator[None]:
 
 def _written(watcher: Wire) -> int:
     return int(watcher.rows(WRITTEN)[0][0] or 0)
-
-
-def _login(cluster: DrilledCluster, ca: str) -> str:
-    from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - heavy: a tenth of a second
-
-    member, role = cluster.scope.members[cluster.leader], cluster.scope.access.superuser
-    return make_conninfo(
-        host=member.address,
-        port=member.port,
-        user=role.name,
-        password=role.password,
-        dbname=cluster.scope.access.databases[0].name,
-        sslmode="verify-full",
-        sslrootcert=ca,
-        sslcert="/nonexistent",  # never a certificate that lies in the home folder
-        application_name="pgstead-drill",
-    )
 
 
 @dataclass(frozen=True, slots=True)

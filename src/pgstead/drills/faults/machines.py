@@ -10,9 +10,11 @@ from pgstead.clusters.groups import layers
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck, beginning, strike
+from pgstead.drills.faults.hosts import strike_host
 from pgstead.drills.faults.repair import Start
 from pgstead.errors import Refused
 from pgstead.platforms.base import Platform
+from pgstead.platforms.faults import HostFault
 
 SEEN = 5.0
 """Seconds for faults that may not interrupt anything: long enough for leases to be renewed."""
@@ -22,13 +24,17 @@ Names = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class Dead:
-    """Cuts the power of some machines at the same moment, until they are started again."""
+    """Cuts the power of some machines at the same moment, until they are started again.
+
+    With `whole_host`, the leader's host dies where that is possible, with all machines on it.
+    """
 
     name: str
     title: str
     whom: Callable[[DrilledCluster], Names]
     unless: Callable[[DrilledCluster], str | None]
     hold: float = 0.0
+    whole_host: bool = False
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible if the cluster does not have the machines for it."""
@@ -36,6 +42,8 @@ class Dead:
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Cut their power."""
+        if self.whole_host and cluster.host:
+            return strike_host(cluster, cluster.host, HostFault.DEAD)
         names = self.whom(cluster)
         boots = {name: _boot(cluster.platform, name) for name in names}
         chosen = [cluster.machines[name] for name in names]
@@ -88,6 +96,7 @@ LEADER_DEAD = Dead(
     "the leader's machine dead",
     lambda cluster: (cluster.leader,),
     selection.too_few_standbys,
+    whole_host=True,
 )
 
 FAULTS = (

@@ -9,10 +9,11 @@ import signal
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol, cast
 
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.platforms.base import Platform
+from pgstead.platforms.faults import BreaksHosts
 
 
 class Undo(Protocol):
@@ -107,6 +108,23 @@ class Mend:
 
 
 @dataclass(frozen=True, slots=True)
+class RestoreHost:
+    """Bring back the machines of a host that was dead, unplugged or frozen."""
+
+    kind: ClassVar[str] = "restore-host"
+    outlives: ClassVar[bool] = True
+    machines: tuple[str, ...]
+
+    @property
+    def words(self) -> str:
+        return f"the host of {', '.join(self.machines)} was cut off or stopped"
+
+    def undo(self, platform: Platform) -> None:
+        """Remove the filter, and let everything run."""
+        cast("BreaksHosts", platform.breaking()).restore_host(self.machines)
+
+
+@dataclass(frozen=True, slots=True)
 class SetClock:
     """Correct a machine's clock."""
 
@@ -144,7 +162,7 @@ class Remove:
 
 
 KINDS: Mapping[str, type[Undo]] = {
-    one.kind: one for one in (Start, Thaw, Continue, Mend, SetClock, Remove)
+    one.kind: one for one in (Start, Thaw, Continue, Mend, RestoreHost, SetClock, Remove)
 }
 
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import signal
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
-from pgstead.platforms.faults import Breakage, Cut, Process
-from pgstead.platforms.guests.faults import GuestBreaking
+from pgstead import agent
+from pgstead.platforms.faults import Breakage, Cut, HostFault, Process
+from pgstead.platforms.guests.faults import TABLE, GuestBreaking
 from pgstead.platforms.hosts.processes import Processes
+
+_NO_RULES = f"add table inet {TABLE}; delete table inet {TABLE}"
 
 
 @dataclass(frozen=True)
 class HostBreaking(GuestBreaking):
-    """Implements `platforms.faults.Breaking`; `of` gives a machine's processes.
+    """Implements `platforms.faults.Breaking` and `BreaksHosts`; `of` gives a machine's processes.
 
     Machines of one host have one address: a cut takes the whole host from the others.
     """
@@ -36,6 +40,43 @@ class HostBreaking(GuestBreaking):
         """Lose packets between the hosts; the machine's neighbours on its own stay reachable."""
         others = {name: one for name, one in cut.peers.items() if one != cut.address}
         super().cut(replace(cut, peers=others))
+
+    def break_host(
+        self,
+        how: HostFault,
+        machines: Sequence[str],
+        ports: Collection[int],
+        virtual_ip: str | None,
+    ) -> float:
+        """Break all machines of one host with one command, so that none sees another go first."""
+        return float(self._whole(how.value, machines, _silence(ports), virtual_ip))
+
+    def restore_host(self, machines: Sequence[str]) -> None:
+        """Let their packets pass, and their processes go on or start."""
+        self._whole("restore", machines, _NO_RULES, None)
+
+    def _whole(self, how: str, machines: Sequence[str], rules: str, virtual_ip: str | None) -> str:
+        here = [self.of(name) for name in machines]
+        settings = {
+            "prefixes": [one.places.units for one in here],
+            "units": [f"{unit}.service" for one in here for unit in one.units],
+            "rules": rules,
+            "virtual_ip": virtual_ip,
+        }
+        words = agent.command("drills/break_host.py", how, json.dumps(settings))
+        return self._done(machines[0], words).stdout
+
+
+def _silence(ports: Collection[int]) -> str:
+    """Rules that drop what enters or leaves the host; no other table can let it pass."""
+    listed = ", ".join(map(str, sorted(ports)))
+    lines = [_NO_RULES, f"add table inet {TABLE}"]
+    for hook, way in (("prerouting", "iifname"), ("postrouting", "oifname")):
+        chain = f"inet {TABLE} {hook}"
+        lines.append(f"add chain {chain} {{ type filter hook {hook} priority -300; }}")
+        rule = f'add rule {chain} {way} != "lo" tcp'
+        lines += (f"{rule} {end} {{ {listed} }} drop" for end in ("sport", "dport"))
+    return "; ".join(lines)
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,1 @@
+"""What a drill runs on the leader's host."""

@@ -1,0 +1,92 @@
+"""Break all of a stack's machines on this host at the same moment, for a drill; or repair that.
+
+    break_host dead|unplugged|frozen|restore SETTINGS
+
+SETTINGS is JSON: `prefixes` of the machines' units, their `units`, the `rules` for nft, and the
+`virtual_ip` if there is one. A fault prints the host's time at which it took effect.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+
+KILL_SECONDS = 10.0
+
+
+def members(prefixes: list[str], service: str = "") -> list[int]:
+    """A process stays in its unit's cgroup, whatever becomes of its parents."""
+    found = []
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError), open(f"/proc/{pid}/cgroup") as file:
+            group = file.read()
+            if any(f"/{one}{service}" in group for one in prefixes):
+                found.append(int(pid))
+    return found
+
+
+def send(pids: list[int], number: int) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def stop(prefixes: list[str], service: str = "") -> None:
+    """Stop the processes, and those that they started meanwhile."""
+    stopped: list[int] = []
+    while new := [one for one in members(prefixes, service) if one not in stopped]:
+        send(new, signal.SIGSTOP)
+        stopped += new
+
+
+def call(*words: str) -> str:
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"{words[0]} failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def give_up(address: str) -> None:
+    """The kernel would go on answering ARP for it, which a lost host does not."""
+    for line in call("ip", "-oneline", "address", "show", "to", address).splitlines():
+        _, interface, _, network, *_ = line.split()
+        call("ip", "address", "delete", network, "dev", interface)
+
+
+def kill(prefixes: list[str], units: list[str]) -> None:
+    send(members(prefixes), signal.SIGKILL)
+    call("systemctl", "stop", "--no-block", *units)  # or systemd would start them again
+    deadline = time.monotonic() + KILL_SECONDS
+    while left := members(prefixes):
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out waiting for the end of the processes {left}")
+        send(left, signal.SIGKILL)
+        time.sleep(0.05)
+
+
+def main(how: str, given: str) -> None:
+    settings = json.loads(given)
+    prefixes, units = settings["prefixes"], settings["units"]
+    if how == "restore":
+        call("nft", settings["rules"])
+        send(members(prefixes), signal.SIGCONT)
+        call("systemctl", "start", *units)
+        return
+    if how != "frozen":
+        call("nft", settings["rules"])
+    print(time.time())
+    # keepalived announces its address by a raw socket, which no rule of the family inet sees.
+    stop(prefixes, "keepalived" if how == "unplugged" else "")
+    if how != "frozen" and settings["virtual_ip"]:
+        give_up(settings["virtual_ip"])
+    if how == "dead":
+        kill(prefixes, units)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

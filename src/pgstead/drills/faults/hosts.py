@@ -1,0 +1,56 @@
+"""Faults of the leader's whole host: all of the stack's machines there, at the same moment."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import cast
+
+from pgstead.drills.cluster import DrilledCluster
+from pgstead.drills.faults import selection
+from pgstead.drills.faults.damage import Struck, strike
+from pgstead.drills.faults.repair import RestoreHost
+from pgstead.drills.host import LeaderHost
+from pgstead.errors import Refused
+from pgstead.membership import ETCD_PORT
+from pgstead.platforms.faults import BreaksHosts, HostFault
+from pgstead.platforms.guests.roles import served
+
+_DID = {
+    HostFault.DEAD: "killed and silenced",
+    HostFault.UNPLUGGED: "unplugged",
+    HostFault.FROZEN: "froze",
+}
+
+
+def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> Struck:
+    """Break the host."""
+    breaking = cast("BreaksHosts", cluster.platform.breaking())
+    ports = {port for one in cluster.machines.values() for port, _, _ in served(one)}
+    ports.add(ETCD_PORT)  # also of an etcd outside the stack
+
+    def act() -> float:
+        return breaking.break_host(how, host.machines, ports, host.virtual_ip) - host.ahead
+
+    what = f"{_DID[how]} the host of {', '.join(host.machines)}"
+    return strike(cluster, what, act, undos=[RestoreHost(host.machines)])
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderUnplugged:
+    """Everything on the leader's host runs on, but none of the stack's packets passes."""
+
+    name: str = "leader-unplugged"
+    title: str = "the leader's host cut off from the network"
+
+    def refused(self, cluster: DrilledCluster) -> str | None:
+        """Not possible if nobody could take over, or the host cannot be broken as a whole."""
+        return selection.too_few_standbys(cluster) or (None if cluster.host else cluster.no_host)
+
+    def strike(self, cluster: DrilledCluster) -> Struck:
+        """Drop the packets."""
+        if cluster.host is None:
+            raise Refused(f"{self.name} is not possible now: {cluster.no_host}")
+        return strike_host(cluster, cluster.host, HostFault.UNPLUGGED)
+
+
+FAULTS = (LeaderUnplugged(),)

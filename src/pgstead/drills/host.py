@@ -1,0 +1,96 @@
+"""The leader's host, where machines share hosts: whether a drill can break all of it."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing
+from dataclasses import dataclass
+
+import psutil
+
+from pgstead.clients.tls import pem_file
+from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.drills.wire import Patience, Wire, connect
+from pgstead.membership import LoadBalancer
+from pgstead.platforms.base import Platform
+from pgstead.platforms.faults import Breakage, BreaksHosts
+
+SECONDS = 10.0
+"""For a connection, and for an answer."""
+
+NO_HOSTS = "only on the platform hosts; the `cut-` faults are similar"
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderHost:
+    """The stack's `machines` on the leader's host; `ahead` is its clock minus `time.monotonic`."""
+
+    address: str
+    machines: tuple[str, ...]
+    virtual_ip: str | None
+    ahead: float
+
+
+def why_not_whole(platform: Platform, groups: Groups, leader: str) -> str | None:
+    """Why a fault cannot hit the leader's whole host; None if it can."""
+    breaking = platform.breaking()
+    if not isinstance(breaking, BreaksHosts):
+        return NO_HOSTS
+    address = groups.machines[leader].address
+    for cluster in groups.etcd.values():
+        left = [one for one in cluster.members.values() if one.address != address]
+        if 2 * len(left) <= len(cluster.members):
+            return "without the leader's host, etcd has no majority"
+    if {one.address for one in _balancers(groups)} == {address}:
+        return "the only load balancer is on the leader's host"
+    if address in _own_addresses():
+        return "pgstead runs on the leader's host"
+    return breaking.cannot(Breakage.CUT, leader)
+
+
+def leader_host(groups: Groups, scope: PatroniScope, leader: str) -> LeaderHost:
+    """Raises `ClientError` if the leader does not answer."""
+    address = groups.machines[leader].address
+    here = tuple(name for name, one in groups.machines.items() if one.address == address)
+    virtual = next((one.virtual_ip for one in _balancers(groups) if one.address == address), None)
+    with (
+        pem_file(scope.members[leader].operator.ca) as ca,
+        closing(connect(superuser_login(scope, leader, ca), Patience(SECONDS))) as wire,
+    ):
+        _, ahead = min(_clock(wire) for _ in range(5))
+    return LeaderHost(address, here, virtual, ahead)
+
+
+def superuser_login(scope: PatroniScope, machine: str, ca: str, database: str = "postgres") -> str:
+    """A connection string straight to that member; `ca` is the file of its authority."""
+    from psycopg.conninfo import make_conninfo  # noqa: PLC0415 - heavy: a tenth of a second
+
+    member, role = scope.members[machine], scope.access.superuser
+    return make_conninfo(
+        host=member.address,
+        port=member.port,
+        user=role.name,
+        password=role.password,
+        dbname=database,
+        sslmode="verify-full",
+        sslrootcert=ca,
+        sslcert="/nonexistent",  # never a certificate that lies in the home folder
+        application_name="pgstead-drill",
+    )
+
+
+def _clock(wire: Wire) -> tuple[float, float]:
+    """The round trip, which limits the error, and the server's time minus `time.monotonic`."""
+    asked = time.monotonic()
+    there = float(wire.rows("SELECT extract(epoch FROM clock_timestamp())")[0][0] or 0)
+    answered = time.monotonic()
+    return answered - asked, there - (asked + answered) / 2
+
+
+def _balancers(groups: Groups) -> list[LoadBalancer]:
+    members = (one.membership for one in groups.machines.values())
+    return [one for one in members if isinstance(one, LoadBalancer)]
+
+
+def _own_addresses() -> set[str]:
+    return {one.address for some in psutil.net_if_addrs().values() for one in some}
