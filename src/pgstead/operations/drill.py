@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,6 +14,7 @@ from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.settings import parameters
 from pgstead.connection import Connection, Endpoint, Target
 from pgstead.drills import asserts, rounds
+from pgstead.drills.agents import DrilledAgents
 from pgstead.drills.cluster import DrilledCluster, look, scope_of
 from pgstead.drills.fault import Fault
 from pgstead.drills.faults import ALL, FREEZING
@@ -113,7 +113,7 @@ def drill(
     _check_production(file, really=wanted.really)
     with open_session(file, command=DRILL) as session:
         setup = _setup(session, wanted.patience, watching.happened)
-        seen = setup.look()
+        seen = setup.look() if session.brought_back else _cluster(session)
         left_out = {f.name: why for f in chosen if (why := f.refused(seen))}
         able = [fault for fault in chosen if fault.name not in left_out]
         if not able or (wanted.faults and left_out):
@@ -217,7 +217,8 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
     Raises `Refused` unless the stack is healthy, or was just repaired after an earlier drill.
     """
     session.must_exist()
-    scope_of(group(session.machines))
+    groups = group(session.machines, session.materials.server_passwords)
+    agents = DrilledAgents(groups, scope_of(groups))
     stop = Stop()
 
     def trouble() -> str:
@@ -232,6 +233,10 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
             error=trouble,
             sleep=stop.pause,
         )
+        try:
+            agents.prepare(stop.pause)
+        except NotReady as error:
+            tell(f"going on without the agents: {error.message}")
         return _cluster(session)
 
     for what in session.brought_back:
@@ -262,17 +267,11 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         trouble,
         tell,
         stop,
-        lambda: _held(session),
-        lambda since: _done(session, since),
+        lambda: session.sentinels_held(DRILL),  # not the agents: that would delay their failover
+        lambda since: sorted((*_done(session, since), *agents.events(since))),
         patience,
         start_for,
     )
-
-
-@contextmanager
-def _held(session: Session) -> Iterator[None]:
-    with session.sentinels_held(DRILL), session.agents_held(DRILL):
-        yield
 
 
 def _trouble(session: Session) -> str:
