@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
@@ -13,6 +13,8 @@ from pgstead.clusters import agents
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.errors import ClientError
 from pgstead.waiting import wait
+
+_FAILOVER = frozenset({agents.FAILOVER})
 
 DEADLINE = 60.0
 """Seconds for agents of a healthy cluster to become ready."""
@@ -27,7 +29,7 @@ class DrilledAgents:
 
     def prepare(self, sleep: Callable[[float], None]) -> None:
         """Wait until all can fail over, however often they just did. Raises `NotReady`."""
-        if self._having({agents.FAILOVER}):
+        if self._having(_FAILOVER):
             said = [""]
 
             def are_ready() -> bool:
@@ -50,13 +52,13 @@ class DrilledAgents:
         except ClientError as error:
             return error.message
         found = agents.reports(self._client, self.scope)
-        for name in self._having({agents.FAILOVER}):
+        for name in self._having(_FAILOVER):
             one = found.running.get(name) if found else None
             if one is None or not one.fast_failover:
                 return f"{name}: {one.reason if one else 'its agent does not report'}"
         return ""
 
-    def _having(self, tasks: Set[str]) -> list[str]:
+    def _having(self, tasks: frozenset[str]) -> list[str]:
         machines = (self.groups.machines[name] for name in self.scope.members)
         return [one.name for one in machines if not tasks.isdisjoint(agents.tasks_of(one))]
 
