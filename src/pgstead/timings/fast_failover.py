@@ -28,6 +28,7 @@ KERNEL_CONNECTS = 127.0
 
 FAULTS = {
     "leader-dead": "dead",
+    "leader-unplugged": "dead",
     "both-leaders-dead": "dead",
     "leader-frozen": "frozen",
     "postgres-frozen": "frozen",
