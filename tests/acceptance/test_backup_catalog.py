@@ -109,11 +109,11 @@ def idle_looks(server: BackupServer, service: psutil.Process) -> None:
 
 
 def jobs(service: psutil.Process, verb: str) -> list[psutil.Process]:
-    try:
-        found = [(one, one.cmdline()) for one in service.children()]
-    except psutil.NoSuchProcess:
-        return jobs(service, verb) if service.is_running() else []
-    return [one for one, words in found if words[-2:-1] == [verb]]
+    found = []
+    for one in service.children():
+        with suppress(psutil.NoSuchProcess):  # also one that has ended since the last look
+            found += [one] if one.cmdline()[-2:-1] == [verb] else []
+    return found
 
 
 def as_another_member(server: BackupServer) -> None:
