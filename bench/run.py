@@ -7,6 +7,7 @@ import backup
 import cluster
 import domains
 import drill
+import failover
 import hosts
 import looking
 import machine
@@ -32,6 +33,7 @@ if __name__ == "__main__":
         pooler,
         upgrade,
         drill,
+        failover,
     )
     measures = [one for part in parts for one in part.measure()]
     show(measures)

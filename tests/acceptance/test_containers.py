@@ -73,6 +73,7 @@ def write(stack: Stack, daemon: Libvirtd, image: str, *, etcd: int, postgres: in
             "members": postgres,
             "parameters": {"shared_buffers": "32MB"},
             "machine": containers.SIZE,
+            "agent": {"failover": False},  # or they would be faster than the sentinel
         },
         "etcd": {"members": etcd, "machine": containers.SIZE},
         "load_balancer": {"members": 1, "machine": containers.SIZE},

@@ -17,7 +17,7 @@ from support.applications import DRIVERS, applications
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Lab
 from support.ledger import writing
-from support.stack import FEW_CHECKS, Stack, stack_in
+from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -36,7 +36,7 @@ def cluster(**databases: Any) -> dict[str, Any]:
     return {
         "postgres": {"allowed_networks": ["10.99.0.0/24"], "databases": databases},
         "load_balancer": {"pooler": {}},
-        "timings": FEW_CHECKS,
+        "timings": FEW_CHECKS | LONG_STALL,
     }
 
 

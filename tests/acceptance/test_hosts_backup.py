@@ -22,7 +22,7 @@ from support.hosts.fixtures import hosts
 from support.hosts.lab import GATEWAY, PROXY, Lab
 from support.lived_in import Contents, contents, differences
 from support.s3 import READER, WEED, Bucket, s3
-from support.stack import FEW_CHECKS, Stack, stack_in
+from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -62,7 +62,7 @@ def write(lab: Lab, stack: Stack, repository: dict[str, Any], **parameters: Any)
         "parameters": lived_in.PARAMETERS | parameters,
     }
     stack.write(
-        {"postgres": postgres, "load_balancer": {"members": 1}, "timings": FEW_CHECKS},
+        {"postgres": postgres, "load_balancer": {"members": 1}, "timings": FEW_CHECKS | LONG_STALL},
         platform={"kind": "hosts", "hosts": addresses, "http_proxy": PROXY},
         backup={"verify": False, "repository": repository},
     )

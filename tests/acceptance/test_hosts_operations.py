@@ -1,4 +1,4 @@
-"""A running cluster on three hosts: fencing, maintenance, the virtual IP and package upgrades.
+"""A running cluster on three hosts: failover, maintenance, the virtual IP and package upgrades.
 
 The tests share the cluster, since installing its packages costs more than any of them. Each one
 starts from a healthy cluster, whichever member leads.
@@ -16,12 +16,14 @@ import psycopg
 import pytest
 
 from pgstead.waiting import wait
+from support.agent_steps import drills
 from support.applications import applications
 from support.hosts.__main__ import provide_command
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Host, Lab
 from support.ledger import writing
-from support.stack import Stack, stack_in
+from support.members import session_of
+from support.stack import LONG_STALL, Stack, stack_in
 
 pytestmark = [
     pytest.mark.real,
@@ -29,7 +31,7 @@ pytestmark = [
 ]
 
 TTL = 55
-"""Seconds that a lease lasts: long enough for the sentinel to act first on a slow machine."""
+"""Seconds that a lease lasts: long enough for others to act first on a slow machine."""
 
 VIRTUAL = "10.99.0.100"
 
@@ -80,7 +82,7 @@ def cluster(lab: Lab, folder: Path) -> Iterator[Stack]:
     wanted = {
         "postgres": {"allowed_networks": ["10.99.0.0/24"]},
         "load_balancer": {"virtual_ip": VIRTUAL},
-        "timings": {"ttl": TTL},
+        "timings": {"ttl": TTL, **LONG_STALL},
     }
     with stack_in(folder, "t-hosts-ops", environment=provide_command(lab), deadline=1200) as made:
         made.write(wanted, platform=platform)
@@ -96,7 +98,7 @@ def stack(cluster: Stack) -> Stack:
 
 @pytest.fixture
 def sentinel(stack: Stack) -> Iterator[Events]:
-    """A running sentinel; the function returns its events, without those of earlier ones."""
+    """A sentinel, while the agents hold still; the function returns its new events."""
 
     def all_events() -> list[str]:
         said = stack.json("sentinel", str(stack.file), "--events", "-n", "1000")
@@ -111,7 +113,8 @@ def sentinel(stack: Stack) -> Iterator[Events]:
     try:
         leads = f"{stack.leader()} leads"
         wait(lambda: leads in events(), deadline=120, what="the sentinel", interval=(1, 2))
-        yield events
+        with session_of(stack) as session, session.agents_held("sentinel"):
+            yield events
     finally:
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=120)
@@ -123,6 +126,21 @@ def of_leader(lab: Lab, stack: Stack) -> tuple[str, Host]:
     return leader, lab.hosts[f"db{leader[-1]}"]
 
 
+def test_drills_of_the_leaders_host_end_in_a_failover_by_the_agents(lab: Lab, stack: Stack) -> None:
+    assert f"@{VIRTUAL}:5000/" in stack.dsn()
+    assert stack.plan() == {}
+    drills.the_agents_depose_the_leader_after_each_fault(lab, stack)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("refusal", [True, False])
+def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
+    lab: Lab, stack: Stack, *, refusal: bool
+) -> None:
+    drills.rows_are_lost_only_without_the_refusal(lab, stack, refusal=refusal)
+
+
+@pytest.mark.exhaustive
 def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Events) -> None:
     leader, host = of_leader(lab, stack)
     boot = host.boot_id
@@ -210,9 +228,8 @@ def holder(lab: Lab) -> str | None:
     return found[0] if len(found) == 1 else None
 
 
+@pytest.mark.exhaustive
 def test_writes_go_on_when_the_virtual_ip_moves(lab: Lab, stack: Stack) -> None:
-    assert f"@{VIRTUAL}:5000/" in stack.dsn()
-    assert stack.plan() == {}
     with writing(stack.dsn("--with-password")) as ledger:
         first = wait(lambda: holder(lab), deadline=60, what="one host to have the address")
         unit = f"pgstead_{stack.name}_load-balancer-{first[-1]}_haproxy"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +19,13 @@ import yaml
 pytest.importorskip("libvirt")
 pytest.importorskip("pycdlib")
 
+from pgstead.clusters.groups import group
+from pgstead.drills.agents import DrilledAgents
+from pgstead.drills.cluster import scope_of
 from pgstead.image.cache import usual_image
 from pgstead.waiting import wait
 from support.ledger import WRITER, Ledger, writing
+from support.members import session_of
 from support.stack import QUICKSTART
 from support.virtual import (
     LATE,
@@ -49,7 +54,7 @@ pytestmark = [
 
 BOOT_SECONDS = 2400
 FAILOVER_SECONDS = 240.0
-"""The lease of 60 s, and what emulated machines take to notice, to vote and to promote."""
+"""The stall limit, and what emulated machines take to vote, to promote and to be checked."""
 
 MACHINES = {
     *(f"etcd-{number}" for number in (1, 2, 3)),
@@ -93,7 +98,8 @@ def test_one_up_brings_up_seven_machines_and_leaves_nothing_to_do(up: Lab) -> No
     assert list(up.roles().values()).count("leader") == 1
 
 
-def test_a_leader_whose_machine_is_lost_costs_no_acknowledged_row(up: Lab) -> None:
+def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) -> None:
+    wait(lambda: _agents_are_ready(up), deadline=LATE, what="the agents", interval=(5, 10))
     dsn = up.stack.dsn()
     lost = next(machine for machine, role in up.roles().items() if role == "leader")
     with up.daemon.network(), writing(dsn, PATIENT) as ledger:
@@ -101,12 +107,25 @@ def test_a_leader_whose_machine_is_lost_costs_no_acknowledged_row(up: Lab) -> No
         up.virsh("destroy", lost)
         _goes_on(ledger)
         assert up.virsh("domstate", lost).strip() == "shut off"
+        assert any(f"deposed the leader {lost}" in one for one in _agents_did(up))
         up.stack.up()
         _goes_on(ledger)
     assert up.plan() == {}
     roles = up.roles()
     assert len(roles) == QUICKSTART["postgres"]["members"]
     assert roles[lost] != "leader"
+
+
+def _agents_are_ready(up: Lab) -> bool:
+    agents = [one["agent"] for one in up.stack.status()["members"] if one["agent"]]
+    return [one["fast_failover"] for one in agents] == [True] * QUICKSTART["postgres"]["members"]
+
+
+def _agents_did(up: Lab) -> list[str]:
+    with session_of(up.stack) as session:
+        groups = group(session.machines)
+        agents = DrilledAgents(groups, scope_of(groups))
+        return [text for _, text in agents.events(datetime.min.replace(tzinfo=UTC))]
 
 
 def _goes_on(ledger: Ledger) -> None:

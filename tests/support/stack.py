@@ -49,6 +49,9 @@ UNTUNED: dict[str, Any] = {
 FEW_CHECKS: dict[str, Any] = {"checks": {"downinter": "1s"}}
 """Timings with half as many health checks, which are most of an idle cluster's work."""
 
+LONG_STALL: dict[str, Any] = {"stall": 8}
+"""Timings with which agents do not take a busy test machine for a lost leader."""
+
 SMALL: dict[str, Any] = {**UNTUNED, "timings": FEW_CHECKS}
 """For tests that are not about failover or the load balancer."""
 

@@ -82,6 +82,7 @@ def small_cluster() -> dict[str, Any]:
         "machines": {"install_dependencies": False},
         "timings": {
             **SLOW_PATRONI,
+            "stall": 20,
             "loop_wait": 10,  # what all do all the time is what seven of them can hardly bear
             "etcd": SLOW_ETCD,
             "checks": {**SLOW_CHECKS, "inter": "15s"},

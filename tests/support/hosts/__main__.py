@@ -59,6 +59,7 @@ def main() -> int:
     run.add_argument("--sudo-password", action="store_true", help="sudo asks for a password")
     run.add_argument("--root-login", action="store_true", help="root may log in as well")
     run.add_argument("--proxied", action="store_true", help="apt and pip there know the proxy")
+    run.add_argument("--on-disk", action="store_true", help="their files are not in memory")
     run.add_argument("command", nargs=argparse.REMAINDER, help="default: a shell")
     for name, (_, meaning) in ACTIONS.items():
         commands.add_parser(name, help=meaning).add_argument("host")
@@ -86,7 +87,8 @@ def start(given: argparse.Namespace) -> int:
         root_login=given.root_login,
         proxy=PROXY if given.proxied else None,
     )
-    with running(dict.fromkeys(given.names.split(","), given.suite), options) as lab:
+    systems = dict.fromkeys(given.names.split(","), given.suite)
+    with running(systems, options, on_disk=given.on_disk) as lab:
         environment = provide_command(lab)
         if not given.command:
             found = (f"{one.name} is {one.address}" for one in lab.hosts.values())

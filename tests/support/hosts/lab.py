@@ -71,7 +71,7 @@ _ENTER = r"""
 set -eu
 mount -t tmpfs tmpfs /run
 mkdir "$1/disks"
-mount -t tmpfs tmpfs "$1/disks"
+[ "$3" = disk ] || mount -t tmpfs tmpfs "$1/disks"
 ip link set lo up
 ip link add bridge type bridge
 ip address add "$2" dev bridge
@@ -352,13 +352,16 @@ def why_not() -> str | None:
 
 
 @contextmanager
-def running(systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS) -> Iterator[Lab]:
+def running(
+    systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS, *, on_disk: bool = False
+) -> Iterator[Lab]:
     """Hosts that have booted: each name with the release of Debian that it has.
 
+    `on_disk`, their files are on this machine's disk, so that a sync takes its time.
     Raises `PgsteadError` where no such system can be installed.
     """
     images = {name: str(fresh_system(suite)) for name, suite in systems.items()}
-    with _namespaces() as (folder, first):
+    with _namespaces(on_disk=on_disk) as (folder, first):
         network = partial(in_network_of, first)
         with proxy(GATEWAY, packages.places(), network) as leading_out:
             lab = Lab(folder, first, images, options, leading_out)
@@ -371,11 +374,12 @@ def running(systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS) -
 
 
 @contextmanager
-def _namespaces() -> Iterator[tuple[Path, int]]:
+def _namespaces(*, on_disk: bool) -> Iterator[tuple[Path, int]]:
     """A folder, and the first process of namespaces with a network; both are gone in the end."""
     folder = Path(mkdtemp(prefix="pgstead-hosts-"))
     words = ["sh", "-c", _KEEP, "keep", str(folder), str(_cgroup(folder)), *UNSHARE]
     inside = ["sh", "-c", _ENTER, "enter", str(folder), f"{GATEWAY}/{NETWORK.prefixlen}"]
+    inside.append("disk" if on_disk else "memory")
     log = folder / "log"
     with (
         log.open("wb") as out,

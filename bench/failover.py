@@ -1,0 +1,266 @@
+"""Failover by the agents on three hosts: outages, false failovers, and what an idle agent uses.
+
+The hosts are the tests' own (`tests/support/hosts`), with their files on this computer's disk, a
+virtual address, and the default timings. Each part prints its figures as soon as it is done.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import yaml
+from measures import ROOT, Measure, keep, note, seconds, show
+from quickstart import PGSTEAD
+
+from pgstead.errors import PgsteadError
+
+sys.path.append(str(ROOT / "tests"))
+from support.hosts.lab import NETWORK, PROXY, THREE, running, why_not
+
+FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
+MEDIAN, P95, MEGABYTES, PERCENT = 3.0, 4.0, 60, 3
+
+STALL = 0.7
+"""Seconds for which the leader's host stands still; the default limit is 1."""
+
+BUSY = """
+for each in $(seq {loops}); do (while :; do :; done) & done
+while :; do dd if=/dev/zero of=/var/tmp/bench bs=1M count=64 conv=fsync status=none; done &
+while :; do dd if=/dev/zero of=/var/tmp/bench-small bs=8k count=500 oflag=dsync status=none; done
+"""
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """A stack on hosts that `ssh` reaches by their names."""
+
+    file: Path
+
+    @property
+    def hosts(self) -> list[str]:
+        return list(yaml.safe_load(self.file.read_text())["platform"]["hosts"])
+
+    @property
+    def units(self) -> str:
+        """A pattern for the stack's units."""
+        return f"pgstead_{yaml.safe_load(self.file.read_text())['name']}_*"
+
+    def says(self, command: str, *words: str) -> str:
+        return seconds([PGSTEAD, command, self.file, *words])[1].strip()
+
+    def healthy(self) -> Any:
+        """Its status, once all is well."""
+        return json.loads(self.says("status", "--wait", "180", "--format", "json"))
+
+    def leaders_host(self) -> str:
+        members = (one for one in self.healthy()["members"] if one["role"] == "leader")
+        leader = next(one["machine"] for one in members if one["machine"].startswith("postgres"))
+        return self.hosts[int(leader.rpartition("-")[2]) - 1]
+
+    @contextmanager
+    def counting(self, what: str, found: list[Measure]) -> Iterator[None]:
+        """Adds how often agents suspected and deposed a leader meanwhile, and the promotions."""
+        self.healthy()
+        since = int(time.time())
+        yield
+        journal = f"journalctl --output=cat --since=@{since} --unit='{self.units}'"
+        said = "".join(on(host, journal) for host in self.hosts)
+        found += [
+            Measure(f"{what}: suspicions", (said.count("has been silent for"),), ""),
+            Measure(f"{what}: leaders deposed", (said.count("deposed the leader"),), "", 0),
+            Measure(f"{what}: promotions", (said.count("selected new timeline ID"),), "", 0),
+        ]
+
+
+def on(host: str, script: str) -> str:
+    return seconds(["ssh", host, shlex.join(["sudo", "sh", "-c", script])])[1]
+
+
+@contextmanager
+def three_hosts() -> Iterator[Path]:
+    """The file of a stack that is up; it goes with its hosts."""
+    with (
+        running(dict.fromkeys(THREE, "bookworm"), on_disk=True) as lab,
+        lab.inside(),
+        tempfile.TemporaryDirectory(prefix="pgstead-bench-") as folder,
+    ):
+        addresses = {name: host.address for name, host in lab.hosts.items()}
+        document = {
+            "name": "shop",
+            "platform": {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY},
+            "cluster": {
+                "postgres": {"allowed_networks": [str(NETWORK)]},
+                "load_balancer": {"members": 3, "virtual_ip": str(NETWORK[100])},
+            },
+        }
+        file = Path(folder) / "stack.yaml"
+        file.write_text(yaml.safe_dump(document))
+        note(f"three hosts: up after {seconds([PGSTEAD, 'up', file, '--yes'])[0]:.0f} s")
+        yield file
+
+
+def outages(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
+    """A drill of one fault; its document and its page are kept in build/."""
+    cluster.healthy()
+    report = ROOT / "build" / f"failover-{fault}.html"
+    report.parent.mkdir(exist_ok=True)
+    options = ["--rounds", str(rounds), "--report", str(report), "--format", "json", "--yes"]
+    argv = [str(PGSTEAD), "drill", str(cluster.file), "--fault", fault, *options]
+    said = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=False).stdout
+    report.with_suffix(".json").write_text(said)
+    document = json.loads(said or "{}")
+    if not document.get("rounds"):
+        return [Measure(f"{fault}: rounds that did not run", (rounds,), "", 0)]
+    (series,), done = document["faults"], document["rounds"]
+    clients: dict[str, list[float]] = {}
+    for client in (each for one in done for each in one["clients"] if each["work"] == "write"):
+        clients.setdefault(client["client"], []).append(client["outage"])
+    reads = tuple(one["old_leader"]["reads_for"] for one in done if one["old_leader"])
+    deposed = sum(any("deposed" in each["text"] for each in one["heard"]) for one in done)
+    counts = {
+        "rounds that failed or did not run": rounds - len(done) + len(series["unsound"]),
+        "rounds in which no agent deposed the leader": len(done) - deposed,
+        f"rows lost of {series['acknowledged']}": series["lost"] or 0,
+    }
+    return [
+        Measure(f"{fault}: write outage", tuple(one["write_outage"] for one in done), "s", MEDIAN),
+        Measure(f"{fault}: write outage, p95", (series["write_outage"]["p95"],), "s", P95),
+        *(Measure(f"{fault}: of {name}", tuple(each)) for name, each in clients.items()),
+        *([Measure(f"{fault}: the old leader answers reads for", reads)] if reads else []),
+        Measure(f"{fault}: stale reads", (series["stale_reads"] or 0,), ""),
+        *(Measure(f"{fault}: {what}", (count,), "", 0) for what, count in counts.items()),
+    ]
+
+
+def under_load(cluster: Cluster, minutes: float) -> list[Measure]:
+    """pgbench, while every host has a busy loop for each processor and two writers that sync."""
+    found: list[Measure] = []
+    uri, duration = cluster.says("dsn", "--for", "dump"), round(minutes * 60)
+    pgbench = max(Path("/usr/lib/postgresql").glob("*/bin/pgbench"))
+    busy = ["sh", "-c", BUSY.format(loops=os.cpu_count()).replace("$", "$$")]
+    start = f"systemd-run -G --unit=bench -p RuntimeMaxSec={duration + 30} {shlex.join(busy)}"
+    with cluster.counting(f"{minutes:g} min of full load", found):
+        seconds([pgbench, "--initialize", "--scale=10", "--quiet", uri])
+        try:
+            for host in cluster.hosts:
+                on(host, start)
+            argv = [str(pgbench), "--client=16", "--jobs=2", f"--time={duration}", uri]
+            done = subprocess.run(argv, capture_output=True, text=True, check=False)
+            load = os.getloadavg()[0]
+        finally:
+            for host in cluster.hosts:
+                on(host, "systemctl stop bench; rm -f /var/tmp/bench /var/tmp/bench-small")
+    note(done.stderr[-600:] + done.stdout[-400:])
+    cluster.healthy()
+    seconds([pgbench, "--initialize", "--init-steps=d", uri])
+    return [
+        *found,
+        Measure("full load: pgbench's exit code", (done.returncode,), "", 0),
+        Measure("full load: load average", (load,), ""),
+    ]
+
+
+def stalls(cluster: Cluster, count: int) -> list[Measure]:
+    """All of the stack's processes on the leader's host stand still, again and again."""
+    found: list[Measure] = []
+    script = f"""
+        for each in $(seq {count}); do
+            all=$(cat /sys/fs/cgroup/system.slice/{cluster.units}/cgroup.procs)
+            kill -STOP $all; sleep {STALL}; kill -CONT $all; sleep 2
+        done
+    """
+    with cluster.counting(f"{count} stalls of {STALL} s", found):
+        on(cluster.leaders_host(), script)
+    return found
+
+
+def idle(cluster: Cluster, duration: int) -> list[Measure]:
+    """Each agent's processor time, with that of its children, and its resident memory."""
+    cluster.healthy()
+    script = f"""
+        cd /sys/fs/cgroup/system.slice/{cluster.units}_agent.service
+        used() {{ sed -n 's/^usage_usec //p' cpu.stat; }}
+        used; sleep {duration}; used
+        awk '/^VmRSS/ {{ print $2 }}' /proc/$(head -n 1 cgroup.procs)/status
+    """
+    with ThreadPoolExecutor() as pool:
+        answers = pool.map(on, cluster.hosts, [script] * len(cluster.hosts))
+        said = [[int(one) for one in answer.split()] for answer in answers]
+    percent = [(after - before) / duration / 10_000 for before, after, _ in said]
+    megabytes = [kibibytes * 1024 / 10**6 for _, _, kibibytes in said]
+    return [
+        Measure("idle agents: processor time", tuple(percent), "%"),
+        Measure("idle agents: processor time of the busiest", (max(percent),), "%", PERCENT),
+        Measure("idle agents: memory of the largest", (max(megabytes),), "MB", MEGABYTES),
+    ]
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """How much of each part; 0 leaves it out."""
+
+    rounds: int = 3
+    faults: Sequence[str] = FAULTS
+    load: float = 1
+    stalls: int = 5
+    idle: int = 30
+    stack: Path | None = None
+
+
+def parts(cluster: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
+    if wanted.idle:
+        yield idle(cluster, wanted.idle)
+    if wanted.stalls:
+        yield stalls(cluster, wanted.stalls)
+    for fault in wanted.faults if wanted.rounds else ():
+        yield outages(cluster, fault, wanted.rounds)
+    if wanted.load:
+        yield under_load(cluster, wanted.load)
+
+
+def measure(wanted: Wanted | None = None) -> list[Measure]:
+    """All of it; nothing where there can be no hosts."""
+    wanted, found = wanted or Wanted(), []
+    if wanted.stack is None and (reason := why_not()):
+        note(f"failover: skipped, {reason}")
+        return []
+    try:
+        with nullcontext(wanted.stack) if wanted.stack else three_hosts() as file:
+            for part in parts(Cluster(file), wanted):
+                show(part)
+                sys.stdout.flush()
+                found += part
+    except PgsteadError as error:
+        note(f"failover: skipped, {error.message}")
+    return found
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=0, help="of each fault")
+    parser.add_argument("--fault", action="append", help=f"by default {', '.join(FAULTS)}")
+    parser.add_argument("--load", type=float, default=0, metavar="MINUTES", help="of full load")
+    parser.add_argument("--stalls", type=int, default=0, help=f"how many, of {STALL} s each")
+    parser.add_argument("--idle", type=int, default=0, metavar="SECONDS", help="to watch agents")
+    parser.add_argument("--stack", type=Path, help="a stack that is up on hosts made for tests")
+    given = parser.parse_args()
+    amounts = {name: getattr(given, name) for name in ("rounds", "load", "stalls", "idle")}
+    chosen = amounts if any(amounts.values()) else {}
+    keep(measure(Wanted(faults=given.fault or FAULTS, stack=given.stack, **chosen)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,169 @@
+"""Drills on three hosts with agents, and the control that shows what their ledger catches."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+from unittest.mock import Mock, patch
+
+import psycopg
+
+from pgstead.drills.cluster import DrilledCluster
+from pgstead.drills.table import TABLE
+from pgstead.operations import drill as operation
+from pgstead.waiting import latest, wait
+from support.hosts.lab import Host, Lab
+from support.stack import Stack
+
+FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
+
+
+def the_agents_depose_the_leader_after_each_fault(lab: Lab, stack: Stack) -> None:
+    words = [word for name in FAULTS for word in ("--fault", name)]
+    drilled = stack.json("drill", str(stack.file), "--yes", *words)
+    assert [one["fault"] for one in drilled["rounds"]] == list(FAULTS)
+    for one in drilled["rounds"]:
+        told = {key: one[key] for key in ("fault", "damage", "heard", "promotions", "old_leader")}
+        assert (one["rows"]["lost"]["count"], one["rivals"]) == (0, False), told
+        assert one["unaided"], told
+        assert any("deposed the leader" in each["text"] for each in one["heard"]), told
+        assert len(one["promotions"]) == 1, told
+        assert one["old_leader"]["acknowledged"] > 0, told
+        assert ("etcd-" in one["damage"]) == (one["fault"] != "postgres-frozen"), told
+        if one["fault"] == "leader-unplugged":
+            assert any("is closed to clients" in each["text"] for each in one["heard"]), told
+    for host in lab.hosts.values():
+        assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
+
+
+def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: bool) -> None:
+    fault = LateStandby(lab, stack)
+    with ExitStack() as changed:
+        for name in stack.roles():
+            changed.enter_context(_agent_in_another_group(lab, stack, name))
+        for host in () if refusal else lab.hosts.values():
+            changed.enter_context(_file(host, "/usr/local/sbin/nft", _WITHOUT_REFUSAL))
+        changed.enter_context(patch.dict(os.environ, {"HOME": str(stack.folder / "home")}))
+        changed.enter_context(patch.object(operation, "ALL", {fault.name: fault}))
+        wanted = operation.Wanted((fault.name,), 1)
+        done = operation.drill(stack.file, wanted, accept=lambda *_: True, watching=Mock())
+    assert done is not None
+    assert done.broken_off is None
+    (verdict,) = done.verdicts
+    assert any("deposed the leader" in one.text for one in verdict.heard), verdict.heard
+    assert verdict.rows is not None
+    assert bool(verdict.rows.lost) is not refusal
+    assert done.passed is refusal
+
+
+_WITHOUT_REFUSAL = r"""#!/bin/sh
+[ "$1" = -f ] || exec /usr/sbin/nft "$@"
+sed 's/\(@revoked tcp dport {\) 5432,/\1/g' | /usr/sbin/nft "$@"
+"""
+"""Comes before the real nft, and leaves PostgreSQL's port out of the agent's block."""
+
+
+@dataclass
+class LateStandby:
+    """The old leader is back while one standby's Patroni has not heard of the new one.
+
+    The old leader's Patroni and agent stand still, so that only the standby can keep it from
+    confirming writes. It is a drill's fault, and its damage.
+    """
+
+    lab: Lab
+    stack: Stack
+    name: str = "late-standby"
+    title: str = "the old leader back before a standby follows the new one"
+    what: str = "cut the leader off, and gave it one standby back"
+    at: float = 0.0
+    hold: float = 0.1
+    undo: ExitStack = field(default_factory=ExitStack)
+
+    def refused(self, cluster: DrilledCluster) -> str | None:
+        return None
+
+    def strike(self, cluster: DrilledCluster) -> LateStandby:
+        old, new, late = (_host_of(self.lab, one) for one in (cluster.leader, *cluster.standbys))
+        uri = self.stack.dsn("--admin", "--with-password")
+
+        def ask(host: Host, query: str) -> Any:
+            with suppress(psycopg.Error), psycopg.connect(uri, host=host.address, port=5432) as one:
+                return one.execute(query.encode()).fetchall()[0][0]
+            return None
+
+        with ExitStack() as broken:
+            no_etcd = "meta skgid postgres tcp dport 2379 drop"
+            broken.enter_context(_rule(late, "output", no_etcd))
+            units = [_unit(self.stack, cluster.leader, one) for one in ("patroni", "agent")]
+            broken.callback(old.run, "systemctl", "kill", "--signal=CONT", *units)
+            old.run("systemctl", "kill", "--kill-who=main", "--signal=STOP", *units)
+            self.at = time.monotonic()
+            others = f"ip saddr {{ {new.address}, {late.address} }} meta l4proto tcp drop"
+            # The late one is cut off first, so that the other has more WAL and wins.
+            with _rule(late, "input", f"ip saddr {old.address} tcp sport 5432 drop"):
+                lagging = "SELECT pg_last_wal_receive_lsn() - '0/0'"
+                wait(lambda: ask(new, lagging) > ask(late, lagging), deadline=60, what="a lag")
+                with _rule(old, "input", others):
+                    promoted = "SELECT NOT pg_is_in_recovery()"
+                    wait(lambda: bool(ask(new, promoted)), deadline=120, what="a new leader")
+            rows = f"SELECT count(*) FROM {TABLE}"
+            uri = self.stack.dsn("--with-password")
+            enough = ask(old, rows) + 20
+            latest(
+                lambda: ask(old, rows) or 0,
+                lambda found: found >= enough,
+                deadline=45,
+                interval=(0.5, 1),
+                what="the old leader to confirm writes",
+            )
+            self.undo = broken.pop_all()
+        return self
+
+    def restore(self) -> None:
+        self.undo.close()
+
+
+def _host_of(lab: Lab, machine: str) -> Host:
+    return lab.hosts[f"db{machine[-1]}"]
+
+
+def _unit(stack: Stack, machine: str, service: str) -> str:
+    return f"pgstead_{stack.name}_{machine}_{service}.service"
+
+
+@contextmanager
+def _rule(host: Host, hook: str, rule: str) -> Iterator[None]:
+    chain = f"chain {hook} {{ type filter hook {hook} priority -20; {rule}; }}"
+    host.run("/usr/sbin/nft", "-f", "-", given=f"table inet test_{hook} {{\n{chain}\n}}\n")
+    try:
+        yield
+    finally:
+        host.run("/usr/sbin/nft", "delete", "table", "inet", f"test_{hook}")
+
+
+@contextmanager
+def _file(host: Host, path: str, text: str) -> Iterator[None]:
+    host.run("install", "-D", "/dev/stdin", path, given=text)
+    try:
+        yield
+    finally:
+        host.run("rm", path)
+
+
+@contextmanager
+def _agent_in_another_group(lab: Lab, stack: Stack, machine: str) -> Iterator[None]:
+    """So that a rule can tell the agent's packets from Patroni's."""
+    host, unit = _host_of(lab, machine), _unit(stack, machine, "agent")
+    restart = ("sh", "-c", f"systemctl daemon-reload && systemctl restart {unit}")
+    settings = "[Service]\nGroup=nogroup\nSupplementaryGroups=postgres\n"
+    try:
+        with _file(host, f"/run/systemd/system/{unit}.d/group.conf", settings):
+            host.run(*restart)
+            yield
+    finally:
+        host.run(*restart)
