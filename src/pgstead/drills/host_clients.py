@@ -40,6 +40,9 @@ FIRST_ROW = 10**12
 DEADLINE = 20.0
 """Seconds for the virtual address to move, and for the first row from the leader's host."""
 
+MOVING = 3.0
+"""Seconds in which another keepalived has taken the address."""
+
 LONGEST = 3600.0
 """Seconds after which the clients on the leader's host end by themselves."""
 
@@ -88,13 +91,18 @@ def bring_virtual_ip(cluster: DrilledCluster, host: LeaderHost, uri: str) -> Non
     def restart(machine: str) -> None:
         cluster.platform.restart(machine, "keepalived")
 
-    if host.virtual_ip is None or is_there():
-        return
-    others = [name for name in cluster.load_balancers if name not in host.machines]
-    with ThreadPoolExecutor(len(others), thread_name_prefix="keepalived") as pool:
-        list(pool.map(restart, others))
+    def moves() -> bool:
+        """One of the others may be back in time to win it again."""
+        others = [name for name in cluster.load_balancers if name not in host.machines]
+        with ThreadPoolExecutor(len(others), thread_name_prefix="keepalived") as pool:
+            list(pool.map(restart, others))
+        with suppress(NotReady):
+            return wait(is_there, deadline=MOVING, what=what, interval=(0.1, 0.3), sleep=time.sleep)
+        return False
+
     what = f"{host.virtual_ip} to move to the leader's host"
-    wait(is_there, deadline=DEADLINE, what=what, interval=(0.1, 0.3), sleep=time.sleep)
+    if host.virtual_ip and not is_there():
+        wait(moves, deadline=DEADLINE, what=what, sleep=time.sleep)
 
 
 @dataclass(frozen=True)
