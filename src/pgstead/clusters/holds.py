@@ -37,7 +37,7 @@ def held(client: EtcdClient, key: str, who: str, *, expected: bool = True) -> It
         threading.Thread(target=hold.keep, args=(member,), name="hold", daemon=True).start()
     try:
         if expected:
-            hold.await_put()
+            hold.await_put(client)
         yield
     finally:
         hold.end()
@@ -62,9 +62,14 @@ class _Hold:
     put: bool = False
     revoked: bool = False
 
-    def await_put(self) -> None:
+    def await_put(self, client: EtcdClient) -> None:
+        def settled() -> bool:
+            return self.put or self.tried == self.threads
+
         with self.news:
-            self.news.wait_for(lambda: self.put or self.tried == self.threads, PATIENCE)
+            self.news.wait_for(settled, PATIENCE)
+            if self.granted or client.token.text is not None:  # etcd is slow, but it answers
+                self.news.wait_for(settled, LEASE)
 
     def end(self) -> None:
         self.ending.set()

@@ -183,6 +183,7 @@ def _may_fail_over(session: Session) -> bool:
 def offered(session: Session, plan: Plan) -> Plan:
     """The plan, with what an existing cluster gains by its first agents."""
     recorded = {one.address: one.recorded for one in plan.pending if one.recorded}
+    updated = {one.address for one in plan.pending if one.action is Action.UPDATE}
     told: dict[str, str] = {}
     for cluster in session.blueprint.timings if recorded else ():
         names = list(_groups(session).patroni[cluster.scope].members)
@@ -190,7 +191,8 @@ def offered(session: Session, plan: Plan) -> Plan:
         if not made or any(has_agent(session.state.recorded(), name) for name in names):
             continue
         if FAILOVER in tasks_of(session.machine(made[0])) and not obstacle(cluster.settings):
-            told[f"{MACHINE}.{made[0]}"] = _offer(session, cluster)
+            address = f"{MACHINE}.{made[0]}"
+            told[address] = _offer(session, cluster, in_place=address in updated)
     changes = tuple(
         replace(one, reasons=(*one.reasons, told[one.address])) if one.address in told else one
         for one in plan.changes
@@ -198,15 +200,17 @@ def offered(session: Session, plan: Plan) -> Plan:
     return replace(plan, changes=changes) if told else plan
 
 
-def _offer(session: Session, cluster: ClusterTimings) -> str:
+def _offer(session: Session, cluster: ClusterTimings, *, in_place: bool) -> str:
+    """A machine that pgstead cannot reach is replaced for any change."""
     settings = cluster.settings
     assert settings.agent is not None  # noqa: S101 - there is no obstacle
     assert settings.patroni is not None  # noqa: S101 - as above
     where = "cluster.postgres" if session.stack.cluster else "each patroni-server"
+    cost = "; this needs no restart of PostgreSQL" if in_place else ""
     return (
         f"each member gets an agent, which replaces a leader that is silent for"
-        f" {settings.agent.stall:g} s instead of {settings.patroni.ttl:g} s; this needs no restart"
-        f" of PostgreSQL; to decline, set `agent: {{failover: false}}` in {where}"
+        f" {settings.agent.stall:g} s instead of {settings.patroni.ttl:g} s{cost}; to decline,"
+        f" set `agent: {{failover: false}}` in {where}"
     )
 
 

@@ -88,6 +88,8 @@ def test_a_cluster_without_agents_gets_one_offer(tmp_path: Path) -> None:
         (offer,) = (why for one in agents.offered(session, plan).changes for why in one.reasons)
         assert "silent for 1 s instead of 20 s; this needs no restart of PostgreSQL" in offer
         assert "`agent: {failover: false}` in cluster.postgres" in offer
+        replacing = Plan(tuple(replace(one, action=Action.REPLACE) for one in plan.changes))
+        assert "no restart" not in agents.offered(session, replacing).changes[0].reasons[0]
         new = Plan(tuple(Change(one.address, Action.CREATE) for one in before))
         assert agents.offered(session, new) == new
         session.state.record(replace(before[0], values={"service:agent": "1"}))
