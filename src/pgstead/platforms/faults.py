@@ -82,11 +82,12 @@ class Breaking(Protocol):
 
 
 class HostFault(Enum):
-    """What can happen to a whole host."""
+    """What can happen to a host."""
 
     DEAD = "dead"
     UNPLUGGED = "unplugged"
     FROZEN = "frozen"
+    POSTGRES_FROZEN = "postgres-frozen"
 
 
 @runtime_checkable

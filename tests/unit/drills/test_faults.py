@@ -304,7 +304,7 @@ def test_the_leaders_whole_host_is_broken_at_once_and_repaired_by_another_proces
     platform, here = BreakableHosts(), ("etcd-1", "postgres-1", "load-balancer-1")
     host = LeaderHost("10.0.0.10", here, "10.0.0.100", ahead=900.0)
     cluster = replace(cluster_of(platform, notes=noting), host=host)
-    fault = ALL[f"leader-{how.value}"]
+    fault = ALL.get(how.value) or ALL[f"leader-{how.value}"]
     assert fault.refused(cluster) is None
     assert fault.strike(cluster).at == BreakableHosts.NOW - 900
     assert bring_back(platform, noting, leaving=True)

@@ -1,6 +1,6 @@
 """Break all of a stack's machines on this host at the same moment, for a drill; or repair that.
 
-    break_host dead|unplugged|frozen|restore SETTINGS
+    break_host dead|unplugged|frozen|postgres-frozen|restore SETTINGS
 
 SETTINGS is JSON: `prefixes` of the machines' units, their `units`, the `rules` for nft, and the
 `virtual_ip` if there is one. A fault prints the host's time at which it took effect.
@@ -18,15 +18,26 @@ from contextlib import suppress
 
 KILL_SECONDS = 10.0
 
+# keepalived announces its address by a raw socket, which no rule of the family inet sees.
+ONLY = {"unplugged": "keepalived", "postgres-frozen": "postgres"}
+"""The faults that stop one program, and not all."""
 
-def members(prefixes: list[str], service: str = "") -> list[int]:
+
+def proc_file(pid: str, name: str) -> str:
+    """Empty if the process has ended."""
+    with suppress(OSError), open(f"/proc/{pid}/{name}", errors="replace") as file:
+        return file.read()
+    return ""
+
+
+def members(prefixes: list[str], program: str = "") -> list[int]:
     """A process stays in its unit's cgroup, whatever becomes of its parents."""
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError), open(f"/proc/{pid}/cgroup") as file:
-            group = file.read()
-            if any(f"/{one}{service}" in group for one in prefixes):
-                found.append(int(pid))
+        group = proc_file(pid, "cgroup")
+        ours = any(f"/{one}" in group for one in prefixes)
+        if ours and (not program or proc_file(pid, "comm").strip() == program):
+            found.append(int(pid))
     return found
 
 
@@ -36,10 +47,10 @@ def send(pids: list[int], number: int) -> None:
             os.kill(pid, number)
 
 
-def stop(prefixes: list[str], service: str = "") -> None:
+def stop(prefixes: list[str], program: str = "") -> None:
     """Stop the processes, and those that they started meanwhile."""
     stopped: list[int] = []
-    while new := [one for one in members(prefixes, service) if one not in stopped]:
+    while new := [one for one in members(prefixes, program) if one not in stopped]:
         send(new, signal.SIGSTOP)
         stopped += new
 
@@ -77,12 +88,12 @@ def main(how: str, given: str) -> None:
         send(members(prefixes), signal.SIGCONT)
         call("systemctl", "start", *units)
         return
-    if how != "frozen":
+    silent = how in ("dead", "unplugged")
+    if silent:
         call("nft", settings["rules"])
     print(time.time())
-    # keepalived announces its address by a raw socket, which no rule of the family inet sees.
-    stop(prefixes, "keepalived" if how == "unplugged" else "")
-    if how != "frozen" and settings["virtual_ip"]:
+    stop(prefixes, ONLY.get(how, ""))
+    if silent and settings["virtual_ip"]:
         give_up(settings["virtual_ip"])
     if how == "dead":
         kill(prefixes, units)

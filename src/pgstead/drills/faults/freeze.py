@@ -52,6 +52,8 @@ class PostgresFrozen:
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Stop the server's main process, so that it starts no more, and then its children."""
+        if cluster.host:  # one command, which tells exactly when
+            return strike_host(cluster, cluster.host, HostFault.POSTGRES_FROZEN)
         machine, breaking = cluster.leader, cluster.platform.breaking()
         found = running(cluster.platform, machine, PROGRAM)
 

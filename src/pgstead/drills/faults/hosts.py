@@ -16,9 +16,10 @@ from pgstead.platforms.faults import BreaksHosts, HostFault
 from pgstead.platforms.guests.roles import served
 
 _DID = {
-    HostFault.DEAD: "killed and silenced",
-    HostFault.UNPLUGGED: "unplugged",
-    HostFault.FROZEN: "froze",
+    HostFault.DEAD: "killed and silenced the host of {all}",
+    HostFault.UNPLUGGED: "unplugged the host of {all}",
+    HostFault.FROZEN: "froze the host of {all}",
+    HostFault.POSTGRES_FROZEN: "froze postgres on {leader}",
 }
 
 
@@ -31,7 +32,7 @@ def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> St
     def act() -> float:
         return breaking.break_host(how, host.machines, ports, host.virtual_ip) - host.ahead
 
-    what = f"{_DID[how]} the host of {', '.join(host.machines)}"
+    what = _DID[how].format(all=", ".join(host.machines), leader=cluster.leader)
     return strike(cluster, what, act, undos=[RestoreHost(host.machines)])
 
 
