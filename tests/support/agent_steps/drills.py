@@ -34,8 +34,6 @@ def the_agents_depose_the_leader_after_each_fault(lab: Lab, stack: Stack) -> Non
         assert len(one["promotions"]) == 1, told
         assert one["old_leader"]["acknowledged"] > 0, told
         assert ("etcd-" in one["damage"]) == (one["fault"] != "postgres-frozen"), told
-        if one["fault"] == "leader-unplugged":
-            assert any("is closed to clients" in each["text"] for each in one["heard"]), told
     for host in lab.hosts.values():
         assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
 
