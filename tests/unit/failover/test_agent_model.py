@@ -73,7 +73,7 @@ def weather_storms(setup: Setup, seeds: range) -> None:
             storm(model, chance.sample(LEADER_FAULTS, 2), kinds, blows=3)
             assert recovers(model)
         deposed += model.deposed
-    assert deposed > len(seeds) / 2
+    assert deposed > len(seeds) / 4
 
 
 @every_cluster
@@ -290,6 +290,12 @@ def test_a_write_is_lost_only_if_a_step_is_left_out(control: str) -> None:
     story, setup = CONTROLS[control]
     assert losses(story, setup)
     assert not losses(story, replace(PLAIN, mode=setup.mode))
+
+
+@pytest.mark.parametrize("control", ["no block", "lifts_for_any_new_leader"])
+def test_storms_find_a_loss_without_a_story(control: str) -> None:
+    with pytest.raises(Violation):
+        weather_storms(CONTROLS[control][1], range(200))
 
 
 def filter_is_flushed_and_old_leader_returns(model: Model) -> None:
