@@ -82,7 +82,7 @@ def lasting_hindrance(view: EtcdView) -> str:
 def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     own, server = view.says(seen.me), seen.server
     able = server.standby and server.streamed and not seen.trouble and view.leader != seen.me
-    if not (seen.silent and able and _race_is_over(seen, view) and not hindrance(view)):
+    if not (seen.silent and able and race_is_over(seen, view) and not hindrance(view)):
         return _vote(seen, view, WITHDRAWN) if own in (SUSPECTS, REVOKED) else Wait()
     if own != SUSPECTS:
         return _vote(seen, view, SUSPECTS)
@@ -92,7 +92,7 @@ def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
     return MakePromise(Promise(view.leader, view.address, view.term, lease, after))
 
 
-def _race_is_over(seen: Observation, view: EtcdView) -> bool:
+def race_is_over(seen: Observation, view: EtcdView) -> bool:
     """Whether no Patroni still acts on what it saw before this term.
 
     One that found itself the best takes the key whenever that is free, with no second look at what

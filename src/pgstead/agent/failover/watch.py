@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from pgstead.agent.daemon.keys import FAILOVER_KEYS, PRESENCE_KEYS, VOTE_KEYS
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
-from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step
+from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step, race_is_over
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.observation import (
@@ -261,6 +261,7 @@ class FailoverWatch:
         reasons = (
             (lacking, f"no agent runs on {lacking}"),
             (seen.promise, f"{seen.me} still refuses the former leader"),
+            (not leads and not race_is_over(seen, view), "a member has yet to see the new leader"),
             (leads and not self._gate.followed, "no standby has answered yet"),
             (not leads and not seen.server.streamed, f"{seen.me} has not streamed yet"),
             (not leads and not heard, f"{view.leader} has not answered yet"),
