@@ -1,26 +1,34 @@
-"""Two load balancers share an address: a client reaches the other one soon after one dies."""
+"""Three load balancers share an address, which goes to one that can lead clients to the primary."""
 
 from __future__ import annotations
 
 import re
 import shlex
 import shutil
-import socket
+import signal
+import ssl
 import subprocess
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import psutil
+import psycopg
 import pytest
 
-from pgstead.certificates import make_authority
+from pgstead.certificates import CertificateRequest, issue, make_authority
+from pgstead.clients.tls import pem_file
 from pgstead.machine import Machine
 from pgstead.membership import API_PORT
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
+from pgstead.modules.postgres_load_balancer.virtual_ip import LIFETIME, VERDICT
 from pgstead.platforms.cloud_init import conventional, conventional_text
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RunningMachine
@@ -39,8 +47,10 @@ pytestmark = [
     pytest.mark.timeout(300),
 ]
 
-NAMES = {"lb-1": "10.88.1.11", "lb-2": "10.88.1.12"}
+NAMES = {"lb-1": "10.88.1.11", "lb-2": "10.88.1.12", "lb-3": "10.88.1.13"}
 VIRTUAL, PORT = "10.88.1.100", 5000
+CLIENT, PRIMARY = "10.88.1.1", "10.88.1.21"
+SIGNER = make_authority("test", "test")
 PROMISED = 4.0
 """Seconds within which the address follows, by keepalived's settings."""
 
@@ -50,7 +60,13 @@ def machines() -> tuple[Machine, ...]:
         "source": "postgres-load-balancer",
         "ca": "ca",
         "virtual_ip": VIRTUAL,
-        "haproxy": {"port": PORT, "members": [{"name": "postgres-1", "ip": "10.88.1.21"}]},
+        "haproxy": {
+            "port": PORT,
+            "members": [{"name": "postgres-1", "ip": PRIMARY}],
+            "allow_from": [f"{CLIENT}/32"],
+            "timeouts": {"connect": "300ms", "check": "5s"},
+            "checks": {"fall": 3, "shutdown_sessions_on_marked_down": True},
+        },
         "install_dependencies": False,
         "node_exporter": {"enabled": False},
         "chrony": {"enabled": False},
@@ -62,8 +78,7 @@ def machines() -> tuple[Machine, ...]:
         "modules": {name: {**common, "name": name, "ip": ip} for name, ip in NAMES.items()},
     }
     stack = from_tree(tree, folder=Path("/nowhere"), environ={})
-    signer = make_authority("test", "test")
-    return build(stack, Context(Facts("memory"), Signed(signer))).machines
+    return build(stack, Context(Facts("memory"), Signed(SIGNER))).machines
 
 
 @dataclass(frozen=True)
@@ -79,6 +94,43 @@ class Balancer:
     def holds(self) -> bool:
         """Whether it has the virtual address."""
         return VIRTUAL in self.place.run("ip", "-oneline", "address", "show", "eth0").stdout
+
+    @property
+    def leaves(self) -> bool:
+        """Whether it leaves the virtual address to others."""
+        return self.place.run("cat", VERDICT, code=None).stdout == "1\n"
+
+    @property
+    def changed(self) -> str:
+        """When keepalived last changed its state."""
+        return self.place.run("stat", "-c", "%y", "/run/keepalived/state").stdout
+
+    @contextmanager
+    def cut_from(self, *addresses: str) -> Iterator[None]:
+        """What it sends to them is lost without a word."""
+        nobody = ("lladdr", "02:00:00:00:00:01", "nud", "permanent")
+        for one in addresses:
+            self.place.run("ip", "neighbour", "replace", one, "dev", "eth0", *nobody)
+        yield
+        for one in addresses:
+            self.place.run("ip", "neighbour", "delete", one, "dev", "eth0")
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Its processes stand still, and its kernel answers."""
+        entered = (psutil.Process(one.process.pid) for one in (self.haproxy, self.keepalived))
+        found = [one for each in entered for one in each.children(recursive=True)]
+        try:
+            for one in found:
+                with suppress(psutil.NoSuchProcess):
+                    one.suspend()
+            yield
+        finally:
+            for one in found:
+                with suppress(psutil.NoSuchProcess):
+                    one.resume()
+            for one in (self.haproxy, self.keepalived):  # it stops itself with its child
+                one.process.send_signal(signal.SIGCONT)
 
     def die(self) -> None:
         """All that runs there ends at once, and its network is gone."""
@@ -102,24 +154,81 @@ def running(place: Cell, machine: Machine, keepalived: list[str]) -> Iterator[Ba
         yield Balancer(place, machine, haproxy, one)
 
 
+@contextmanager
+def primary(place: Cell, folder: Path) -> Iterator[threading.Event]:
+    """A PostgreSQL; load balancers take it for the primary while the event is set."""
+    leads = threading.Event()
+    leads.set()
+
+    class Role(BaseHTTPRequestHandler):
+        def do_OPTIONS(self) -> None:
+            self.send_response_only(200 if leads.is_set() else 503)
+            self.end_headers()
+
+    pair = issue(
+        CertificateRequest("api", "ca", "api", "test", (PRIMARY,)), SIGNER, now=datetime.now(UTC)
+    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with pem_file(pair.certificate + pair.key) as file:
+        context.load_cert_chain(file)
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+    shutil.chown(folder, "postgres")
+    data = folder / "data"
+    initdb = [programs / "initdb", "--no-sync", "--auth=trust", data]
+    subprocess.run(initdb, user="postgres", cwd=folder, check=True, capture_output=True)
+    (data / "pg_hba.conf").write_text("host all all all trust\n")
+    with place.network():
+        api = ThreadingHTTPServer((PRIMARY, API_PORT), Role)
+        words = [programs / "postgres", "-D", data, "-h", PRIMARY, "-p", "5432", "-k", folder]
+        server = subprocess.Popen(words, user="postgres", cwd=folder)
+    api.socket = context.wrap_socket(api.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=api.serve_forever, daemon=True).start()
+    try:
+        yield leads
+    finally:
+        api.shutdown()
+        api.server_close()
+        server.send_signal(signal.SIGQUIT)
+        server.wait(30)
+
+
 @dataclass(frozen=True)
 class Network:
     """The load balancers and their client's place."""
 
     client: Cell
     balancers: tuple[Balancer, ...]
+    leads: threading.Event
+
+    def session(self) -> psycopg.Connection:
+        """With the primary, at the virtual address."""
+        with self.client.network():
+            return psycopg.connect(
+                f"host={VIRTUAL} port={PORT} user=postgres connect_timeout=2 keepalives_idle=1"
+                " keepalives_interval=1 keepalives_count=2",
+                autocommit=True,
+            )
 
     def reached(self) -> bool:
-        """Whether a client is let in at the virtual address; PostgreSQL's port has no server."""
-        with self.client.network(), socket.socket() as client:
-            client.settimeout(0.2)
-            return client.connect_ex((VIRTUAL, API_PORT)) == 0
+        """Whether a client gets to the primary."""
+        with suppress(psycopg.OperationalError), self.session():
+            return True
+        return False
 
-    def holder(self) -> Balancer:
-        """The one that has the address, once clients reach it."""
+    def others(self, one: Balancer) -> list[Balancer]:
+        return [each for each in self.balancers if each is not one]
+
+    def settled(self) -> Balancer:
+        """The holder, once all could hold the address."""
+        wait(lambda: not any(one.leaves for one in self.balancers), deadline=60, what="all three")
+        return self.holder()
+
+    def holder(self, among: Sequence[Balancer] = ()) -> Balancer:
+        """The one that has the address, once clients reach the primary through it."""
 
         def only() -> Balancer | None:
-            found = [one for one in self.balancers if one.holds] if self.reached() else []
+            asked = (among or self.balancers) if self.reached() else ()
+            found = [one for one in asked if one.holds]
             return found[0] if len(found) == 1 else None
 
         return wait(only, deadline=60, what="one load balancer to serve the virtual address")
@@ -130,15 +239,20 @@ def network() -> Iterator[Network]:
     keepalived = program("keepalived", "keepalived")
     with ExitStack() as opened:
 
-        def place() -> Cell:
+        def folder() -> Path:
             name = opened.enter_context(tempfile.TemporaryDirectory(prefix="pgv-", dir="/tmp"))
             Path(name).chmod(0o755)
-            return opened.enter_context(cell.cell(Path(name)))
+            return Path(name)
+
+        def place() -> Cell:
+            return opened.enter_context(cell.cell(folder()))
 
         client = place()
-        client.run("ip", "link", "add", "wire", "type", "bridge")
+        client.run("ip", "link", "add", "wire", "address", "02:00:00:00:01:01", "type", "bridge")
         client.run("ip", "link", "set", "wire", "up")
-        client.run("ip", "address", "add", "10.88.1.1/24", "dev", "wire")
+        for address in (CLIENT, PRIMARY):
+            client.run("ip", "address", "add", f"{address}/24", "dev", "wire")
+        leads = opened.enter_context(primary(client, folder()))
         balancers = []
         for machine in machines():
             there = place()
@@ -150,16 +264,7 @@ def network() -> Iterator[Network]:
             there.run("ip", "address", "add", f"{machine.address}/24", "dev", "eth0")
             there.run("ip", "link", "set", "eth0", "up")
             balancers.append(opened.enter_context(running(there, machine, keepalived)))
-        yield Network(client, tuple(balancers))
-
-
-def test_keepalived_takes_its_configuration(network: Network) -> None:
-    place = network.holder().place
-    # keepalived 2.2.7 ends itself in a check if scripts have a user of their own.
-    as_root = "sed 's/script_user nobody/script_user root/' /etc/keepalived/keepalived.conf"
-    place.run("sh", "-c", f"{as_root} >/etc/keepalived/as-root.conf")
-    checked = place.run("keepalived", "--config-test", "--use-file", "/etc/keepalived/as-root.conf")
-    assert checked.stdout + checked.stderr == ""
+        yield Network(client, tuple(balancers), leads)
 
 
 def test_the_timings_move_the_address_within_four_seconds() -> None:
@@ -173,13 +278,84 @@ def test_the_timings_move_the_address_within_four_seconds() -> None:
         assert timings["interval"] * timings["fall"] + 4 * timings["advert_int"] < PROMISED
 
 
-def test_the_address_follows_when_haproxy_or_its_machine_dies(network: Network) -> None:
-    first = network.holder()
+def test_the_address_is_where_clients_reach_the_primary(network: Network) -> None:
+    keepalived_takes_its_configuration(network)
+    a_reload_and_a_failover_move_nothing(network)
+    one_that_is_cut_off_does_not_take_it(network)
+    it_leaves_one_that_has_lost_the_primary(network)
+    it_leaves_one_that_is_cut_off(network)
+    a_frozen_one_loses_it_and_its_clients(network)
+    it_follows_when_haproxy_or_its_machine_dies(network)
+
+
+def keepalived_takes_its_configuration(network: Network) -> None:
+    words = ("keepalived", "--config-test", "--use-file", "/etc/keepalived/keepalived.conf")
+    checked = network.holder().place.run(*words)
+    assert checked.stdout + checked.stderr == ""
+
+
+def a_reload_and_a_failover_move_nothing(network: Network) -> None:
+    holder = network.settled()
+    before = holder.changed
+    with network.session() as session:
+        for one in network.balancers:
+            one.haproxy.reload()
+            one.keepalived.reload()
+        session.execute("SELECT pg_sleep(%s)", [LIFETIME + 1])
+    network.leads.clear()
+    wait(lambda: not network.reached(), deadline=60, what="the primary to be gone")
+    time.sleep(PROMISED)  # in which nothing may happen
+    assert [one for one in network.balancers if one.holds] == [holder]
+    network.leads.set()
+    assert network.settled() is holder
+    assert holder.changed == before
+
+
+def one_that_is_cut_off_does_not_take_it(network: Network) -> None:
+    holder = network.settled()
+    one, third = network.others(holder)
+    with network.session() as session:
+        for lost in ([holder], [holder, third]):
+            with ExitStack() as cuts:
+                cuts.enter_context(one.cut_from(PRIMARY, *(each.machine.address for each in lost)))
+                for each in lost:
+                    cuts.enter_context(each.cut_from(one.machine.address))
+                wait(lambda: one.leaves, deadline=60, what="it to stand back")
+                session.execute("SELECT pg_sleep(2)")
+                assert not one.holds
+            assert network.settled() is holder
+
+
+def it_leaves_one_that_has_lost_the_primary(network: Network) -> None:
+    first = network.settled()
+    with first.cut_from(PRIMARY):
+        second = network.holder()
+        assert second is not first
+    assert network.settled() is second
+
+
+def it_leaves_one_that_is_cut_off(network: Network) -> None:
+    first = network.settled()
+    with first.cut_from(PRIMARY, *(one.machine.address for one in network.others(first))):
+        second = network.holder()
+        assert second is not first
+    assert network.settled() is second
+
+
+def a_frozen_one_loses_it_and_its_clients(network: Network) -> None:
+    first = network.settled()
+    with network.session() as session, first.frozen():
+        with pytest.raises(psycopg.OperationalError):
+            session.execute("SELECT 1")
+        assert network.holder() is not first
+    time.sleep(PROMISED)  # when it wakes up, the address may move once more
+
+
+def it_follows_when_haproxy_or_its_machine_dies(network: Network) -> None:
+    first = network.settled()
     first.haproxy.cut_off()
     second = network.holder()
     assert second is not first
-
-    with first.place.serving(first.machine, "haproxy"):
-        second.die()
-        wait(network.reached, deadline=60, what="the virtual address")
-        assert first.holds
+    second.die()
+    (third,) = (one for one in network.others(first) if one is not second)
+    assert network.holder([first, third]) is third

@@ -1,14 +1,11 @@
-"""Alerts on limits: disk and etcd space, certificate expiry, and WAL kept for inactive slots.
+"""Alerts on limits: disk and etcd space, and WAL kept for inactive slots.
 
-None of it needs a login: servers show their certificates to everybody, etcd its metrics to those
-with a certificate, and PostgreSQL's numbers are read on its own machine.
+None of it needs a login: etcd shows its metrics to those with a certificate, and PostgreSQL's
+numbers are read on its own machine.
 """
 
 from __future__ import annotations
 
-import socket
-import ssl
-import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -16,14 +13,13 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from pgstead.clients.http import Https
-from pgstead.clients.tls import client_context
 from pgstead.clusters.condition import Disk, Problem, in_time, in_words
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.slots import invalid_words, is_subscribers
 from pgstead.clusters.postgres.problems import UNREAD
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine
-from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, TlsClient
+from pgstead.membership import EtcdMember
 from pgstead.modules.metrics import numbers_command
 from pgstead.monitoring.pages import samples
 from pgstead.platforms.base import Platform
@@ -41,9 +37,6 @@ SOON, CALM = DAY, 2 * DAY
 
 ROOM = 0.4
 """With a larger share free, a disk is not told of: a load that goes on for an hour ends mostly."""
-
-CERTIFICATE = 14 * DAY
-"""How long before its end a certificate is told of. `up` renews it earlier."""
 
 ETCD_SHARE = 0.8
 """How much of its quota etcd may use."""
@@ -97,11 +90,9 @@ def _span(seconds: float) -> str:
 def running_out(
     platform: Platform, machines: Sequence[Machine], leader: str | None, file: object
 ) -> tuple[str, ...]:
-    """Problems with certificates, etcd's space and slots. `leader` is PostgreSQL's machine."""
+    """Problems with etcd's space and slots. `leader` is PostgreSQL's machine."""
     asked: dict[str, Callable[[], list[str]]] = {}
     for one in machines:
-        if place := _encrypted(one):
-            asked[f"{one.name} certificate"] = partial(_ending, one.name, *place, file)
         if isinstance(one.membership, EtcdMember):
             asked[f"{one.name} space"] = partial(_etcd_space, one.name, one.membership, file)
         if one.name == leader:
@@ -109,39 +100,6 @@ def running_out(
             asked[f"{one.name} copies"] = partial(_uncopied, platform, one.name, machines, file)
     answers = in_time(asked, SECONDS)
     return tuple(problem for name in asked for problem in answers.get(name, ()))
-
-
-def _encrypted(machine: Machine) -> tuple[str, int, TlsClient] | None:
-    """Where a machine shows its certificate."""
-    member = machine.membership
-    if isinstance(member, EtcdMember):
-        return member.address, member.client_port, member.operator
-    if isinstance(member, PatroniMember):
-        return member.address, member.api_port, member.operator
-    if isinstance(member, LoadBalancer) and (port := member.statistics_port or member.metrics_port):
-        return member.address, port, member.operator
-    return None
-
-
-def _ending(name: str, host: str, port: int, client: TlsClient, file: object) -> list[str]:
-    with suppress(OSError, PgsteadError):
-        left = certificate_end(host, port, client) - time.time()
-        if left < CERTIFICATE:
-            words = (
-                f"{name}: its certificate expires in {_span(left)}; `pgstead up {file}` renews it"
-            )
-            return [Problem(words, f"{name} certificate")]
-    return []
-
-
-def certificate_end(host: str, port: int, client: TlsClient) -> float:
-    """When the certificate ends that a server shows, in seconds since 1970. Raises `OSError`."""
-    with (
-        socket.create_connection((host, port), timeout=SECONDS / 2) as plain,
-        client_context(client).wrap_socket(plain, server_hostname=host) as encrypted,
-    ):
-        shown = encrypted.getpeercert() or {}
-    return float(ssl.cert_time_to_seconds(str(shown["notAfter"])))
 
 
 def _etcd_space(name: str, member: EtcdMember, file: object) -> list[str]:

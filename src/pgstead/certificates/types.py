@@ -8,6 +8,14 @@ from typing import Literal
 
 KeyKind = Literal["ecdsa-p256", "rsa-2048", "rsa-3072", "rsa-4096"]
 
+UNATTENDED_HOURS = 3 * 366 * 24
+"""How long a stack has to serve after its last `up`."""
+
+RESERVE_HOURS = (3 * 365 + 90) * 24
+"""`up` renews a certificate that has less time left, and warns of such an authority."""
+
+LIFETIME_HOURS = 4 * 365 * 24
+
 
 @dataclass(frozen=True, slots=True)
 class Authority:
@@ -44,8 +52,8 @@ class CertificateRequest:
     names: tuple[str, ...] = ()
     server: bool = True
     client: bool = False
-    validity_hours: int = 365 * 24
-    early_renewal_hours: int = 30 * 24
+    validity_hours: int = LIFETIME_HOURS
+    early_renewal_hours: int = RESERVE_HOURS
     key: KeyKind = "ecdsa-p256"
 
 

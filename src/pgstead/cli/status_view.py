@@ -98,6 +98,8 @@ def _expiry(end: datetime | None) -> Text:
     if end is None:
         return Text("")
     days = (end - datetime.now(UTC)).days
+    if days < 0:
+        return Text("expired", style="red")
     return Text(f"{days} d", style="" if days > SOON else "yellow" if days > 0 else "red")
 
 

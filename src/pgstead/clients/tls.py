@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 
+from pgstead.agent.certificates.presented import unverifying_context
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
 
@@ -70,6 +71,16 @@ def _context(client: TlsClient) -> ssl.SSLContext:
             f"the operator's certificate cannot be used: {error}",
             hint="see the certificates in the stack's materials",
         ) from None
+    return context
+
+
+@lru_cache(maxsize=64)
+def unverified_context(client: TlsClient | None) -> ssl.SSLContext:
+    """A context only to read a server's certificate. Raises `OSError` for an unusable `client`."""
+    context = unverifying_context()
+    if client is not None and client.certificate:
+        with pem_file(f"{client.certificate}\n{client.key}") as path:
+            context.load_cert_chain(path)
     return context
 
 

@@ -117,6 +117,7 @@ def of_conditions(view: StackView, filling: Filling) -> tuple[str, ...]:
         *alike(seen.members, lambda one, found: found.troubles(healthy=one.healthy)),
         *alike(seen.members, warnings),
         *seen.overdue,
+        *seen.expiring,
         *limits.running_out(view.platform, view.machines, _leader(seen, groups), view.file),
         *_unread(groups),
         *_lost_slots(groups),

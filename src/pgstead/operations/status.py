@@ -6,20 +6,19 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from pgstead.alerts.news import LEADER
-from pgstead.certificates import read
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import balancer, condition
+from pgstead.clusters import balancer, certificates, condition
 from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
@@ -103,7 +102,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     if not (conditions or leads):
         wrong = tuple(_refused_logins(session, groups))
     sending, unsent = _alerts(session) if conditions else ("", ())
-    lasting = (*wrong, *seen.overdue, *unsent)
+    lasting = (*seen.expiring, *wrong, *seen.overdue, *unsent)
     programs = asking.result() if asking else {}
     runs = {
         one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
@@ -206,7 +205,7 @@ class Seen:
 
     `patroni` is None if none of its members answers. `problems` are those of the members, and if
     they were asked for, of the machines' conditions; `overdue` are those of the backups, of which
-    `backups` has a sentence each.
+    `backups` has a sentence each, and `expiring` those of the certificates.
     """
 
     members: tuple[MemberStatus, ...]
@@ -214,6 +213,7 @@ class Seen:
     problems: tuple[str, ...]
     backups: tuple[str, ...] = ()
     overdue: tuple[str, ...] = ()
+    expiring: tuple[str, ...] = ()
 
 
 def look(
@@ -225,12 +225,14 @@ def look(
 ) -> Seen:
     """Ask all members of a stack, whose machines form these `groups`.
 
-    From those that are `known` it takes what is slow to find out: conditions, if it does not look
-    at them, and whether a machine without an API is on.
+    From those that are `known` it takes what is slow to find out: conditions and certificates, if
+    it does not look at them, and whether a machine without an API is on.
     """
-    with ThreadPoolExecutor(len(view.machines) + 2) as pool:
+    with ThreadPoolExecutor(len(view.machines) + 3) as pool:
         backups = pool.submit(_backups, view) if conditions else None
         looking = pool.submit(condition.look, view.platform, view.machines if conditions else ())
+        real = conditions and view.platform.kind != "memory"
+        presented = pool.submit(certificates.look, view.machines if real else ())
         etcd = pool.submit(_etcd_roles, groups)
         clusters = Clusters(_view(view.machines), etcd.result())
         silent = {
@@ -243,9 +245,19 @@ def look(
             view.machines,
         )
         found = {**{name: one.condition for name, one in known.items()}, **looking.result()}
-        members = tuple(replace(one, condition=found.get(one.machine)) for one in asked)
+        ends = {name: one.certificate_expires for name, one in known.items()}
+        for name, validity in presented.result().items():
+            ends[name] = datetime.fromtimestamp(validity.ends, UTC)
+        members = tuple(
+            replace(
+                one, condition=found.get(one.machine), certificate_expires=ends.get(one.machine)
+            )
+            for one in asked
+        )
     problems = tuple(_problems(view, clusters.patroni, members))
-    return Seen(members, clusters.patroni, problems, *(backups.result() if backups else ((), ())))
+    told, overdue = backups.result() if backups else ((), ())
+    expiring = tuple(certificates.problems(presented.result(), view.file))
+    return Seen(members, clusters.patroni, problems, told, overdue, expiring)
 
 
 def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -416,23 +428,20 @@ def _member(
 
 def _asked(machine: Machine, clusters: Clusters, view: StackView) -> MemberStatus:
     member = machine.membership
-    expires = _expiry(machine)
     if isinstance(member, EtcdMember):
-        return _etcd(machine, member, clusters.etcd.get(machine.name, ""), expires)
+        return _etcd(machine, member, clusters.etcd.get(machine.name, ""))
     if isinstance(member, PatroniMember):
-        return _patroni(machine, member, clusters.patroni, expires)
+        return _patroni(machine, member, clusters.patroni)
     if isinstance(member, LoadBalancer):
-        return _balancer(machine, member, expires, view)
+        return _balancer(machine, member, view)
     if isinstance(member, Watcher):
         return MemberStatus(machine.name, "sentinel", "running", "")
     if isinstance(member, AlertSender):
         return MemberStatus(machine.name, "alerts", "running", "")
-    return _standalone(machine, member, expires)
+    return _standalone(machine, member)
 
 
-def _etcd(
-    machine: Machine, member: EtcdMember, role: str, expires: datetime | None
-) -> MemberStatus:
+def _etcd(machine: Machine, member: EtcdMember, role: str) -> MemberStatus:
     """An etcd member: unhealthy if it does not answer or has no leader; needs no login."""
     client = EtcdClient([(member.address, member.client_port)], member.operator)
     health = client.health(member.address, member.client_port)
@@ -441,15 +450,12 @@ def _etcd(
         f"etcd {role}".rstrip(),
         "healthy" if health.ok else NO_SPACE if health.no_space else "unhealthy",
         f"{member.address}:{member.client_port}",
-        certificate_expires=expires,
         healthy=health.ok,
         reason=health.reason if health.alarmed else "",
     )
 
 
-def _patroni(
-    machine: Machine, member: PatroniMember, view: ClusterView | None, expires: datetime | None
-) -> MemberStatus:
+def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) -> MemberStatus:
     """A Patroni member, as its cluster sees it.
 
     The member itself must answer, too: the cluster still lists one that died a moment ago as
@@ -468,14 +474,11 @@ def _patroni(
         lag=seen.lag if seen else None,
         timeline=seen.timeline if seen else None,
         pending_restart=bool(seen and seen.pending_restart),
-        certificate_expires=expires,
         healthy=bool(seen and seen.serves),
     )
 
 
-def _balancer(
-    machine: Machine, member: LoadBalancer, expires: datetime | None, view: StackView
-) -> MemberStatus:
+def _balancer(machine: Machine, member: LoadBalancer, view: StackView) -> MemberStatus:
     """A load balancer; where its `allow_from` shuts us out, it is asked on its machine."""
     state, healthy, up = "running", True, 0
     closed = balancer.shut_out(member) is not None
@@ -504,16 +507,13 @@ def _balancer(
         "load balancer",
         state,
         address,
-        certificate_expires=expires,
         healthy=healthy,
         reason=SHUT_OUT if closed and not healthy else "",
         primaries=up,
     )
 
 
-def _standalone(
-    machine: Machine, member: StandaloneServer, expires: datetime | None
-) -> MemberStatus:
+def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
     role = member.access.superuser
     taken = answers(Login(member.address, member.port, role.name, role.password, member.ca))
     state = "running" if taken else SILENT
@@ -528,21 +528,8 @@ def _standalone(
         "standalone",
         state,
         f"{member.address}:{member.port}",
-        certificate_expires=expires,
         healthy=taken,
     )
-
-
-def _expiry(machine: Machine) -> datetime | None:
-    """When the first of the machine's own certificates expires."""
-    ends = [
-        read(file.content).not_after
-        for file in machine.software.files
-        if file.path.endswith((".crt", ".pem"))
-        and "BEGIN CERTIFICATE" in file.content
-        and not file.path.endswith("ca.crt")
-    ]
-    return min(ends, default=None)
 
 
 def _problems(

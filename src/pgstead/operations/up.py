@@ -25,6 +25,7 @@ from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.connect import for_first_write, reachable, refresh_files
 from pgstead.operations.doctor import require
+from pgstead.operations.expired_certificates import replace_expired
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Footprint, Up
@@ -262,6 +263,8 @@ def _rounds(
     changed: list[str] = []
     with asking.watching() as shown:
         progress = Witness(shown, first, lambda: refresh_files(session))
+        if replace_expired(session, made, journal):
+            made = planning.make(session)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
             apply(made, run)

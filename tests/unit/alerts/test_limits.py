@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 from types import SimpleNamespace
@@ -11,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from pgstead.alerts import limits
-from pgstead.alerts.limits import DAY, HOUR, Filling, running_out, unread
+from pgstead.alerts.limits import HOUR, Filling, running_out, unread
 from pgstead.clients.http import Answer, Https
 from pgstead.clusters.condition import Disk, about
 from pgstead.errors import PlatformError
@@ -108,32 +107,23 @@ def machines() -> tuple[Machine, ...]:
 
 
 def test_all_that_runs_out_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
-    ends = {"127.9.0.1": time.time() + 9.1 * DAY, "127.9.0.2": time.time() + 300 * DAY}
     page = "etcd_mvcc_db_total_size_in_bytes 9e8\netcd_server_quota_backend_bytes 1e9\n"
-    monkeypatch.setattr(limits, "certificate_end", lambda host, *_: ends[host])
     monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 200, page))
     found = running_out(cast("Any", Platform(PAGE)), machines(), "db", "shop.yaml")
-    assert [about(one) for one in found] == ["etcd-1 certificate", "etcd-1 space", "db slot gone"]
-    assert found[0] == "etcd-1: its certificate expires in 9 days; `pgstead up shop.yaml` renews it"
-    assert found[1].startswith("etcd-1: etcd uses 858 MB of 954 MB")
+    assert [about(one) for one in found] == ["etcd-1 space", "db slot gone"]
+    assert found[0].startswith("etcd-1: etcd uses 858 MB of 954 MB")
 
 
 def test_a_slot_that_no_standby_has_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
     _, leader = machines()
     pages = {"db": PAGE.replace("gone", "pgstead_own"), "other": PAGE.replace("read", "old")}
     platform: Any = SimpleNamespace(reach=lambda name: Platform(pages[name]).reach(name))
-    monkeypatch.setattr(limits, "certificate_end", lambda *_: time.time() + 300 * DAY)
     found = running_out(platform, [leader, replace(leader, name="other")], "db", "shop.yaml")
     assert [about(one) for one in found if "a failover would lose it" in one] == ["slot read"]
 
 
 def test_machines_that_are_away_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """That they are away is told elsewhere."""
-
-    def refused(*_: object) -> float:
-        raise ConnectionRefusedError
-
-    monkeypatch.setattr(limits, "certificate_end", refused)
     monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 503, "no"))
     assert running_out(cast("Any", Platform(None)), machines(), "db", "shop.yaml") == ()
     assert limits._span(90 * HOUR) == "4 days"

@@ -83,7 +83,7 @@ def test_every_address_stands_as_address_and_as_name(authority: Authority) -> No
     assert found.names == ("127.5.0.1", "::1", "postgres.local")
     assert (found.server, found.client, found.is_authority) == (True, True, False)
     assert found.not_before == (NOW - timedelta(minutes=5)).replace(microsecond=0)
-    assert found.not_after == NOW.replace(microsecond=0) + timedelta(days=365)
+    assert found.not_after == NOW.replace(microsecond=0) + timedelta(days=4 * 365)
 
 
 def test_a_verifier_accepts_the_chain(authority: Authority) -> None:

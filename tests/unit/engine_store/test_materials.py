@@ -27,6 +27,7 @@ REQUEST = CertificateRequest(
     organization="pgstead",
     addresses=("127.5.0.1",),
 )
+YEARLY = replace(REQUEST, validity_hours=365 * 24, early_renewal_hours=30 * 24)
 
 
 @dataclass
@@ -243,11 +244,50 @@ def serials(store: Memory, request: CertificateRequest, now: datetime) -> str:
 
 
 def test_certificates_are_renewed_in_time(store: Memory) -> None:
-    first = serials(store, REQUEST, NOW)
-    assert serials(store, REQUEST, NOW + timedelta(days=334)) == first
-    second = serials(store, REQUEST, NOW + timedelta(days=336))
+    first = serials(store, YEARLY, NOW)
+    assert serials(store, YEARLY, NOW + timedelta(days=334)) == first
+    second = serials(store, YEARLY, NOW + timedelta(days=336))
     assert second != first
-    assert serials(store, REQUEST, NOW + timedelta(days=337)) == second
+    assert serials(store, YEARLY, NOW + timedelta(days=337)) == second
+
+
+def test_every_up_leaves_three_years_or_warns_of_the_authority(store: Memory) -> None:
+    issued, warned = set(), []
+    for days in range(0, 11 * 365, 37):
+        now = NOW + timedelta(days=days)
+        materials = opened(store, now)
+        found = read(materials.certificate(REQUEST).certificate)
+        materials.save()
+        issued.add(found.serial)
+        if materials.warnings():
+            assert "certificate authority 'main' expire" in materials.warnings()[0]
+            warned.append(found.not_after - now)
+        else:
+            assert found.not_after - now > timedelta(days=3 * 366)
+    assert timedelta(days=3 * 366) < warned[0] < timedelta(days=3.5 * 365)
+    assert len(issued) < 11
+
+
+def test_certificates_that_the_user_keeps_short_are_told_once(store: Memory) -> None:
+    materials = opened(store)
+    for name in ("etcd-1/server", "db/server", "db/client"):
+        materials.certificate(replace(YEARLY, name=name))
+    (warning,) = materials.warnings()
+    assert warning.startswith("certificates of etcd-1, db expire from 2031-01-01 on, unless")
+
+
+def test_without_the_authoritys_key_a_valid_certificate_stays(store: Memory) -> None:
+    own = make_authority("own", "user", now=NOW)
+    pair = run(store, own, YEARLY)
+    assert run(store, Authority(own.certificate)) == pair
+
+
+def test_an_authority_that_has_expired_is_replaced_in_one_step(store: Memory) -> None:
+    run(store, 1)
+    late = opened(store, NOW + timedelta(days=11 * 365))
+    new = late.authority("main", 2)
+    assert late.certificate(REQUEST).ca == new.certificate
+    assert (late.left_to_do(), late.warnings()) == ((), ())
 
 
 @pytest.mark.parametrize(

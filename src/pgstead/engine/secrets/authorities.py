@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -19,6 +20,7 @@ from pgstead.certificates import (
     matches,
     read,
 )
+from pgstead.certificates.types import LIFETIME_HOURS, RESERVE_HOURS, UNATTENDED_HOURS
 from pgstead.engine.secrets import trust
 from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.errors import SpecError, StateError
@@ -35,6 +37,8 @@ class Authorities:
         self._requests: dict[str, CertificateRequest] = {}
         self._steps: dict[str, trust.RotationStep] = {}
         self._expiring: dict[str, None] = {}
+        self._short: dict[str, datetime] = {}
+        """When certificates end that would not outlast a stack which nobody touches."""
         self._parents: dict[str, str] = {}
         """For each internal authority, the name of the one that it belongs to."""
         self._stored = rows.of_kind("trust")
@@ -93,8 +97,10 @@ class Authorities:
             row = kept  # we do not have the old authority's key; the next step signs it again
         self._rows.keep(name, row)
         known_as = self._parents.get(request.authority, request.authority)
-        if warning := _caution(row["certificate"], known_as, signer):
+        if warning := _caution(row["certificate"], known_as, signer, self._now):
             self._expiring[warning] = None
+        elif due(row["certificate"], UNATTENDED_HOURS, self._now):
+            self._short[request.name] = read(row["certificate"]).not_after
         return KeyPair(row["certificate"], row["key"], "".join(step.bundle))
 
     def once(self, request: CertificateRequest, trusted: str) -> KeyPair:
@@ -126,6 +132,8 @@ class Authorities:
             wanted = self.get(name).certificate
             row = self._rows.find(place)
             now = trust.Trust.parse(row) if row else self._former(name, kept)
+            if all(due(one, 0, self._now) for one in now.signers):
+                now = trust.Trust.only(wanted)  # nothing connects that the steps could protect
             self._steps[name] = trust.next_rotation_step(now, wanted)
             self._rows.keep(place, self._steps[name].begun.row())
         return self._steps[name]
@@ -200,9 +208,9 @@ class Authorities:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Which authorities are being replaced, or will expire soon."""
+        """Which authorities are being replaced, and what expires too soon."""
         found = (self._replacing(name, step) for name, step in self._steps.items())
-        return (*filter(None, found), *self._expiring)
+        return (*filter(None, found), *self._expiring, *_too_short(self._short))
 
     def _replacing(self, name: str, step: trust.RotationStep) -> str | None:
         if (parent := self._parents.get(name)) is None:
@@ -216,16 +224,22 @@ class Authorities:
 _WORTHWHILE = timedelta(hours=1)
 """Certificates are not renewed for less than this, when their authority is about to expire."""
 
+_LAST_HOURS = 30 * 24
+"""So long before a certificate expires, it is an error that its authority has no key."""
+
 
 def _kept_or_issued(
     kept: dict[str, Any] | None, request: CertificateRequest, authority: Authority, now: datetime
 ) -> dict[str, Any]:
     """The stored row, or a new one if request or authority changed, or it expires soon."""
     if kept is not None and _fits(kept, request, authority):
-        if not _is_due(kept["certificate"], request, now):
+        if _cannot_sign(authority, kept["certificate"], now):
+            return kept
+        same = kept["hours"] == request.validity_hours
+        if same and not _is_due(kept["certificate"], request, now):
             return kept
         gained = end_of(request, authority, now) - read(kept["certificate"]).not_after
-        if gained < _WORTHWHILE:
+        if same and gained < _WORTHWHILE:
             return kept
     pair = issue(request, authority, now=now)
     return {
@@ -236,26 +250,46 @@ def _kept_or_issued(
     }
 
 
-def _caution(certificate: str, name: str, authority: Authority) -> str | None:
-    """A warning if a certificate expires early, because its authority does."""
+def _cannot_sign(authority: Authority, certificate: str, now: datetime) -> bool:
+    """Whether a renewal would fail, and with it every command, although a warning is enough."""
+    if due(authority.certificate, 0, now):
+        return True
+    return authority.key is None and not due(certificate, _LAST_HOURS, now)
+
+
+def _caution(certificate: str, name: str, authority: Authority, now: datetime) -> str | None:
+    """A warning if a certificate expires too soon, because its authority does."""
     end = read(certificate).not_after
-    if end < read(authority.certificate).not_after:
+    if end < read(authority.certificate).not_after or not due(certificate, RESERVE_HOURS, now):
         return None
+    if end <= now:
+        return (
+            f"certificate authority {name!r} expired on {end:%Y-%m-%d %H:%M} UTC, and all its"
+            " certificates with it: replace it (docs/certificates.md)"
+        )
     return (
         f"certificate authority {name!r} expires on {end:%Y-%m-%d %H:%M} UTC, and all"
-        " its certificates with it: replace it before that"
+        " its certificates with it: replace it before that (docs/certificates.md)"
     )
+
+
+def _too_short(ends: Mapping[str, datetime]) -> Iterator[str]:
+    if ends:
+        modules = ", ".join(dict.fromkeys(name.rpartition("/")[0] for name in ends))
+        yield (
+            f"certificates of {modules} expire from {min(ends.values()):%Y-%m-%d} on, unless"
+            " `pgstead up` renews them in time; for three years without it, set"
+            f" certificate_validity_period to {LIFETIME_HOURS} and the early renewal to"
+            f" {RESERVE_HOURS} hours before the end"
+        )
 
 
 def _fits(kept: dict[str, Any], request: CertificateRequest, authority: Authority) -> bool:
-    return (
-        kept["ca"] == authority.certificate
-        and kept["hours"] == request.validity_hours
-        and matches(kept["certificate"], request)
-    )
+    return kept["ca"] == authority.certificate and matches(kept["certificate"], request)
 
 
 def _is_due(certificate: str, request: CertificateRequest, now: datetime) -> bool:
     # Otherwise every `up` would renew certificates with a short lifetime.
-    early = min(request.early_renewal_hours, request.validity_hours / 2)
+    kept_for = min(request.validity_hours / 2, LIFETIME_HOURS - RESERVE_HOURS)
+    early = min(request.early_renewal_hours, request.validity_hours - kept_for)
     return due(certificate, early, now)

@@ -10,6 +10,7 @@ from typing import Literal, cast
 from pydantic import Field
 
 from pgstead.certificates import Authority, CertificateRequest, KeyKind, KeyPair
+from pgstead.certificates.types import LIFETIME_HOURS, RESERVE_HOURS
 from pgstead.errors import SpecError
 from pgstead.machine import File, OnChange
 from pgstead.membership import TlsClient
@@ -61,12 +62,13 @@ class Issuing(Model):
         default="pgstead", min_length=1, description="Organization in the certificates."
     )
     certificate_validity_period: Hours = Field(
-        default=YEAR, description="How long a certificate is valid, in hours."
+        default=LIFETIME_HOURS, description="How long a certificate is valid, in hours."
     )
     certificate_early_renewal_period: Hours | None = Field(
         default=None,
         description=(
-            "How long before its end a certificate is renewed, in hours; by default 30 days."
+            "How long before its end a certificate is renewed, in hours. By default 3 years"
+            " and 90 days; 30 days for one that is valid for less than 4 years."
         ),
     )
     key_length: Literal[2048, 3072, 4096] | None = Field(
@@ -77,7 +79,8 @@ class Issuing(Model):
     @property
     def early_renewal(self) -> int:
         """How long before its end a certificate is renewed, in hours."""
-        return self.certificate_early_renewal_period or MONTH
+        lasts = self.certificate_validity_period >= LIFETIME_HOURS
+        return self.certificate_early_renewal_period or (RESERVE_HOURS if lasts else MONTH)
 
 
 def issue(
@@ -163,7 +166,8 @@ def lifetime_cautions(variables: Issuing) -> tuple[str, ...]:
     return (
         (
             f"certificate_validity_period is {years} years: a stolen key stays good for as long."
-            f" {YEAR} (one year) is enough, since `up` renews certificates without a restart."
+            f" {LIFETIME_HOURS} (four years) is enough, since `up` renews certificates without a"
+            " restart."
         ),
     )
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from pgstead.certificates import KeyPair
+from pgstead.certificates.types import LIFETIME_HOURS
 from pgstead.machine import (
     Directory,
     File,
@@ -62,7 +63,7 @@ from pgstead.modules.postgres_load_balancer.variables import (
     MetricsWithPassword,
     PostgresLoadBalancer,
 )
-from pgstead.modules.postgres_load_balancer.virtual_ip import virtual_ip_software
+from pgstead.modules.postgres_load_balancer.virtual_ip import LUA, sharing_with, virtual_ip_software
 from pgstead.render import haproxy_word, render
 from pgstead.timings.rules import findings
 from pgstead.timings.settings import Settings
@@ -273,6 +274,9 @@ def _configuration(
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
+        others=sharing_with(variables, context, address),
+        steady_port=_steady_port(variables, context),
+        virtual_ip_script=path(LUA),
         check_options=_check_options(haproxy),
         bind_options=f" tcp-ut {tcp.user_timeout}ms" if tcp.user_timeout else "",
         held_seconds=HELD_SECONDS,
@@ -391,8 +395,8 @@ def _long_validity(haproxy: HAProxy) -> Iterator[str]:
         years = client.certificate_validity_period // YEAR
         yield (
             f"haproxy.patroni_client.certificate_validity_period is {years} years: a stolen key"
-            f" stays good for as long. {YEAR} (one year) is enough, since `up` renews"
-            " certificates without a restart."
+            f" stays good for as long. {LIFETIME_HOURS} (four years) is enough, since `up`"
+            " renews certificates without a restart."
         )
 
 

@@ -5,18 +5,33 @@ from __future__ import annotations
 from pgstead.errors import SpecError
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.base import Context
-from pgstead.modules.parts.scripts import call, folders, script
-from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
+from pgstead.modules.parts.scripts import call, folders, script, word
+from pgstead.modules.postgres_load_balancer.variables import Checks, PostgresLoadBalancer
 from pgstead.render import render
+from pgstead.timings.table import seconds
 
-__all__ = ["virtual_ip_software"]
+__all__ = ["LUA", "sharing_with", "virtual_ip_software"]
 
 CONFIGURATION = "/etc/keepalived/keepalived.conf"
 RUN = "/run/keepalived"
 SCRIPT = "keepalived"
+CHECK = "virtual-ip"
+"""A script of its own: a change of the other one restarts keepalived, which moves the address."""
+
+LUA = "/etc/haproxy/virtual_ip.lua"
+VERDICT = "/run/haproxy/leave-virtual-ip"
+
+LIFETIME = 5
+"""Seconds after the last check when the kernel removes the address."""
 
 FIRST, STEP = 200, 20
 """The priority of the first load balancer, and how much less each further one has (1 to 254)."""
+
+
+def sharing_with(variables: PostgresLoadBalancer, context: Context, address: str) -> list[str]:
+    """The addresses of the other load balancers with the same virtual address."""
+    sharing = context.virtual_ips.get(variables.virtual_address or "", ())
+    return [one for one in sharing if one != address]
 
 
 def virtual_ip_software(
@@ -35,8 +50,7 @@ def virtual_ip_software(
             hint="leave it out: `pgstead dsn` then names all load balancers, and clients try"
             " them one after the other",
         )
-    sharing = context.virtual_ips.get(virtual, ())
-    others = [one for one in sharing if one != address]
+    others = sharing_with(variables, context, address)
     if not others:
         words = "needs another load balancer with the same virtual_ip that can take it over"
         raise SpecError(context.problem(("virtual_ip",), words))
@@ -47,10 +61,23 @@ def virtual_ip_software(
         others=others,
         virtual_ip=variables.virtual_ip,
         router=_router(virtual),
-        priority=max(FIRST - STEP * sharing.index(address), 1),
+        priority=max(FIRST - STEP * context.virtual_ips[virtual].index(address), 1),
         interface=path(f"{RUN}/interface.conf"),
-        serves=" ".join(call(SCRIPT, "serves", address, str(port or variables.haproxy.port))),
+        check=" ".join(call(CHECK, "check")),
+        note=" ".join(call(CHECK, "note")),
+        verdict=path(VERDICT),
+        lifetime=LIFETIME,
     )
+    lua = render(
+        "pgstead.agent",
+        "load_balancer/virtual_ip.lua.j2",
+        verdict=path(VERDICT),
+        virtual=virtual,
+        port=variables.haproxy.port,
+        others=others,
+        patience=_patience(variables.haproxy.checks),
+    )
+    serves = call(SCRIPT, "serves", address, str(port or variables.haproxy.port))
     return Software(
         packages=(Package("keepalived"),) if variables.install_dependencies else (),
         directories=(
@@ -66,9 +93,25 @@ def virtual_ip_software(
                 configuration=path(CONFIGURATION),
                 run=path(RUN),
             ),
+            script(
+                "load_balancer/virtual-ip.sh.j2",
+                run=path(RUN),
+                serves=" ".join(map(word, serves)),
+                virtual=virtual,
+                lifetime=LIFETIME,
+            ),
+            File(
+                LUA, lua, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
+            ),
         ),
         services=(Service("keepalived", call(SCRIPT, "run", address), stop_seconds=10),),
     )
+
+
+def _patience(checks: Checks) -> float:
+    """Seconds that outlast the time by which two load balancers may differ about the primary."""
+    pauses = (checks.inter, checks.fastinter, checks.downinter)
+    return 1.0 + max(seconds(one) for one in pauses if one)
 
 
 def _router(virtual: str) -> int:

@@ -1,0 +1,72 @@
+"""The certificate that a running server presents, which may differ from the one in its files."""
+
+from __future__ import annotations
+
+import re
+import socket
+import ssl
+import struct
+from contextlib import suppress
+from datetime import datetime
+from typing import NamedTuple
+
+SSL_REQUEST = struct.pack("!II", 8, 80877103)
+"""Asks PostgreSQL or PgBouncer to begin TLS (PostgreSQL's manual, "Message Formats")."""
+
+CERTIFICATE_TIMES = re.compile(rb"(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z" * 2)
+"""When a certificate begins and ends (RFC 5280, 4.1.2.5): years have four digits from 2050 on."""
+
+CERTIFICATE_NOTICE = 14 * 86400.0
+"""Seconds before its end from which a certificate is a problem. `up` renews it earlier."""
+
+
+class Validity(NamedTuple):
+    """When a certificate begins and ends, in seconds since 1970."""
+
+    begins: float
+    ends: float
+
+    def is_ending(self, now: float) -> bool:
+        """Whether it expires soon or has expired. A short-lived one counts in its last third."""
+        return self.ends - now < min(CERTIFICATE_NOTICE, (self.ends - self.begins) / 3)
+
+
+def unverifying_context() -> ssl.SSLContext:
+    """A context that accepts expired certificates too. Send nothing through it."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def presented_validity(
+    place: tuple[str, int], context: ssl.SSLContext, timeout: float, *, postgres: bool = False
+) -> Validity:
+    """The validity of a server's certificate. Raises `OSError` if it presents none.
+
+    `postgres` is for servers with PostgreSQL's protocol. The others log an error unless the
+    `context` has a client certificate.
+    """
+    with socket.create_connection(place, timeout=timeout) as plain:
+        if postgres:
+            plain.sendall(SSL_REQUEST)
+            if plain.recv(1) != b"S":
+                raise ConnectionError("the server does not use TLS")
+        with context.wrap_socket(plain) as encrypted:
+            encoded = encrypted.getpeercert(binary_form=True) or b""
+            with suppress(OSError):  # say goodbye, or servers log an error; wait for no answer
+                encrypted.settimeout(0)
+                encrypted.unwrap()
+    found = CERTIFICATE_TIMES.search(encoded)
+    if found is None:
+        raise ConnectionError("the server's certificate cannot be read")
+    return Validity(
+        _certificate_time(found[1] or found[2]), _certificate_time(found[3] or found[4])
+    )
+
+
+def _certificate_time(digits: bytes) -> float:
+    text = digits.decode()
+    if len(text) == len("YYMMDDHHMMSS"):
+        text = ("20" if text < "50" else "19") + text
+    return datetime.strptime(f"{text}+0000", "%Y%m%d%H%M%S%z").timestamp()

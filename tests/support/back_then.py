@@ -1,0 +1,79 @@
+"""Programs for `Stack.run` that do what pgstead did years ago."""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from unittest.mock import patch
+
+from pgstead.cli import main
+from pgstead.engine.secrets import trust
+from pgstead.engine.secrets.authorities import Authorities
+from pgstead.errors import NotReady
+from pgstead.machine import OnChange
+from pgstead.operations.session import open_session
+from support.stack import Stack
+
+
+def run(stack: Stack, ago: timedelta, program: Callable[[], None], *words: str) -> None:
+    """Run one of the programs below with a clock that is so far behind."""
+    with patch.dict(stack.environment, BEHIND=str(ago.total_seconds())):
+        stack.run(*words, program=program)
+
+
+@contextmanager
+def clock_behind() -> Iterator[None]:
+    """Authorities and certificates are made with a clock that is `BEHIND` seconds behind."""
+    then = datetime.now(UTC) - timedelta(seconds=float(os.environ["BEHIND"]))
+    with patch(
+        "pgstead.engine.secrets.materials.Authorities", lambda rows, _: Authorities(rows, then)
+    ):
+        yield
+
+
+def command() -> None:
+    with clock_behind():
+        main()
+
+
+def authority() -> None:
+    """Create only the stack's authority."""
+    with clock_behind(), open_session(Path("stack.yaml"), command="up") as session:
+        session.materials.authority(session.stack.name)
+        session.materials.save()
+
+
+def certificates() -> None:
+    """Give state and servers the certificates that an `up` would have left there at that time."""
+    with (
+        clock_behind(),
+        patch("pgstead.engine.secrets.authorities._fits", return_value=False),
+        open_session(Path("stack.yaml"), command="up") as session,
+    ):
+        machines = [one for one in session.desired if one.kind == "machine"]
+        session.materials.save()
+        for one in machines:
+            files = (key for key in one.attributes if key.endswith((".crt", ".key", ".pem")))
+            for step in session.platform.update(one, dict.fromkeys(files, OnChange.RELOAD)):
+                step.run()
+
+
+def other_authority() -> None:
+    """As `certificates`, and as if the stack had always had the authority that its file names."""
+
+    def at_once(_: trust.Trust, wanted: str) -> trust.RotationStep:
+        return step(trust.Trust.only(wanted), wanted)
+
+    step = trust.next_rotation_step
+    with patch.object(trust, "next_rotation_step", at_once):
+        certificates()
+
+
+def restart_etcd() -> None:
+    """Restart its members, and wait for no cluster."""
+    with open_session(Path("stack.yaml"), command="start") as session:
+        for name in (one.name for one in session.machines if one.name.startswith("etcd-")):
+            session.platform.stop(name)
+            with suppress(NotReady):
+                session.platform.start(name)
