@@ -10,6 +10,7 @@ import tempfile
 import time
 from contextlib import suppress
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 from pgstead.agent.backups.check import check
@@ -25,6 +26,8 @@ _BACKUP_LOCKED = "50"
 
 _BACKUP_STALLED = 3600.0
 """Seconds without progress after which a backup is ended. It reports each file, of 1 GB at most."""
+
+_LONGEST_LOG = 10 << 20
 
 
 def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
@@ -60,8 +63,17 @@ def record_failed_backup(server: Server, kind: str, said: str, began: float) -> 
     note_record(server, "failed", asdict(FailedBackup(now, said, kind, now - began, count)))
 
 
+def _rotate_logs(server: Server) -> None:
+    """Nothing else would ever shorten pgBackRest's logs."""
+    for log in Path(server.notes).with_name("logs").glob("*.log"):
+        with suppress(OSError):
+            if log.stat().st_size > _LONGEST_LOG:
+                log.replace(f"{log}.1")
+
+
 def _backed_up(server: Server, kind: str, reason: str) -> bool:
     """Run pgBackRest, and watch its progress. False if another one has the lock."""
+    _rotate_logs(server)
     why = [f"--annotation=pgstead-reason={reason}"] if reason else []
     words = server.backrest_words(f"--type={kind}", "--log-level-console=detail", *why, "backup")
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as errors:
