@@ -73,20 +73,19 @@ def up_repairs_it(stack: Stack, dsns: tuple[str, ...]) -> None:
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("ended", ["certificates", "authority"])
 def test_up_repairs_what_was_restarted_after_it_expired(folder: Path, ended: str) -> None:
-    cluster = {**SMALL, "etcd": {"members": 3}}
-    with stack_in(folder, "t-expired") as stack:
+    cluster = {**SMALL, "etcd": {"members": 3 if ended == "authority" else 1}}
+    with stack_in(folder, "t-expired", deadline=480) as stack:
         stack.write(cluster)
         back_then.run(stack, 5 * YEAR, back_then.authority)
         stack.up()
         takes_writes(stack.dsn())
-        stack.run("stop", str(stack.file), "postgres-2", "--yes")
         if ended == "authority":
             stack.write(cluster, certificate_authorities={stack.name: {"generation": 2}})
             back_then.run(stack, 11 * YEAR, back_then.other_authority)
             stack.write(cluster, certificate_authorities={stack.name: {"generation": 3}})
         else:
             back_then.run(stack, 4.5 * YEAR, back_then.certificates)
-        stack.run(program=back_then.restart_etcd)  # connections outlive their certificates
+        stack.run(program=back_then.power_cut)  # connections outlive their certificates
         stack.up()
         stack.becomes_whole(120)
         takes_writes(stack.dsn())

@@ -70,9 +70,10 @@ def other_authority() -> None:
         certificates()
 
 
-def restart_etcd() -> None:
-    """Restart its members, and wait for no cluster."""
+def power_cut() -> None:
+    """Restart etcd, and leave a PostgreSQL off: to start it takes an etcd that it trusts."""
     with open_session(Path("stack.yaml"), command="start") as session:
+        session.platform.stop("postgres-2")
         for name in (one.name for one in session.machines if one.name.startswith("etcd-")):
             session.platform.stop(name)
             with suppress(NotReady):
