@@ -42,7 +42,6 @@ MODULES = {
     "clusters.pausing": "clusters.pooler.pause",
     "clusters.postgres_content": "clusters.postgres.content",
     "clusters.postgres_problems": "clusters.postgres.problems",
-    "clusters.rebuilding": "clusters.patroni.rebuild",
     "clusters.rebuilding_steps": "clusters.patroni.rebuild_steps",
     "clusters.recovery": "clusters.backups.timelines",
     "clusters.rolling": "clusters.patroni.rolling_restart",
@@ -141,6 +140,12 @@ MODULES = {
 }
 """Modules that were renamed, or merged into another: both names give the same object."""
 
+_REBUILD = {
+    "agent.rebuild.conditions": "BY_NAME=REBUILD_COMMAND SEGMENT=WAL_FILE_NAME DAMAGED=DAMAGE_WORDS"
+    " Do=Rebuild Verdict=RebuildVerdict Timelines=LeaderWal Standby=RebuildCandidate"
+    " decide=decide_rebuild damage_in holds_more"
+}
+
 NAMES = {
     "cli.arguments": {"cli.app": "Command"},
     "cli.change": {"cli.destroy": "destroy", "cli.plan": "PENDING plan", "cli.up": "up began"},
@@ -165,6 +170,11 @@ NAMES = {
         " HEALTHY_SECONDS Certificate resource_of passwords EtcdProvider converge"
         " reset_administrator_password"
     },
+    "clusters.patroni.rebuild": _REBUILD,
+    "clusters.patroni.rebuild_steps": {
+        "agent.rebuild.conditions": "PASSING=PASSING_STATES FRESH=FRESH_DAMAGE"
+    },
+    "clusters.rebuilding": _REBUILD,
     "clusters.patroni": {
         "clusters.patroni.config": "KIND RESTARTS DAMAGED FULL UNKEPT NONE POSTMASTER UNFINISHED"
         " PAUSED resource_of PatroniProvider"

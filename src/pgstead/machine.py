@@ -207,7 +207,8 @@ class Service:
     it starts without waiting for the cluster.
 
     Only with systemd: `beforehand` is run before each start, and at boot it has ended when the
-    service `before` starts. `capabilities` are what its user gets of root's (capabilities(7)).
+    service `before` starts. `capabilities` are what its user gets of root's (capabilities(7)),
+    and `groups` are those that it has beside its user's.
     """
 
     name: str
@@ -227,6 +228,7 @@ class Service:
     beforehand: tuple[str, ...] = ()
     before: str | None = None
     capabilities: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,14 +6,12 @@ import os
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-import psutil
 import pytest
 
 from pgstead.waiting import wait
-from support.backup_server import BackupServer, backup_server
+from support.backup_server import BackupServer, backup_server, held_archiver
 
 pytestmark = [
     pytest.mark.real,
@@ -45,18 +43,6 @@ def archived(server: BackupServer) -> set[str]:
 
 def waiting(server: BackupServer) -> int:
     return len(list((server.data / "pg_wal/archive_status").glob("*.ready")))
-
-
-@contextmanager
-def held_archiver(server: BackupServer) -> Iterator[None]:
-    postmaster = psutil.Process(int((server.data / "postmaster.pid").read_text().split()[0]))
-    (archiver,) = (one for one in postmaster.children() if "archiver" in " ".join(one.cmdline()))
-    archiver.suspend()
-    try:
-        yield
-    finally:
-        if archiver.is_running():
-            archiver.resume()
 
 
 def has_batch(server: BackupServer) -> bool:

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -17,9 +17,10 @@ from pgstead.render import render
 from pgstead.waiting import wait
 from support.backups import SLOWLY, backed_up, catalog
 from support.ledger import writing
-from support.members import kill
+from support.members import eventually, kill, members
 from support.namespaces import holding
 from support.processes import living, those
+from support.repair_agent import repair_agent, settings_of
 from support.s3 import WEED, s3
 from support.stack import SMALL, Stack, stack_in
 
@@ -268,8 +269,10 @@ def test_nothing_begins_where_fstab_wants_something_mounted(own_folder: Path) ->
 
 
 @pytest.mark.exhaustive
-def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder: Path) -> None:
+@pytest.mark.parametrize("by", ["up", "agents"])
+def test_servers_that_are_down_for_a_full_disk_are_brought_back(own_folder: Path, by: str) -> None:
     """Their archivers hang while they write, so that nothing is dropped."""
+    own_folder.chmod(0o755)
     with (
         disk(own_folder / "disk", "1m") as inside,
         stack_in(own_folder, "t-away", prefix=inside) as stack,
@@ -287,7 +290,10 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder
             for one in (*servers, *archivers):
                 one.kill()
             told(stack, "pg_wal is full")
-            stack.up()
+            if by == "up":
+                stack.up()
+            else:
+                agents_make_room(stack, inside)
             assert standbys(stack.dsn("--admin")) == 1
             wait(
                 # that they crashed is told for some minutes
@@ -301,6 +307,23 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back_by_up(own_folder
                 (count,) = session.execute("SELECT count(*) FROM kept").fetchone() or (0,)
             assert count >= rows > 0
             assert catalog(stack)["holes"] == []
+
+
+def agents_make_room(stack: Stack, inside: tuple[str, ...]) -> None:
+    found = members(stack)
+    with ExitStack() as ending:
+        agents = [
+            ending.enter_context(
+                repair_agent(stack.folder / name, settings_of(stack, name), inside)
+            )
+            for name in found.postgres
+        ]
+
+        def logs() -> str:
+            return "".join(one.log() for one in agents)
+
+        eventually(lambda: all(found.api(name).ready() for name in found.postgres), 200, seen=logs)
+        assert "was down since WAL filled its disk: removed WAL that is in the archive" in logs()
 
 
 @contextmanager

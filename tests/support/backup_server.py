@@ -190,3 +190,15 @@ def backup_server(
     finally:
         server.as_server(str(server.programs / "pg_ctl"), "-D", str(server.data), "-mi", "stop")
         wait(lambda: not server.processes(), deadline=60, what="the server's processes to end")
+
+
+@contextmanager
+def held_archiver(server: BackupServer) -> Iterator[None]:
+    postmaster = psutil.Process(int((server.data / "postmaster.pid").read_text().split()[0]))
+    (archiver,) = (one for one in postmaster.children() if "archiver" in " ".join(one.cmdline()))
+    archiver.suspend()
+    try:
+        yield
+    finally:
+        if archiver.is_running():
+            archiver.resume()

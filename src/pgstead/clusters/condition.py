@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Self, TypeVar
 
 from pgstead import agent
+from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.platforms.base import Platform
@@ -45,23 +46,7 @@ LEAST_MEMORY = 0.02
 LOGGING = ("patroni", "postgres")
 """The services that write PostgreSQL's log."""
 
-ROUTINE = (
-    "the database system is",
-    "terminating ",
-    "canceling ",
-    "password authentication failed",
-    "no pg_hba.conf entry",
-    "pg_hba.conf rejects",
-    "connection ",
-    "could not send end-of-streaming",
-    "sorry, too many clients",
-    "archive command failed",
-    "remaining connection slots",
-    "unsupported frontend protocol",
-    'role "',
-    'database "',
-)
-"""How FATAL lines begin that end one session and not the server."""
+ROUTINE = SESSION_ENDS
 
 RECEIVING = ("the primary server", "from WAL stream", "to WAL stream")
 """What FATAL lines have that end a standby's connection to the leader, while the server runs on."""
@@ -294,13 +279,6 @@ def _memory(said: Iterable[str]) -> Memory | None:
     return Memory(int(told["MemTotal"]) * 1024, int(told["MemAvailable"]) * 1024)
 
 
-_LINE = re.compile(
-    r"(?P<at>\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d)(?:\.\d+)?\s?(?P<zone>[+-]\d\d:?\d\d|UTC|GMT)?"
-    r".*?\b(?P<level>[A-Z]+[1-5]?):\s+(?P<text>.*)"
-)
-_NOT_STARTED = re.compile("system ID (is invalid|mismatch)")
-"""What Patroni logs where it does not even try to start PostgreSQL with the data it has."""
-
 _PASSWORD = re.compile(r"(password\s*=\s*)('[^']*'|\S+)|(://[^:/@\s]*:)[^@\s]+(?=@)", re.IGNORECASE)
 
 
@@ -315,18 +293,8 @@ def recent(lines: Iterable[str], now: datetime) -> tuple[LogLine, ...]:
 
 
 def _parsed(line: str) -> LogLine | None:
-    """A line that begins with a time; in a journal, the journal's time comes first."""
-    match = _LINE.match(line)
-    if match is None:
+    if (found := fatal_line(line)) is None:
         return None
-    level = "FATAL" if _NOT_STARTED.search(match["text"]) else match["level"]
-    if level not in ("FATAL", "PANIC"):
-        return None
-    zone = match["zone"] or ""
-    at = datetime.fromisoformat(match["at"])
-    if zone[:1] in ("+", "-"):
-        at = datetime.fromisoformat(f"{match['at']}{zone[:3]}:{zone[-2:]}")
-    elif zone:
-        at = at.replace(tzinfo=UTC)
-    text = _PASSWORD.sub(lambda found: f"{found[1] or found[3]}***", redact(match["text"]))
-    return LogLine(at.astimezone(UTC), level, text[:LONGEST_LINE])
+    at, level, text = found
+    text = _PASSWORD.sub(lambda found: f"{found[1] or found[3]}***", redact(text))
+    return LogLine(at, level, text[:LONGEST_LINE])

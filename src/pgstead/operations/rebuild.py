@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from pgstead.agent.rebuild.conditions import Rebuild
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import rebuild_steps
-from pgstead.clusters.patroni.rebuild import Do
 from pgstead.errors import Refused, SpecError
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
@@ -55,12 +55,12 @@ def rebuild(
         scope = _scope(session, machine)
         found = rebuild_steps.examine(session.platform, scope, machine, named=True)
         verdict, member = found.verdict, found.member.name
-        if verdict.do is Do.REFUSE:
+        if verdict.do is Rebuild.REFUSE:
             raise Refused(
                 f"the data of {member} cannot be replaced: {verdict.reason}",
                 hint=f"nothing was changed; `pgstead status {file}` shows who leads",
             )
-        keeps = verdict.reason if verdict.do is Do.KEEP else ""
+        keeps = verdict.reason if verdict.do is Rebuild.KEEP else ""
         if not accept(Rebuilding(member, found.leader, keeps)):
             return None
         began, kept = time.monotonic(), list[str]()

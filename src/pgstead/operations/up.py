@@ -8,9 +8,9 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import steps as patroni_steps
-from pgstead.clusters.patroni.rebuild import BY_NAME
 from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
 from pgstead.clusters.resources import passwords
@@ -292,7 +292,7 @@ def _unseen(session: Session, made: Plan) -> tuple[Change, ...]:
 
 def _users_own(made: Plan) -> tuple[Change, ...]:
     """What only the user can decide: replacing a standby's data that may be needed."""
-    return tuple(c for c in made.changes if any(BY_NAME in reason for reason in c.reasons))
+    return tuple(c for c in made.changes if any(REBUILD_COMMAND in reason for reason in c.reasons))
 
 
 def _look_again(session: Session) -> Plan:

@@ -9,29 +9,35 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pgstead.clusters.patroni import rebuild_steps
-from pgstead.clusters.patroni.rebuild import Do, Standby, Timelines, damage_in, decide, holds_more
+from pgstead.agent.rebuild.conditions import (
+    LeaderWal,
+    Rebuild,
+    RebuildCandidate,
+    damage_in,
+    decide_rebuild,
+    holds_more,
+)
 from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.errors import PlatformError
 from pgstead.platforms.base import KEPT
 from pgstead.reach.base import Finished
 from pgstead.run import run
 
-ILL = Standby("b", damage="incorrect checksum in control file", ahead=False)
-WELL = Standby("b", streams=True, ahead=False)
+ILL = RebuildCandidate("b", damage="incorrect checksum in control file", ahead=False)
+WELL = RebuildCandidate("b", streams=True, ahead=False)
 
 
 @pytest.mark.parametrize(
     ("standby", "unnamed", "named"),
     [
-        (ILL, Do.COPY, Do.COPY),
-        (replace(ILL, ahead=True), Do.REFUSE, Do.KEEP),
-        (replace(ILL, ahead=None), Do.REFUSE, Do.KEEP),
-        (replace(ILL, damage=""), Do.NOTHING, Do.COPY),
-        (replace(ILL, damage="", ahead=None), Do.NOTHING, Do.KEEP),
-        (replace(ILL, copying=True), Do.NOTHING, Do.NOTHING),
-        (replace(ILL, leads=True), Do.REFUSE, Do.REFUSE),
-        (WELL, Do.NOTHING, Do.COPY),
+        (ILL, Rebuild.COPY, Rebuild.COPY),
+        (replace(ILL, ahead=True), Rebuild.REFUSE, Rebuild.KEEP),
+        (replace(ILL, ahead=None), Rebuild.REFUSE, Rebuild.KEEP),
+        (replace(ILL, damage=""), Rebuild.NOTHING, Rebuild.COPY),
+        (replace(ILL, damage="", ahead=None), Rebuild.NOTHING, Rebuild.KEEP),
+        (replace(ILL, copying=True), Rebuild.NOTHING, Rebuild.NOTHING),
+        (replace(ILL, leads=True), Rebuild.REFUSE, Rebuild.REFUSE),
+        (WELL, Rebuild.NOTHING, Rebuild.COPY),
     ],
     ids=[
         "damaged, and the leader has everything",
@@ -44,18 +50,18 @@ WELL = Standby("b", streams=True, ahead=False)
         "a standby that streams",
     ],
 )
-def test_verdicts(standby: Standby, unnamed: Do, named: Do) -> None:
-    assert decide(standby, leader="a", others=["c"], named=False).do is unnamed
-    assert decide(standby, leader="a", others=["c"], named=True).do is named
+def test_verdicts(standby: RebuildCandidate, unnamed: Rebuild, named: Rebuild) -> None:
+    assert decide_rebuild(standby, leader="a", others=["c"], named=False).do is unnamed
+    assert decide_rebuild(standby, leader="a", others=["c"], named=True).do is named
 
 
 def test_the_only_standby_that_streams_is_kept_until_the_new_copy_serves() -> None:
-    assert decide(WELL, leader="a", named=True).do is Do.KEEP
+    assert decide_rebuild(WELL, leader="a", named=True).do is Rebuild.KEEP
 
 
 @given(
     standby=st.builds(
-        Standby,
+        RebuildCandidate,
         st.just("b"),
         leads=st.booleans(),
         streams=st.booleans(),
@@ -68,21 +74,21 @@ def test_the_only_standby_that_streams_is_kept_until_the_new_copy_serves() -> No
     named=st.booleans(),
 )
 def test_nothing_that_exists_once_is_ever_deleted(
-    *, standby: Standby, leader: str, paused: bool, named: bool
+    *, standby: RebuildCandidate, leader: str, paused: bool, named: bool
 ) -> None:
-    done = decide(standby, leader=leader, paused=paused, named=named)
-    if done.do is Do.COPY:
+    done = decide_rebuild(standby, leader=leader, paused=paused, named=named)
+    if done.do is Rebuild.COPY:
         assert leader
         assert standby.ahead is False
         assert not standby.leads
         assert not paused
         assert named or standby.damage
-    if done.do is Do.REFUSE:
+    if done.do is Rebuild.REFUSE:
         assert done.reason
 
 
 MB = 2**20
-LEADER = Timelines(3, 100 * MB, {1: 40 * MB, 2: 70 * MB}, system="7")
+LEADER = LeaderWal(3, 100 * MB, {1: 40 * MB, 2: 70 * MB}, system="7")
 
 
 def test_wal_that_the_leader_may_lack() -> None:
@@ -133,6 +139,7 @@ def test_what_pg_waldump_says(said: list[str], *, more: bool | None) -> None:
         ("could not map anonymous shared memory: Cannot allocate memory", False),
         ('could not open file "/etc/ssl/server.key": Permission denied', False),
         ("the database system is starting up", False),
+        ('role "invalid page in block" does not exist', False),
     ],
 )
 def test_what_tells_of_damaged_data(line: str, *, damaged: bool) -> None:
@@ -191,5 +198,6 @@ def test_a_server_that_runs_keeps_its_folder(data: Data) -> None:
 
 def test_a_timelines_history() -> None:
     history = "1\t0/3000060\tno recovery target specified\n\n2\t1/A0\tbefore\n"
-    left = dict(rebuild_steps._left(history))
-    assert left == {1: 0x3000060, 2: 2**32 + 0xA0}
+    found = LeaderWal.of(("000000030000000100000000", 2**32 + 500, 16 * MB, 7, history))
+    assert found == LeaderWal(3, 2**32 + 500, {1: 0x3000060, 2: 2**32 + 0xA0}, system="7")
+    assert found.after("0000000200000000000000FF") == "000000020000000100000000"

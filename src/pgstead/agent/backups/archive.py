@@ -124,20 +124,20 @@ def is_wal_full(server: Server) -> bool:
     return False
 
 
-def free_wal(server: Server, *, how: str) -> str:
+def free_wal(server: Server, *, how: str, drops: bool = True) -> str:
     """Remove the segments that recovery does not need, as the next checkpoint would.
 
     They are archived first: by this server (`push`), or by the leader (`keep`). What the repository
-    does not take is dropped (`drop`). Gives how the next server is to do it.
+    does not take is dropped (`drop`), if the caller `drops`. Gives how the next server is to do it.
     """
     control = server.control()
     if "Latest checkpoint's REDO location" not in control:
         raise Failure("pg_controldata does not tell which WAL is needed")
     size, ends = _segment_bytes(server), _timeline_ends(server)
     needed = min((position(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
-    old = [one for one in _local_segments(server) if segment_begin(one, size) + size <= needed]
     with open(server.note("delivering"), "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        old = [one for one in _local_segments(server) if segment_begin(one, size) + size <= needed]
         how = how if _has_archive(server) else "drop"
         for number, name in enumerate(old):
             server.report(f"{len(old) - number} segments left")
@@ -149,15 +149,28 @@ def free_wal(server: Server, *, how: str) -> str:
                     elif how == "keep" and not _is_archived(server, name):
                         continue
                 except Failure:
+                    # With the first room the server starts, and may have removed it itself.
+                    if not os.path.exists(f"{server.data}/pg_wal/{name}"):
+                        continue
                     how = "drop"
                 if how == "drop":
-                    server.touch("hole")
-            for file in (name, f"archive_status/{name}.done", f"archive_status/{name}.ready"):
-                with suppress(FileNotFoundError):
-                    os.unlink(f"{server.data}/pg_wal/{file}")
+                    _note_gap(server, allowed=drops)
+            _remove_segment(server, name)
     if is_wal_full(server):
         raise Failure("all of its WAL is needed")
     return "keep" if how == "push" else how
+
+
+def _note_gap(server: Server, *, allowed: bool) -> None:
+    if not allowed:
+        raise Failure("the repository takes no WAL", kind="repository")
+    server.touch("hole")
+
+
+def _remove_segment(server: Server, name: str) -> None:
+    for file in (name, f"archive_status/{name}.done", f"archive_status/{name}.ready"):
+        with suppress(FileNotFoundError):
+            os.unlink(f"{server.data}/pg_wal/{file}")
 
 
 def _has_archive(server: Server) -> bool:

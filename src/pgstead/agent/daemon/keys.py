@@ -16,3 +16,6 @@ VOTE_KEYS = f"{AGENT_KEYS}votes/"
 
 FAILOVER_KEYS = f"{AGENT_KEYS}failovers/"
 """For each term that the agents ended a short while ago, on a lease of its own."""
+
+REPAIR_KEY = f"{AGENT_KEYS}repair"
+"""On a lease of its own, with the name of the one member that is being repaired."""

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
+from pgstead.agent.repair.decision import wal_handling
 from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.backups.calls import Failed, ask, follow
@@ -79,7 +80,7 @@ def steps(
     A `leader` that serves has the same WAL, and archives it. A leader that is full comes first: it
     still holds the leader lock.
     """
-    mode = KEEP if leader and leader not in full else PUSH
+    mode = wal_handling(leader, full)
 
     def make_room(machine: str) -> None:
         nonlocal mode

@@ -2,45 +2,42 @@
 
 from __future__ import annotations
 
+import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
+from typing import Any
 
 import yaml
 
 from pgstead import agent
+from pgstead.agent.rebuild.conditions import (
+    COPYING,
+    FRESH_DAMAGE,
+    LEADER_WAL_QUERY,
+    PASSING_STATES,
+    REBUILD_COMMAND,
+    LeaderWal,
+    Rebuild,
+    RebuildCandidate,
+    RebuildVerdict,
+    damage_in,
+    decide_rebuild,
+    is_serving,
+)
 from pgstead.clients.patroni import LEADER, NodeStatus
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition
-from pgstead.clusters.backups.timelines import position
 from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.patroni.rebuild import (
-    BY_NAME,
-    Do,
-    Standby,
-    Timelines,
-    Verdict,
-    damage_in,
-    decide,
-    holds_more,
-)
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Reach
 from pgstead.waiting import wait
-
-COPYING = "creating replica"
-PASSING = (COPYING, "starting", "stopping", "restarting")
-"""Patroni's states of a member that is changing to another state."""
-
-FRESH = 30.0
-"""Seconds: a server that cannot continue logs it again within this time; older lines may be
-about something repaired since."""
 
 SILENCE = 600.0
 """Seconds for a member to start copying, and to serve once it has copied all data."""
@@ -59,7 +56,7 @@ class Examined:
     machine: str
     member: PatroniMember
     leader: str
-    verdict: Verdict
+    verdict: RebuildVerdict
 
 
 def damaged(
@@ -73,15 +70,15 @@ def damaged(
     ailing = [
         machine
         for machine, one in answers.items()
-        if leading and one and not serves_well(one) and one.state not in PASSING
+        if leading and one and not serves_well(one) and one.state not in PASSING_STATES
     ]
     found = (examine(platform, scope, machine, named=False) for machine in ailing)
-    return tuple(one for one in found if one.verdict.do is not Do.NOTHING)
+    return tuple(one for one in found if one.verdict.do is not Rebuild.NOTHING)
 
 
 def serves_well(status: NodeStatus) -> bool:
     """Whether PostgreSQL runs, and streams if it is a standby."""
-    return status.state == "running" and (status.streams or status.role != "replica")
+    return is_serving(status.state, status.role, streams=status.streams)
 
 
 def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: bool) -> Examined:
@@ -92,7 +89,7 @@ def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: boo
     leader = view.leader.name if view and view.leader else ""
     node = view.node(member.name) if view else None
     status = status_of(member)
-    standby = Standby(
+    standby = RebuildCandidate(
         member.name,
         leads=bool(node and node.leader),
         streams=bool(node and node.serving),
@@ -101,7 +98,7 @@ def examine(platform: Platform, scope: PatroniScope, machine: str, *, named: boo
     others = [n.name for n in view.nodes if n.serving and not n.leader] if view else []
     if leader and not standby.leads and not standby.copying:
         standby = _looked_into(platform, scope, machine, standby, leader, named=named)
-    verdict = decide(
+    verdict = decide_rebuild(
         standby,
         leader=leader,
         paused=bool(asked and asked[0].paused),
@@ -115,29 +112,29 @@ def _looked_into(
     platform: Platform,
     scope: PatroniScope,
     machine: str,
-    standby: Standby,
+    standby: RebuildCandidate,
     leader: str,
     *,
     named: bool,
-) -> Standby:
+) -> RebuildCandidate:
     """The standby with what its files say.
 
     A standby that streams has nothing that the leader lacks. WAL is read only if it may be
     deleted.
     """
     if standby.streams:
-        return Standby(standby.name, streams=True, ahead=False)
+        return RebuildCandidate(standby.name, streams=True, ahead=False)
     reach = platform.reach(machine)
     damage, ahead = "", None
     with suppress(PgsteadError):
         data = Data.of(reach)
         damage = data.damage()
         status = status_of(scope.members[machine])
-        if status and status.state in PASSING:  # it began to copy, or to start, meanwhile
-            return Standby(standby.name, copying=status.state == COPYING)
+        if status and status.state in PASSING_STATES:  # it began to copy, or to start, meanwhile
+            return RebuildCandidate(standby.name, copying=status.state == COPYING)
         if damage or status is None or named:
             ahead = data.ahead(_timelines(scope, leader))
-    return Standby(standby.name, damage=damage, ahead=ahead)
+    return RebuildCandidate(standby.name, damage=damage, ahead=ahead)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,23 +163,16 @@ class Data:
 
     def damage(self) -> str:
         """Why PostgreSQL cannot use the data, in its own words; empty if nothing shows that."""
-        done = self._lines("rebuild/check-control-file.sh", self.programs, self.folder)
-        if done:
-            return done[0].removeprefix("pg_controldata: error: ")
+        if wrong := self._examine():
+            return str(wrong)
         seen = condition.read(self.reach, self.folder, condition.LOGGING[:1])
-        fresh = [line.text for line in seen.log if time.time() - line.at.timestamp() < FRESH]
+        fresh = [line.text for line in seen.log if time.time() - line.at.timestamp() < FRESH_DAMAGE]
         return damage_in(fresh)
 
-    def ahead(self, leader: Timelines) -> bool | None:
+    def ahead(self, leader: LeaderWal) -> bool | None:
         """Whether its WAL holds transactions that the leader lacks; None if it cannot be read."""
-        names = self._lines("rebuild/wal-files.sh", self.folder)
-        system = self._lines("rebuild/system-id.sh", self.programs, self.folder)
-        if [word.strip() for word in system] != [leader.system]:
-            return None
-        words = [f"{name}:{at >> 32:X}/{at & 0xFFFFFFFF:X}" for name, at in leader.beyond(names)]
-        return holds_more(
-            self._lines("rebuild/commits-after.sh", self.programs, self.folder, *words)
-        )
+        ahead: bool | None = self._examine(json.dumps(asdict(leader)))
+        return ahead
 
     def keep(self) -> str:
         """Keep all of its files under another name, at no cost of time or space; gives the folder.
@@ -207,33 +197,18 @@ class Data:
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
 
-    def _lines(self, script: str, *words: str) -> list[str]:
-        return self.reach.run(agent.command(script, *words)).stdout.splitlines()
+    def _examine(self, *leader: str) -> Any:
+        done = self.reach.run(agent.command("rebuild/main.py", self.programs, self.folder, *leader))
+        return json.loads(done.stdout) if done.code == 0 else None
 
 
-def _timelines(scope: PatroniScope, leader: str) -> Timelines:
+def _timelines(scope: PatroniScope, leader: str) -> LeaderWal:
     """The leader's WAL, as PostgreSQL itself reports it. Raises `ClientError`."""
     member = scope.members[scope.machine_of(leader) or ""]
     role = scope.access.superuser
     login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
     with connect(login) as server:
-        ((name, end, segment, system),) = server.rows(
-            "select pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()),"
-            " (pg_catalog.pg_current_wal_lsn() - '0/0'::pg_catalog.pg_lsn)::int8,"
-            " (select setting::int8 from pg_catalog.pg_settings where name = 'wal_segment_size'),"
-            " (select system_identifier from pg_catalog.pg_control_system())"
-        )
-        file = f"pg_wal/{name[:8]}.history"
-        ((history,),) = server.rows("select pg_catalog.pg_read_file(%s, 0, 1048576, true)", file)
-    return Timelines(int(name[:8], 16), end, dict(_left(history or "")), segment, str(system))
-
-
-def _left(history: str) -> Iterator[tuple[int, int]]:
-    """From a timeline's history file: each earlier timeline, and where it ended."""
-    for line in history.splitlines():
-        words = line.split()
-        if len(words) > 1 and words[0].isdigit():
-            yield int(words[0]), position(words[1])
+        return LeaderWal.of(server.rows(LEADER_WAL_QUERY)[0])
 
 
 def steps(
@@ -247,9 +222,9 @@ def steps(
     `kept` is called with the folder that holds it then.
     """
     name = found.member.name
-    if found.verdict.do is Do.KEEP:
+    if found.verdict.do is Rebuild.KEEP:
         yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
-    if found.verdict.do in (Do.KEEP, Do.COPY):
+    if found.verdict.do in (Rebuild.KEEP, Rebuild.COPY):
         title = f"copy {name} again from {found.leader}"
         yield Step(title, partial(_copy, platform, found))
     words = partial(condition.last_words, platform, [found.machine])
@@ -266,7 +241,7 @@ def _copy(platform: Platform, found: Examined) -> None:
     A Patroni that does not run because it refuses the data copies as soon as there is none.
     """
     client = api(found.member)
-    keeps = found.verdict.do is Do.KEEP
+    keeps = found.verdict.do is Rebuild.KEEP
     data = Data.of(platform.reach(found.machine)) if keeps else None
     if data:
         data.keep()
@@ -308,7 +283,7 @@ def mend(platform: Platform, scope: PatroniScope) -> Steps:
     for machine, member in scope.members.items():
         found = examine(platform, scope, machine, named=False)
         status = status_of(member)
-        if found.verdict.do is Do.COPY or (status and status.state == COPYING):
+        if found.verdict.do is Rebuild.COPY or (status and status.state == COPYING):
             yield from steps(platform, scope, found)
 
 
@@ -318,7 +293,7 @@ def words(found: Iterable[Examined]) -> tuple[str, tuple[str, ...]]:
     copied = [f"{one.member.name} ({one.verdict.reason})" for one in every if _copies(one)]
     notes = tuple(
         f"standby {one.member.name} cannot serve, and is left as it is: {one.verdict.reason};"
-        f" `{BY_NAME} {one.machine}` copies it again and keeps its old data"
+        f" `{REBUILD_COMMAND} {one.machine}` copies it again and keeps its old data"
         for one in every
         if not _copies(one)
     )
@@ -326,4 +301,4 @@ def words(found: Iterable[Examined]) -> tuple[str, tuple[str, ...]]:
 
 
 def _copies(found: Examined) -> bool:
-    return found.verdict.do is Do.COPY
+    return found.verdict.do is Rebuild.COPY

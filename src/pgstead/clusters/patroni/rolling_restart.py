@@ -11,6 +11,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from enum import StrEnum
 
+from pgstead.agent.rebuild.conditions import PAUSED_CLUSTER
+
 
 class Do(StrEnum):
     """The next thing to do."""
@@ -108,7 +110,7 @@ class View:
         return tuple(sorted(fit, key=lambda node: (node.pending, node.name)))
 
 
-PAUSED = "the cluster is paused; `patronictl resume` ends that"
+PAUSED = PAUSED_CLUSTER
 
 
 def roll(view: View, tried: Collection[str] = ()) -> Next:

@@ -21,6 +21,7 @@ from pgstead.machine import (
 from pgstead.membership import AGENT, PatroniMember, StandaloneServer
 from pgstead.modules.agent import upkeep
 from pgstead.modules.agent.failover import failover_task
+from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.scripts import FOLDER, folders, python
@@ -41,6 +42,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.lost_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,
+    repair_task,
 )
 """Each gives a machine's task, or None if it has no need of it."""
 
@@ -107,6 +109,7 @@ def agent_software(site: Site) -> Software:
                 afterwards=(*command, "after") if filters else (),
                 before="patroni" if filters else None,
                 capabilities=("CAP_NET_ADMIN",) if filters else (),
+                groups=("systemd-journal",) if any(one.reads_journal for one in tasks) else (),
             ),
         ),
     )

@@ -27,7 +27,7 @@ class Site:
 class Task:
     """`source` is its file in `agent/`, `settings` are JSON, and `software` is what else it needs.
 
-    One that `filters` packets gets the agent the right to do so.
+    One that `filters` packets gets the agent the right to do so, as does one that `reads_journal`.
     """
 
     name: str
@@ -35,3 +35,4 @@ class Task:
     settings: Mapping[str, object] = field(default_factory=dict)
     software: Software = field(default_factory=Software)
     filters: bool = False
+    reads_journal: bool = False

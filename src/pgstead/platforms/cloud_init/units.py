@@ -41,6 +41,7 @@ def unit(service: Service, directories: Sequence[Directory] = (), mount: str | N
         beforehand=" ".join(map(word, service.beforehand)),
         before=service.before and unit_name(service.before),
         capabilities=" ".join(service.capabilities),
+        groups=" ".join(service.groups),
         reload=_signal(service.reload_signal),
         stop=_signal(service.stop_signal),
         stop_seconds=service.stop_seconds,

@@ -1,21 +1,42 @@
-"""Whether a standby is copied again from the leader, and what happens to its old data. Pure."""
+"""Whether a standby is copied again from the leader, and what happens to its old data. Pure.
+
+`up`, `pgstead rebuild` and the agent's task `repair` all ask `decide_rebuild`.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import Enum
 
-from pgstead.clusters.patroni.rolling_restart import PAUSED
+from pgstead.agent.postgres.log_lines import SESSION_ENDS
 
-BY_NAME = "pgstead rebuild"
+PAUSED_CLUSTER = "the cluster is paused; `patronictl resume` ends that"
+
+COPYING = "creating replica"
+PASSING_STATES = (COPYING, "starting", "stopping", "restarting")
+"""Patroni's states of a member that is changing to another state."""
+
+FRESH_DAMAGE = 30.0
+"""Seconds: a server that cannot continue logs it again within this time; older lines may be
+about something repaired since."""
+
+LEADER_WAL_QUERY = """
+SELECT name, (at - '0/0'::pg_catalog.pg_lsn)::int8,
+  (SELECT setting::int8 FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'),
+  (SELECT system_identifier FROM pg_catalog.pg_control_system()),
+  pg_catalog.pg_read_file('pg_wal/' || pg_catalog.left(name, 8) || '.history', 0, 1048576, true)
+FROM pg_catalog.pg_current_wal_lsn() AS at, pg_catalog.pg_walfile_name(at) AS name"""
+"""For `LeaderWal.of`. Only a primary answers it."""
+
+REBUILD_COMMAND = "pgstead rebuild"
 """The command for a standby that `up` leaves to the user."""
 
-SEGMENT = re.compile(r"[0-9A-F]{24}")
+WAL_FILE_NAME = re.compile(r"[0-9A-F]{24}")
 """The name of a WAL file: timeline, then the two halves of its number."""
 
-DAMAGED = re.compile(
+DAMAGE_WORDS = re.compile(
     r"could not locate (a valid|required) checkpoint record"
     r"|could not find redo location referenced by checkpoint record"
     r"|incorrect checksum in control file"
@@ -32,7 +53,7 @@ DAMAGED = re.compile(
 """PostgreSQL's messages that mean damaged data: more space, memory or settings do not help."""
 
 
-class Do(StrEnum):
+class Rebuild(str, Enum):
     """What to do about a standby: nothing, copy it, copy it and keep its old data, or refuse."""
 
     NOTHING = "nothing"
@@ -41,16 +62,16 @@ class Do(StrEnum):
     REFUSE = "refuse"
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+@dataclass(frozen=True)
+class RebuildVerdict:
     """What to do about a standby, and why."""
 
-    do: Do
+    do: Rebuild
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Timelines:
+@dataclass(frozen=True)
+class LeaderWal:
     """A leader's WAL: its timeline, how far it is written, and where each earlier one ended.
 
     Positions are in bytes. `segment` is the size of a WAL file, `system` the cluster's id.
@@ -62,6 +83,19 @@ class Timelines:
     segment: int = 16 * 2**20
     system: str = ""
 
+    @classmethod
+    def of(cls, row: Sequence[object]) -> LeaderWal:
+        """From the answer to `LEADER_WAL_QUERY`."""
+        name, end, segment, system, history = (str(one or "") for one in row)
+        ends = re.findall(r"^(\d+)\s+(\w+)/(\w+)", history, re.MULTILINE)
+        left = {int(line): (int(high, 16) << 32) + int(low, 16) for line, high, low in ends}
+        return cls(int(name[:8], 16), int(end), left, int(segment), system)
+
+    def after(self, name: str) -> str:
+        """The WAL file that follows one on its timeline."""
+        carry, low = divmod(int(name[16:], 16) + 1, 2**32 // self.segment)
+        return f"{name[:8]}{int(name[8:16], 16) + carry:08X}{low:08X}"
+
     def shared(self, timeline: int) -> int:
         """Up to which position another server's WAL on that timeline equals the leader's."""
         return self.end if timeline == self.current else self.left.get(timeline, 0)
@@ -69,7 +103,7 @@ class Timelines:
     def beyond(self, names: Iterable[str]) -> tuple[tuple[str, int], ...]:
         """The standby's WAL files that may hold what the leader lacks, and from which position."""
         found = []
-        for name in sorted(filter(SEGMENT.fullmatch, names)):
+        for name in sorted(filter(WAL_FILE_NAME.fullmatch, names)):
             timeline, high, low = (int(name[at : at + 8], 16) for at in (0, 8, 16))
             begin = (high * (2**32 // self.segment) + low) * self.segment
             shared = self.shared(timeline)
@@ -78,8 +112,8 @@ class Timelines:
         return tuple(found)
 
 
-@dataclass(frozen=True, slots=True)
-class Standby:
+@dataclass(frozen=True)
+class RebuildCandidate:
     """A member that may be copied again.
 
     `damage` says in PostgreSQL's words why it cannot serve; it is empty where the data is not
@@ -95,59 +129,68 @@ class Standby:
     ahead: bool | None = None
 
 
-def decide(
-    standby: Standby,
+def decide_rebuild(
+    standby: RebuildCandidate,
     *,
     leader: str,
     paused: bool = False,
     others: Collection[str] = (),
     named: bool,
-) -> Verdict:
+) -> RebuildVerdict:
     """What to do about a standby; `leader` is the serving leader, if there is one.
 
     `others` are the other standbys that stream. Unless the user `named` the standby, only
     damaged data is replaced, and only if the leader has all of it.
     """
     if standby.copying and leader:
-        return Verdict(Do.NOTHING, "it is being copied from the leader already")
-    if hindrance := _hindrance(standby, leader=leader, paused=paused):
-        return Verdict(Do.REFUSE, hindrance)
-    return _named(standby, others) if named else _unnamed(standby)
+        return RebuildVerdict(Rebuild.NOTHING, "it is being copied from the leader already")
+    if hindrance := _rebuild_hindrance(standby, leader=leader, paused=paused):
+        return RebuildVerdict(Rebuild.REFUSE, hindrance)
+    return _rebuild_named(standby, others) if named else _rebuild_unnamed(standby)
 
 
-def _hindrance(standby: Standby, *, leader: str, paused: bool) -> str:
+def _rebuild_hindrance(standby: RebuildCandidate, *, leader: str, paused: bool) -> str:
     if standby.leads:
         return "it leads: switch over to another member first"
     if not leader:
         return "no leader serves, so its data may be the only copy"
-    return PAUSED if paused else ""
+    return PAUSED_CLUSTER if paused else ""
 
 
-def _unnamed(standby: Standby) -> Verdict:
+def _rebuild_unnamed(standby: RebuildCandidate) -> RebuildVerdict:
     if standby.streams or not standby.damage:
-        return Verdict(Do.NOTHING)
+        return RebuildVerdict(Rebuild.NOTHING)
     if standby.ahead is False:
-        return Verdict(Do.COPY, standby.damage)
-    return Verdict(Do.REFUSE, _why_not(standby))
+        return RebuildVerdict(Rebuild.COPY, standby.damage)
+    return RebuildVerdict(Rebuild.REFUSE, _why_kept(standby))
 
 
-def _named(standby: Standby, others: Collection[str]) -> Verdict:
+def _rebuild_named(standby: RebuildCandidate, others: Collection[str]) -> RebuildVerdict:
     if standby.ahead is not False:
-        return Verdict(Do.KEEP, _why_not(standby))
+        return RebuildVerdict(Rebuild.KEEP, _why_kept(standby))
     if standby.streams and not others:
-        return Verdict(Do.KEEP, "it is the only standby that streams")
-    return Verdict(Do.COPY, standby.damage)
+        return RebuildVerdict(Rebuild.KEEP, "it is the only standby that streams")
+    return RebuildVerdict(Rebuild.COPY, standby.damage)
 
 
-def _why_not(standby: Standby) -> str:
+def _why_kept(standby: RebuildCandidate) -> str:
     if standby.ahead:
         return "it holds transactions that the leader lacks"
     return "it cannot be known whether it holds transactions that the leader lacks"
 
 
+def is_serving(state: str, role: str | None, *, streams: bool) -> bool:
+    """Whether PostgreSQL runs, and streams if it is a standby, by Patroni's words."""
+    return state == "running" and (streams or role != "replica")
+
+
 def damage_in(lines: Iterable[str]) -> str:
-    """The last log line that reports damaged data; empty if there is none."""
-    return next((line for line in reversed(list(lines)) if DAMAGED.search(line)), "")
+    """The last log line that reports damaged data; empty if there is none.
+
+    Lines about one session do not count: a client chooses the names in them.
+    """
+    own = [line for line in lines if not line.startswith(SESSION_ENDS)]
+    return next((line for line in reversed(own) if DAMAGE_WORDS.search(line)), "")
 
 
 def holds_more(said: Iterable[str]) -> bool | None:
@@ -157,10 +200,11 @@ def holds_more(said: Iterable[str]) -> bool | None:
     PostgreSQL itself. Files prepared or renamed for later use hold 0 bytes of it.
     """
     lines = [line for line in said if line.strip()]
-    if any(_FINISHED.search(line) for line in lines):
+    if any(_TRANSACTION_END.search(line) for line in lines):
         return True
-    return None if any(not _END_OF_WAL.search(line) for line in lines) else False
+    errors = (line for line in lines if line.startswith("pg_waldump: "))
+    return False if all(map(_END_OF_WAL.search, errors)) else None
 
 
-_FINISHED = re.compile(r"\bdesc: (COMMIT|PREPARE)")
+_TRANSACTION_END = re.compile(r"\bdesc: (COMMIT|PREPARE)")
 _END_OF_WAL = re.compile(r"could not find a valid record|error in WAL record|\b0 bytes?\b")

@@ -1,0 +1,1 @@
+"""The task `repair`: what `up` would repair without asking, with nobody watching."""

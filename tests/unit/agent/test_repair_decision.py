@@ -1,0 +1,93 @@
+"""When the agent holds a repair back."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from pgstead.agent.repair.decision import (
+    RepairView,
+    ahead_after_interruption,
+    recent_copies,
+    repair_delay,
+    wal_handling,
+)
+from pgstead.agent.repair.task import _standalone_state
+
+CLUSTER = {
+    "leader": "a",
+    "config": "{}",
+    "members/a": '{"state": "running"}',
+    "members/b": '{"state": "start failed"}',
+    "pgstead/agents/a": '{"tasks": {"repair": {}}}',
+    "pgstead/agents/b": '{"tasks": {}}',
+}
+RESTORING = json.dumps({"tasks": {"repair": {"unfinished": "restore"}}})
+
+
+@pytest.mark.parametrize(
+    ("more", "busy", "obstacle", "copying"),
+    [
+        ({}, False, "", set()),
+        ({"pgstead/hold": "up"}, True, "", set()),
+        ({"pgstead/repair": "c"}, True, "", set()),
+        ({"members/c": '{"state": "creating replica"}'}, False, "", {"c"}),
+        ({"config": '{"pause": true}'}, False, "the cluster is paused", set()),
+        ({"pgstead/agents/c": RESTORING}, False, "`pgstead restore` is not finished", set()),
+    ],
+)
+def test_what_holds_a_repair_back(
+    more: dict[str, str], *, busy: bool, obstacle: str, copying: set[str]
+) -> None:
+    view = RepairView.of(CLUSTER | more)
+    assert (view.busy, view.obstacle.partition(";")[0], view.copying) == (busy, obstacle, copying)
+
+
+@pytest.mark.parametrize(
+    ("ahead", "began_on", "has_control_file", "found"),
+    [
+        (None, "7/3", False, False),
+        (True, "7/3", False, True),
+        (None, "7/2", False, None),
+        (None, "8/3", False, None),
+        (None, "", False, None),
+        (None, "7/3", True, None),
+    ],
+    ids=[
+        "half a copy",
+        "a commit was found",
+        "it may have led since",
+        "the cluster was replaced",
+        "no copy began",
+        "somebody put other data there",
+    ],
+)
+def test_only_half_a_copy_is_removed_without_reading_its_wal(
+    *, ahead: bool | None, began_on: str, has_control_file: bool, found: bool | None
+) -> None:
+    assert found is ahead_after_interruption(
+        ahead=ahead, began_on=began_on, leads_on="7/3", has_control_file=has_control_file
+    )
+
+
+def test_repairs_become_rarer_while_they_repeat() -> None:
+    assert [repair_delay(60, [0] * count, 100) for count in (0, 1, 2, 9)] == [60, 120, 240, 960]
+    assert repair_delay(60, [0], 3600) == 60
+    assert recent_copies([0, 10], 24 * 3600) == [10]
+
+
+def test_only_one_server_archives() -> None:
+    assert wal_handling("a", ["b"]) == "keep"
+    assert wal_handling("b", ["b"]) == wal_handling("", ["b"]) == "push"
+
+
+def test_a_standalone_server_that_nobody_starts_counts_as_stopped(tmp_path: Path) -> None:
+    file = tmp_path / "postmaster.pid"
+    for status, state in (("ready   ", "serves"), ("starting", "starting"), ("stopping", "absent")):
+        file.write_text(f"{os.getpid()}" + "\n" * 7 + f"{status}\n")
+        assert _standalone_state(str(tmp_path)) == state
+    file.unlink()
+    assert _standalone_state(str(tmp_path)) == "start failed"
+    os.utime(tmp_path, (0, 0))
+    assert _standalone_state(str(tmp_path)) == "absent"
