@@ -16,7 +16,6 @@ from types import ModuleType
 
 MODULES = {
     "alerts.sending": "alerts.sender",
-    "alerts.telling": "alerts.notifier",
     "certificates.reading": "certificates.inspection",
     "cli.backup": "cli.backups",
     "cli.console_command": "cli.console",
@@ -147,6 +146,30 @@ _REBUILD = {
 }
 
 NAMES = {
+    "alerts.limits": {
+        "agent.alerts.problems": "Filling HOUR=AN_HOUR DAY=A_DAY WINDOW=_GROWTH_WINDOW"
+        " LEAST=_LEAST_GROWTH SOON=_FULL_SOON CALM=_FULL_LATER ROOM=_MUCH_ROOM"
+        " ETCD_SHARE=_ETCD_SHARE",
+        "agent.certificates.presented": "CERTIFICATE=CERTIFICATE_NOTICE",
+    },
+    "alerts.news": {
+        "agent.alerts.news": "LEADER=LEADERLESS PATIENCE=ALERT_DELAY LEADERS_PATIENCE=URGENT_DELAY"
+        " Kind=AlertKind Known Memory=Remembered Message=Alert remembered messages=due_alerts"
+        " told=after_telling",
+        "agent.alerts.problems": "DAY=A_DAY",
+    },
+    **{
+        module: {
+            "agent.alerts.notifier": "RETRY=FIRST_RETRY LONGEST_RETRY Notes Turn Teller",
+            "operations.alerting": "log",
+        }
+        for module in ("alerts.notifier", "alerts.telling")
+    },
+    "alerts.sender": {"agent.alerts.delivery": "SECONDS=DELIVERY_SECONDS SHOWN=_SHOWN_ANSWER"},
+    "clusters.condition": {
+        "agent.alerts.problems": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY"
+    },
+    "clusters.patroni.slots": {"agent.alerts.problems": "lost_words invalid_words"},
     "cli.arguments": {"cli.app": "Command"},
     "cli.change": {"cli.destroy": "destroy", "cli.plan": "PENDING plan", "cli.up": "up began"},
     "cli.connect": {"cli.switchover": "switchover"},
@@ -198,7 +221,11 @@ NAMES = {
         "engine.state.store": "State clear draft open_state recorded_row update_materials",
         "engine.state.url": "default_url url_of",
     },
-    "clusters.backups.catalog": {"_compat": "call=call_backups"},
+    "clusters.backups.catalog": {
+        "_compat": "call=call_backups",
+        "agent.alerts.backups": "MANY=_MANY_WAITING LATE=_LATE_WAL SILENT=_SILENT_SCHEDULE"
+        " STALLED=_STALLED_BACKUP",
+    },
     "modules.backups.pgbackrest": {"_compat": "reading"},
     "operations.addresses": {"operations.session": "settle=_settle_addresses"},
     "operations.backup": {

@@ -1,19 +1,33 @@
 """Alerts report a cluster without a leader and a dead server, and also their recovery."""
 
 import json
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
 
+from pgstead.agent.alerts import news, problems
+from pgstead.agent.alerts.notifier import request_for_test
+from pgstead.agent.alerts.probes import ending_soon, probe_machines
+from pgstead.agent.alerts.problems import about
+from pgstead.agent.alerts.task import ClusterAlerts, ServerAlerts
+from pgstead.agent.daemon.libpq import SqlSession
+from pgstead.agent.daemon.main import load_agent
+from pgstead.agent.daemon.tasks import Agent
+from pgstead.alerts.senders import ClusterSender
+from pgstead.clusters.agents import etcd_of
+from pgstead.clusters.groups import group
+from pgstead.modules.agent.alerts import alerts_settings
+from pgstead.modules.agent.software import SETTINGS
 from pgstead.operations.alerting import beside
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
+from support.webhook import Hook, webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
@@ -21,36 +35,10 @@ COMMAND = "cd '{}' && test ! -e broken && {{ echo \"$PGSTEAD_ALERT\" && cat; }} 
 """It fails while there is a file `broken` in its folder."""
 
 
-class Hook(ThreadingHTTPServer):
-    """A webhook on loopback; `status` is what it answers."""
-
-    def __init__(self) -> None:
-        hook = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                hook.posted.append({"path": self.path, **body})
-                self.send_response(hook.status)
-                self.end_headers()
-                self.wfile.write(f"{self.path} is closed".encode())
-
-            def log_message(self, *_: Any) -> None:
-                pass
-
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.posted: list[dict[str, str]] = []
-        self.status = 200
-
-
 @pytest.fixture(scope="module")
 def hook() -> Iterator[Hook]:
-    with Hook() as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
+    with webhook() as server:
         yield server
-        server.shutdown()
-        thread.join()
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +73,7 @@ def server(folder: Path, hook: Hook) -> Iterator[Stack]:
         made.write(
             certificate_authorities={"own": {}},
             modules={"db": db},
-            alerts={"webhook": f"http://127.0.0.1:{hook.server_port}/a-secret-token"},
+            alerts={"webhook": f"{hook.url}/a-secret-token", "heartbeat": f"{hook.url}/alive"},
         )
         made.up()
         yield made
@@ -106,6 +94,7 @@ def test_alerts_of_a_cluster_from_the_first_to_their_removal(
     cluster: Stack, desk: Path, server: Stack, hook: Hook, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a_test_message_reaches_the_command(cluster, desk)
+    an_agent_sees_the_cluster_and_is_asked_through_etcd(cluster, hook, monkeypatch)
     problems_are_told_once_and_when_they_are_over(cluster, server, hook, desk, monkeypatch)
     another_recipient_changes_nothing_but_the_watcher(cluster, hook)
 
@@ -116,13 +105,15 @@ def a_test_message_reaches_the_command(cluster: Stack, desk: Path) -> None:
     assert (status["alerts"], status["problems"]) == ("no alert was sent yet", [])
     assert cluster.plan() == {}
     said = cluster.run("alerts", "test", str(cluster.file)).stdout
-    assert said == "the command has accepted a test message\n"
+    assert said == "the command has accepted a test message from the machine alerts\n"
     assert told(desk) == f"test\n{cluster.name}: this is a test of pgstead's alerts\n"
 
 
 def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook: Hook) -> None:
     hook.posted.clear()
-    server.run("alerts", "test", str(server.file))
+    wait(lambda: "/alive" in hook.called, deadline=60, what="a heartbeat")
+    said = server.run("alerts", "test", str(server.file)).stdout
+    assert "the heartbeat URL has accepted a call from the machine alerts; it answered: 200" in said
     (posted,) = hook.posted
     assert (posted["path"], posted["stack"]) == ("/a-secret-token", server.name)
     assert (posted["alert"], "test" in posted["text"]) == ("test", True)
@@ -130,6 +121,74 @@ def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook:
     said = server.run("alerts", "test", str(server.file), code=1).stderr
     hook.status = 200
     assert "the webhook answered 403: *** is closed" in said
+
+
+def task_of(stack: Stack, session: Session, name: str, hook: Hook) -> tuple[Agent, dict[str, Any]]:
+    """The task `alerts` as that machine would have it on a host, to run in this process."""
+    own = json.loads(session.platform.reach(name).read(SETTINGS) or "")
+    settings = alerts_settings(session.stack, session.machine(name), session.machines)
+    agent = load_agent({**own, "folder": str(stack.folder)})
+    return agent, {**settings, "recipient": {"webhook": hook.url}}
+
+
+def an_agent_sees_the_cluster_and_is_asked_through_etcd(
+    cluster: Stack, hook: Hook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(cluster.folder / "home"))
+    hook.posted.clear()
+    with open_session(cluster.file) as session:
+        agent, settings = task_of(cluster, session, "postgres-1", hook)
+        groups, machines = group(session.machines), {one["machine"] for one in settings["machines"]}
+        assert machines == {one.name for one in session.blueprint.machines}
+        probed = probe_machines(agent.member, settings)
+        assert {name: one.wrong for name, one in probed.items()} == dict.fromkeys(machines, "")
+        assert [name for name, one in probed.items() if one.leads] == [cluster.leader()]
+        certificates: dict[str, Any] = {}
+        with monkeypatch.context() as strict:
+            strict.setattr(problems, "_ETCD_SHARE", 0.0)
+            (found,) = ending_soon(agent.member, settings, certificates)
+        assert (about(found), certificates.keys()) == ("etcd-1 space", machines)
+        (scope,) = groups.patroni.values()
+        sender = ClusterSender(session.platform, scope, etcd_of(groups, scope))
+        assert "no agent" in sender.obstacle()
+        with closing(agent.etcd()) as etcd:
+            alerts = ClusterAlerts(agent, settings, etcd)
+            with sender.asked(request_for_test("a", alerts.teller.recipient)):
+                alerts.look()
+                alerts.look()
+        notes = sender.notes()
+    assert notes is not None
+    assert (notes.known, notes.test["said"]) == ({}, "200 ok")
+    assert [one["alert"] for one in hook.posted] == ["test"]
+
+
+def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repairs(
+    server: Stack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With limits that everything exceeds, and no delay."""
+    monkeypatch.setenv("HOME", str(server.folder / "home"))
+    monkeypatch.setattr(problems, "UNREAD", 0)
+    monkeypatch.setattr(problems, "FILLING", 2.0)
+    monkeypatch.setattr(news, "LONGEST_DELAY", 0.0)
+    with webhook() as hook, open_session(server.file) as session:
+        agent, settings = task_of(server, session, "db", hook)
+        with closing(SqlSession(agent.member)) as sql:
+            sql.rows("SELECT pg_create_physical_replication_slot('forgotten', true)")
+            alerts = ServerAlerts(agent, settings)
+
+            def has_told(words: str) -> bool:
+                alerts.look()
+                return any(words in one["text"] for one in hook.posted)
+
+            try:
+                for words in ("db: replication slot forgotten is inactive", "is filling up"):
+                    wait(partial(has_told, words), deadline=60, what=words)
+            finally:
+                sql.rows("SELECT pg_drop_replication_slot('forgotten')")
+        agent.for_task("repair").event("done", "made room")
+        assert has_told(f"{server.name}: db: made room (at ")
+        assert not has_told("does not answer")
+    assert [one["alert"] for one in hook.posted].count("event") == 1
 
 
 def problems_are_told_once_and_when_they_are_over(
@@ -160,17 +219,23 @@ def problems_are_told_once_and_when_they_are_over(
         notes = session.client_folder / "alerts.json"
         wait(lambda: told_of(notes, leader), deadline=180, what="the other sentinel")
         assert not json.loads(notes.read_text())["sent"]
+        agent, settings = task_of(cluster, session, "postgres-1", hook)
+        wrong = {name: one.wrong for name, one in probe_machines(agent.member, settings).items()}
+        assert (wrong[leader], wrong["etcd-1"]) == ("does not answer", "")
+        assert wrong["load-balancer-1"] == "0 servers take writes"
     assert not unsent(cluster)
     assert told(desk).count("no PostgreSQL server of the cluster answers (since") == 1
     assert [one["alert"] for one in hook.posted] == ["problem"]
     assert f"{server.name}: the stack is stopped" in hook.posted[0]["text"]
     hook.posted.clear()
+    hook.called.clear()
     for stack in (cluster, server):
         stack.run("start", str(stack.file))
         stack.becomes_whole()
     wait(lambda: f"over: {leader}" in told(desk), deadline=180, what="its end")
     wait(lambda: bool(hook.posted), deadline=180, what="the other one's end")
     assert hook.posted[0]["alert"] == "over"
+    assert hook.called, "the heartbeat is back"
     assert told(desk).count(f"{leader}: stopped") == 2
 
 
@@ -189,6 +254,8 @@ def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook
     plan = cluster.run("plan", str(cluster.file), "--format", "json").stdout
     assert [one["address"] for one in json.loads(plan)["changes"]] == ["machine.alerts"]
     assert "other-token" not in plan
+    said = cluster.run("alerts", "test", str(cluster.file), code=1).stderr
+    assert "the machine alerts has other `alerts` than" in said
     cluster.up()
     assert cluster.plan() == {}
     cluster.write(SMALL)

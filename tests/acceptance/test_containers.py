@@ -137,7 +137,7 @@ def test_a_cluster_of_containers_grows_and_fails_over(stack: Stack, daemon: Libv
     the_leaders_machine_is_cut_off_and_taken_back(stack, daemon)
     drills_break_machines_from_the_inside(stack, daemon)
     a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(stack, daemon)
-    a_sentinel_also_sends_alerts(stack, daemon)
+    the_agents_send_alerts_and_a_sentinel_repeats_none(stack, daemon)
 
 
 def first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: Libvirtd) -> None:
@@ -343,21 +343,30 @@ def a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(
     assert stack.leader() != leader
 
 
-def a_sentinel_also_sends_alerts(stack: Stack, daemon: Libvirtd) -> None:
+def the_agents_send_alerts_and_a_sentinel_repeats_none(stack: Stack, daemon: Libvirtd) -> None:
     stack.becomes_whole(REJOINED)
-    told, balancer = stack.folder / "told", "load-balancer-1"
-    edit(stack, lambda document: document.update(alerts={"command": f"cat >> '{told}'"}))
-    stack.up()  # which brings the machines what looks at slots
+    balancer = "load-balancer-1"
+    edit(stack, lambda document: document.update(alerts={"command": "id -un"}))
+    stack.up()
+    said = stack.run("alerts", "test", str(stack.file)).stdout
+    assert said.endswith("; it answered: postgres\n")
     process = stack.start("sentinel", str(stack.file))
     try:
         with domain(daemon, balancer) as found:
             found.destroy()
-        eventually(lambda: told.exists() and f"{balancer}: stopped" in told.read_text(), 300)
+        wait(
+            lambda: "the last alert was sent on " in stack.status()["alerts"],
+            deadline=300,
+            what="an alert",
+            interval=(15, 15),
+        )
     finally:
         process.send_signal(signal.SIGINT)
         _, log = process.communicate(timeout=120)
-    assert f"sent: {stack.name}: {balancer}: stopped" in log
-    assert "the last alert was sent on " in stack.status()["alerts"]
+    assert "the agents send the alerts" in log
+    assert "sent: " not in log
+    logs = (stack.run("logs", str(stack.file), one, "agent").stdout for one in stack.roles())
+    assert "".join(logs).count(f"sent: {stack.name}: {balancer}: does not answer") == 1
     stack.run("start", str(stack.file))
     edit(stack, lambda document: document.pop("alerts"))
     stack.up()

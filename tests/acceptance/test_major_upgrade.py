@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from pgstead.alerts.limits import Filling
+from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import watched
 from pgstead.errors import NotReady
 from pgstead.operations.alerting import View, of_conditions

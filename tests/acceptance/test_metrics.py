@@ -20,6 +20,7 @@ import pytest
 import yaml
 
 from pgstead import monitoring
+from pgstead.agent.alerts import problems
 from pgstead.alerts import limits
 from pgstead.clusters.condition import about
 from pgstead.monitoring.pages import samples
@@ -242,9 +243,8 @@ def test_what_runs_out_is_seen_without_a_login(
 ) -> None:
     """With limits that everything exceeds."""
     monkeypatch.setenv("HOME", str(stack.folder / "home"))
-    monkeypatch.setattr(limits, "CERTIFICATE", 400 * limits.DAY)
-    monkeypatch.setattr(limits, "ETCD_SHARE", 0.0)
-    monkeypatch.setattr(limits, "UNREAD", 0)
+    monkeypatch.setattr(problems, "_ETCD_SHARE", 0.0)
+    monkeypatch.setattr(problems, "UNREAD", 0)
     create = "SELECT pg_create_physical_replication_slot('forgotten', true)"
     stack.run("psql", str(stack.file), "--admin", "--", "-c", create)
     leader = stack.leader()
@@ -254,10 +254,7 @@ def test_what_runs_out_is_seen_without_a_login(
     finally:
         drop = "SELECT pg_drop_replication_slot('forgotten')"
         stack.run("psql", str(stack.file), "--admin", "--", "-c", drop)
-    members = ("etcd-1", "postgres-1", "postgres-2", "load-balancer-1")
-    certificates = {f"{one} certificate" for one in members}
     assert {about(one) for one in found} == {
-        *certificates,
         "etcd-1 space",
         f"{leader} slot forgotten",
     }

@@ -1,6 +1,5 @@
-"""Alerts: a message is sent when a stack has a problem, and when the problem is resolved.
+"""Alerts that are sent from this computer: by the machine `alerts`, or beside a sentinel.
 
-`news` (pure) decides what is to be told when, `sending` hands it to a command or a webhook, and
-`service` is the machine that looks at the stack on the local platform. What is wrong is for
-`operations.status` to say; `operations.alerts` is the loop.
+The rules are in `agent/alerts/`, since the agents send alerts too. `service` is the machine of the
+local platform, and `operations.alerting` is the loop.
 """

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 from pydantic import TypeAdapter
 
-from pgstead.alerts.sender import Recipient
+from pgstead.agent.alerts.delivery import Recipient
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.errors import SpecError, StateError
 from pgstead.machine import Directory, Machine, Service, Software, path
@@ -27,6 +27,7 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
+from pgstead.modules.agent.alerts import recipient_of
 from pgstead.modules.backups.pgbackrest import SERVICE as BACKUPS
 from pgstead.redaction import remember
 from pgstead.sentinel.service import StackLocation, settings_file
@@ -94,13 +95,9 @@ def machine(stack: Stack, about: Watched, location: StackLocation, python: str) 
         raise SpecError(words, hint="the service that sends alerts has this name").about(
             "name", value=NAME
         )
-    webhook = stack.alerts.webhook
     content = {
         "location": asdict(location),
-        "recipient": {
-            "command": stack.alerts.command,
-            "webhook": webhook.get_secret_value() if webhook else None,
-        },
+        "recipient": asdict(recipient_of(stack)),
         "notes": path(NOTES),
         **_to_json(about),
     }
@@ -139,7 +136,9 @@ def read(config: Path) -> Config:
         raise StateError(f"cannot read {config}: {error}", hint="run `pgstead up`") from None
     members = [one.membership for one in known.machines]
     alone = [one.access.superuser for one in members if isinstance(one, StandaloneServer)]
-    remember((*(role.password for role in alone), recipient.webhook or ""))
+    remember(
+        (*(role.password for role in alone), recipient.webhook or "", recipient.heartbeat or "")
+    )
     return Config(location, recipient, notes, known)
 
 

@@ -12,10 +12,12 @@ commands = typer.Typer(help="Test a stack's alerts.", no_args_is_help=True)
 
 @commands.command("test")
 def send_test(file: StackFile = DEFAULT_FILE) -> None:
-    """Send a test message to the command or webhook of `alerts` in the stack file."""
+    """Have a test message sent, from the machine that sends the stack's real alerts."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.alerts import test as run  # noqa: PLC0415
+    from pgstead.operations.alerts import tested  # noqa: PLC0415
+    from pgstead.operations.session import open_session  # noqa: PLC0415
 
-    with telling():
-        accepted = run(file)
-    out().print(f"{accepted} has accepted a test message", markup=False)
+    with telling(), open_session(file) as session:
+        outcome = tested(session)
+    for sentence in outcome:
+        out().print(sentence, markup=False, soft_wrap=True)

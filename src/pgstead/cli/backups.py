@@ -484,8 +484,8 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
 
 
 def _show_lacking(done: Restored) -> None:
+    from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415
     from pgstead.agent.patroni.lost_slots import BY_RESTORE  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.patroni.slots import lost_words  # noqa: PLC0415
 
     empty = [f"unlogged tables are empty: {_some(done.unlogged)}"] if done.unlogged else []
     warn([*done.notes, *empty, *(lost_words(name, BY_RESTORE) for name in done.lost_slots)])

@@ -33,8 +33,8 @@ def sentinel(
 
     Powers the leader's machine off, verifies that it is off, and only then removes the leader's
     key from etcd, so that a standby takes over without waiting for the lease to expire. Also sends
-    the stack's alerts. Runs until Ctrl-C or SIGTERM. On the local platform, `up` starts one for
-    you. You can run several: only one of them acts.
+    the alerts that no agent sends. Runs until Ctrl-C or SIGTERM. On the local platform, `up` starts
+    one for you. You can run several: only one of them acts.
     """
     from pgstead.operations import sentinel as operation  # noqa: PLC0415 - start-up time
     from pgstead.operations import sentinel_events  # noqa: PLC0415

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
 from functools import partial
 
 from pgstead.agent.certificates.presented import Validity, presented_validity
 from pgstead.certificates import read
 from pgstead.clients.tls import unverified_context
-from pgstead.clusters.condition import Problem, in_time
+from pgstead.clusters.condition import in_time
 from pgstead.machine import Machine
 from pgstead.membership import (
     EtcdMember,
@@ -71,20 +69,3 @@ def _of_clients(machine: Machine) -> Iterator[Validity]:
         if file.path.endswith(("client.crt", "client.pem")) and "BEGIN CERTIFICATE" in file.content:
             found = read(file.content)
             yield Validity(found.not_before.timestamp(), found.not_after.timestamp())
-
-
-def problems(found: Mapping[str, Validity], file: object) -> Iterator[Problem]:
-    """Certificates that expire soon or have expired; once for all that end on the same day."""
-    now = time.time()
-    alike: dict[str, list[str]] = {}
-    for machine, one in found.items():
-        if one.is_ending(now):
-            day = f"{datetime.fromtimestamp(one.ends, UTC):%Y-%m-%d}"
-            words = f"expires on {day}" if one.ends > now else f"expired on {day}"
-            alike.setdefault(words, []).append(machine)
-    for words, machines in alike.items():
-        yield Problem(
-            f"{', '.join(machines)}: a certificate {words}; `pgstead up {file}` renews those that"
-            " pgstead issued",
-            f"{machines[0]} certificate {words.partition(' ')[0]}",
-        )

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import re
-import threading
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Self, TypeVar
 
 from pgstead import agent
+from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, in_time, in_words, shortages
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
@@ -19,7 +17,21 @@ from pgstead.platforms.base import Platform
 from pgstead.reach.base import Reach
 from pgstead.redaction import redact
 
-T = TypeVar("T")
+__all__ = [
+    "Condition",
+    "Disk",
+    "LogLine",
+    "Memory",
+    "Problem",
+    "about",
+    "in_time",
+    "in_words",
+    "last_words",
+    "look",
+    "read",
+    "recent",
+    "some",
+]
 
 SECONDS = 5.0
 """For all machines together; one that has not answered by then is left out."""
@@ -31,18 +43,6 @@ LOG_LINES = 400
 SHOWN_LINES = 5
 LONGEST_LINE = 300
 
-LEAST_FREE, LEAST_SHARE = 2**30, 0.05
-"""A disk is nearly full with less free than this many bytes and than this share of it."""
-
-FILLING = 0.1
-"""With a smaller share free, a disk is filling up: time to make room, but no problem yet."""
-
-WAL_FILE = 16 * 2**20
-"""With less, PostgreSQL may stop at any moment: to a server, the disk is full."""
-
-LEAST_MEMORY = 0.02
-"""Memory is nearly used up when less than this share of it is available."""
-
 LOGGING = ("patroni", "postgres")
 """The services that write PostgreSQL's log."""
 
@@ -50,76 +50,6 @@ ROUTINE = SESSION_ENDS
 
 RECEIVING = ("the primary server", "from WAL stream", "to WAL stream")
 """What FATAL lines have that end a standby's connection to the leader, while the server runs on."""
-
-
-class Problem(str):
-    """The description of a problem. `about` stays the same while the figures in them change.
-
-    It begins with the name of the machine or cluster, if there is one.
-    """
-
-    __slots__ = ("about",)
-    about: str
-
-    def __new__(cls, words: str, about: str) -> Self:
-        """The words of a problem, and what it is about."""
-        made = super().__new__(cls, words)
-        made.about = about
-        return made
-
-
-def about(problem: str) -> str:
-    """The subject of a problem; its whole text if it names none."""
-    return problem.about if isinstance(problem, Problem) else problem
-
-
-@dataclass(frozen=True, slots=True)
-class Disk:
-    """A file system with data, by its mount point; sizes in bytes, `inodes` are the free ones."""
-
-    mount: str
-    size: int
-    free: int
-    inodes: int | None = None
-
-    @property
-    def filling(self) -> str:
-        """A warning while there is still space, in words; empty if there is more than enough."""
-        if self.free >= FILLING * self.size:
-            return ""
-        free = f"{in_words(self.free)} of {in_words(self.size)}"
-        return f"the disk at {self.mount} is filling up: {free} are free"
-
-    @property
-    def trouble(self) -> str:
-        """The disk's problem, in words; empty if there is space."""
-        if self.inodes == 0:
-            return f"the disk at {self.mount} is full: it can hold no more files"
-        if self.free >= min(LEAST_FREE, LEAST_SHARE * self.size):
-            return ""
-        level = "full" if self.free < WAL_FILE else "nearly full"
-        return (
-            f"the disk at {self.mount} is {level}: {in_words(self.free)} of"
-            f" {in_words(self.size)} are free"
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Memory:
-    """A machine's memory in bytes."""
-
-    size: int
-    available: int
-
-    @property
-    def trouble(self) -> str:
-        """The memory's problem, in words; empty if there is enough."""
-        if self.available >= LEAST_MEMORY * self.size:
-            return ""
-        return (
-            f"memory is nearly used up: {in_words(self.available)} of"
-            f" {in_words(self.size)} are available"
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,11 +80,7 @@ class Condition:
 
     def troubles(self, *, healthy: bool) -> Iterator[str]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
-        for disk in self.disks:
-            if disk.trouble:
-                yield Problem(disk.trouble, f"disk {disk.mount}")
-        if self.memory and self.memory.trouble:
-            yield Problem(self.memory.trouble, "memory")
+        yield from shortages(self.disks, self.memory)
         crashes = [line for line in self.log if line.level == "PANIC"]
         ends = [line for line in self.log if line.ends_server]
         if crashes:
@@ -173,16 +99,6 @@ class Condition:
         for disk in self.disks:
             if disk.filling:
                 yield Problem(disk.filling, f"disk {disk.mount} filling")
-
-
-def in_words(size: float) -> str:
-    """Bytes as PostgreSQL counts and names them."""
-    unit = "B"
-    for larger in ("kB", "MB", "GB", "TB"):
-        if size < 1024:  # noqa: PLR2004 - as PostgreSQL counts
-            break
-        size, unit = size / 1024, larger
-    return f"{size:.0f} {unit}"
 
 
 def some(names: Sequence[str], most: int = 5) -> str:
@@ -205,23 +121,6 @@ def _asking(platform: Platform, machine: Machine) -> Callable[[], Condition | No
         return None
 
     return ask
-
-
-def in_time(asked: Mapping[str, Callable[[], T]], seconds: float) -> dict[str, T]:
-    """The answers of all, asked side by side. Those that take longer than allowed are left out."""
-    answers: dict[str, T] = {}
-
-    def ask(name: str) -> None:
-        answers[name] = asked[name]()
-
-    # Daemon threads: those of an executor would keep the process from ending.
-    threads = [threading.Thread(target=ask, args=(name,), daemon=True) for name in asked]
-    for thread in threads:
-        thread.start()
-    end = time.monotonic() + seconds
-    for thread in threads:
-        thread.join(max(0.0, end - time.monotonic()))
-    return dict(answers)
 
 
 def last_words(platform: Platform, machines: Iterable[str]) -> str:

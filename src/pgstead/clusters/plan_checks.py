@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from pgstead.agent.alerts.problems import how_to_drop
 from pgstead.clusters.etcd.membership import growth_refused
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, status_of
@@ -88,7 +89,7 @@ def check_slots(plan: Plan) -> None:
                 raise Refused(
                     str(one.before),
                     hint="list the slot in `slots` as it is; once it is inactive,"
-                    f" {slots.how_to_drop('NAME')}",
+                    f" {how_to_drop('NAME')}",
                 )
 
 

@@ -51,11 +51,12 @@ def monitoring_software(
 ) -> Software:
     """The exporter of a PostgreSQL server's metrics.
 
-    Load balancers may ask for them only if it is to `serve`; alerts need the program alone. Its
-    files are reloaded, not restarted with: PostgreSQL has nothing to do with them. `clients` names
-    the file, among the server's certificates, with the authority of the load balancers'.
+    Load balancers may ask for them only if it is to `serve`; the machine `alerts` needs the
+    program alone. Its files are reloaded, not restarted with: PostgreSQL has nothing to do with
+    them. `clients` names the file, among the server's certificates, with the authority of the load
+    balancers'.
     """
-    if not serve and not context.alerts:
+    if not serve and not (context.alerts and context.facts.shares_kernel):
         return Software()
     settings = {
         "programs": directory_of("postgresql"),

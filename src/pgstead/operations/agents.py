@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.clusters import agents
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
 from pgstead.clusters.condition import Problem
@@ -193,11 +194,33 @@ def offered(session: Session, plan: Plan) -> Plan:
         if FAILOVER in tasks_of(session.machine(made[0])) and not obstacle(cluster.settings):
             address = f"{MACHINE}.{made[0]}"
             told[address] = _offer(session, cluster, in_place=address in updated)
+    return _with_reasons(_with_reasons(plan, told), _new_senders(session, plan))
+
+
+def _with_reasons(plan: Plan, told: Mapping[str, str]) -> Plan:
     changes = tuple(
         replace(one, reasons=(*one.reasons, told[one.address])) if one.address in told else one
         for one in plan.changes
     )
     return replace(plan, changes=changes) if told else plan
+
+
+def _new_senders(session: Session, plan: Plan) -> dict[str, str]:
+    """Where alerts will come from, for the first existing machine that gets its agent."""
+    alerts = session.stack.alerts
+    for one in plan.pending if alerts else ():
+        if (
+            one.resource is None
+            or not was_made(one.recorded)
+            or f"service:{AGENT}" not in one.changed
+        ):
+            continue
+        if ALERTS_TASK in tasks_of(session.machine(one.address.removeprefix(f"{MACHINE}."))):
+            how = "alerts.command runs on them, as postgres"
+            how = how if alerts and alerts.command else "they must reach the URLs in alerts"
+            words = f"the PostgreSQL machines send the alerts from now on, so {how}"
+            return {one.address: f"{words}; check that with `pgstead alerts test {session.file}`"}
+    return {}
 
 
 def _offer(session: Session, cluster: ClusterTimings, *, in_place: bool) -> str:

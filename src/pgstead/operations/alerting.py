@@ -1,7 +1,8 @@
 """The process that sends a stack's alerts: it checks the stack as `pgstead status` does.
 
 On the local platform it is the machine `alerts` (`python -m pgstead.operations.alerting CONFIG`),
-elsewhere a child of `pgstead sentinel`. So it delays no sentinel, whatever it waits for.
+elsewhere a child of `pgstead sentinel`, so that it delays no sentinel. There, it leaves to the
+agents what they send.
 """
 
 from __future__ import annotations
@@ -12,19 +13,22 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.notifier import Teller, Turn, log_line
+from pgstead.agent.alerts.problems import NO_SERVER, Filling, about, lost_words
+from pgstead.agent.daemon.keys import ALERT_TEST
 from pgstead.agent.patroni import lost_slots
 from pgstead.alerts import limits, service
-from pgstead.alerts.limits import Filling
-from pgstead.alerts.news import LEADER
-from pgstead.alerts.notifier import Teller, Turn, log
+from pgstead.alerts.sender import send
+from pgstead.alerts.senders import senders
 from pgstead.clusters.condition import Condition, Problem
-from pgstead.clusters.groups import Groups, group, never
+from pgstead.clusters.groups import EtcdCluster, Groups, group, never
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import problems as postgres_problems
@@ -32,11 +36,14 @@ from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import StackView
 from pgstead.clusters.upgrades import fallback
 from pgstead.errors import ClientError, PgsteadError
+from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.modules import upgrades
+from pgstead.modules.agent.alerts import watched_by
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session
-from pgstead.operations.status import Seen, alike, look
+from pgstead.operations.status import WHOLE, Seen, alike, look
+from pgstead.redaction import redact
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import targets
 from pgstead.waiting import pause
@@ -78,16 +85,97 @@ Looking = Callable[[], StackView]
 that was down."""
 
 
-def watch(view: Looking, teller: Teller) -> None:
-    """Look and tell for ever. Nothing that goes wrong ends it."""
+def watch(view: Looking, teller: Teller, agents: Agents | None = None) -> None:
+    """Look and tell for ever, except what the `agents` tell. Nothing that goes wrong ends it."""
     log(f"watching {teller.stack}")
     conditions = Conditions(view, teller.lasting)
     while True:
         try:
-            teller.tell((*of_members(view()), *conditions.latest()))
+            _tell(view(), conditions, teller, agents)
         except Exception as error:  # noqa: BLE001 - the next look may work
             log(f"could not check the stack: {_reason(error)}")
         pause(OFTEN)
+
+
+def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agents | None) -> None:
+    problems = of_members(view)
+    groups = group(view.machines)
+    down = {LEADERLESS, WHOLE, *groups.standalone}.intersection(map(about, problems))
+    leads = bool(groups.patroni or groups.standalone) and not down
+    problems += conditions.latest() if teller.recipient.listens else ()
+    if agents is not None and agents.send(view, teller):
+        teller.tell(agents.left_over(view, problems))
+        return
+    teller.beat(leads=leads)
+    teller.tell(problems)
+    with suppress(FileNotFoundError):
+        request = Path(teller.file).with_name(ALERT_TEST).read_text(encoding="utf-8")
+        teller.test(request, service.NAME, leads=leads)
+
+
+@dataclass(slots=True)
+class Agents:
+    """What a sentinel leaves to the agents, once they send. `groups` have the passwords."""
+
+    groups: Groups
+    sending: bool = False
+
+    def send(self, view: StackView, teller: Teller) -> bool:
+        """Whether they have taken over; the `teller` then forgets what is theirs from now on."""
+        if not self.sending:
+            found = senders(view.platform, self.groups)
+            self.sending = bool(found) and all(one.notes() for one in found)
+            if self.sending:
+                log("the agents send the alerts; this process adds only what they cannot see")
+                known = teller.notes.known.items()
+                own = {key: one for key, one in known if not self._is_theirs(view, key)}
+                teller.notes = replace(teller.notes, known=own)
+        return self.sending
+
+    def left_over(self, view: StackView, problems: Sequence[str]) -> list[str]:
+        """The problems that no agent can see, and that all of a cluster's machines are lost."""
+        found = [one for one in problems if not self._is_theirs(view, about(one))]
+        down = set(map(about, problems))
+        clusters = [tuple(one.members) for one in self.groups.patroni.values()]
+        for machines in (*clusters, *((one,) for one in self.groups.standalone)):
+            if down.issuperset(machines) and all(_is_lost(view, one) for one in machines):
+                words = f"{', '.join(machines)} cannot be reached, so no agent can send alerts"
+                found.append(Problem(words, f"lost {machines[0]}"))
+        return found
+
+    def _is_theirs(self, view: StackView, subject: str) -> bool:
+        servers = [one for one in view.machines if _is_server(one)]
+        watched = {each.name for one in servers for each in watched_by(one, view.machines)}
+        names = {one.name for one in view.machines}
+        unwatched = {*names - watched, *(one.name for one in self._unused_etcd(watched)), "lost"}
+        first, what, *_ = (*subject.split(), "", "")
+        if first in unwatched or (first in names and what in ("crash", "start")):
+            return False
+        beside = {
+            one.name for one in view.machines if one.address in {at.address for at in servers}
+        }
+        return not (first in names - beside and what in ("disk", "memory"))
+
+    def _unused_etcd(self, watched: set[str]) -> Iterator[EtcdCluster]:
+        return (one for one in self.groups.etcd.values() if watched.isdisjoint(one.members))
+
+
+def _is_server(machine: Machine) -> bool:
+    return isinstance(machine.membership, PatroniMember | StandaloneServer)
+
+
+def _is_lost(view: StackView, machine: str) -> bool:
+    """Whether its host does not answer. A machine that is off may have been stopped on purpose."""
+    try:
+        view.platform.power(machine)
+    except PgsteadError:
+        return True
+    return False
+
+
+def log(text: str) -> None:
+    """A line of the service's log, without secrets."""
+    log_line(redact(text))
 
 
 def of_members(view: StackView) -> tuple[str, ...]:
@@ -95,7 +183,7 @@ def of_members(view: StackView) -> tuple[str, ...]:
     groups = _groups(view)
     seen = look(view, groups, conditions=False)
     if groups.patroni and seen.patroni is None:
-        return (*seen.problems, Problem("no PostgreSQL server of the cluster answers", LEADER))
+        return (*seen.problems, Problem(NO_SERVER, LEADERLESS))
     return seen.problems
 
 
@@ -156,7 +244,7 @@ def _lost_slots(groups: Groups) -> Iterator[str]:
     for scope in groups.patroni.values():
         if slots.possible(scope.first.settings):
             for name, reason in lost_slots.noted(patroni_view.config(scope) or {}).items():
-                yield Problem(slots.lost_words(name, reason), f"{scope.name} slot {name}")
+                yield Problem(lost_words(name, reason), f"{scope.name} slot {name}")
 
 
 def _groups(view: StackView) -> Groups:
@@ -230,13 +318,16 @@ def _watch_file(file: Path, sentinel: str) -> None:
     threading.Thread(target=_end_with_parent, daemon=True).start()
     try:
         with open_session(file) as session:
-            about = service.watched(session.stack, session.file, session.machines)
+            watched = service.watched(session.stack, session.file, session.machines)
             turn: Turn = lambda: True  # noqa: E731 - the other one is an object
             if sentinel:
                 (target,) = targets(group(session.machines))
                 turn = ActiveSentinel(Store(target, sentinel))
-            teller = Teller(about.name, recipient(session), notes_of(session), turn)
-            watch(lambda: View(about, session.new_platform()), teller)
+            teller = Teller(
+                watched.name, recipient(session), notes_of(session), turn, send, log=log
+            )
+            agents = None if session.platform.kind == "local" else Agents(group(session.machines))
+            watch(lambda: View(watched, session.new_platform()), teller, agents)
     except PgsteadError as error:
         log(f"alerts cannot be sent: {error.message}")
 
@@ -277,7 +368,7 @@ def main(config: Path) -> int:
     except PgsteadError as error:
         log(error.message)
         return error.exit_code
-    teller = Teller(known.watched.name, known.recipient, known.notes)
+    teller = Teller(known.watched.name, known.recipient, known.notes, send=send, log=log)
     watch(lambda: View(known.watched, known.location.platform()), teller)
     return 0
 

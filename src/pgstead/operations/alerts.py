@@ -2,67 +2,165 @@
 
 from __future__ import annotations
 
+import secrets
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pgstead.alerts import service
-from pgstead.alerts.news import Kind, Message
-from pgstead.alerts.notifier import Notes
-from pgstead.alerts.sender import Recipient, send
+from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.alerts.news import Alert, AlertKind
+from pgstead.agent.alerts.notifier import TEST_WORDS, Notes, request_for_test
+from pgstead.alerts.sender import send
+from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
+from pgstead.clusters import agents
 from pgstead.clusters.backups.timelines import shown
-from pgstead.errors import PgsteadError, SpecError
+from pgstead.clusters.groups import group
+from pgstead.errors import ClientError, NotReady, SpecError
+from pgstead.modules.agent.alerts import recipient_of
 from pgstead.operations.session import open_session
+from pgstead.redaction import redact
+from pgstead.waiting import wait
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session
 
 
 def test(file: Path) -> str:
-    """Send a test message as the watcher would. Gives who accepted it, in words.
+    """Have a test message sent as a real one is. Gives who accepted it, in words.
 
     Raises `SpecError` if the stack has no alerts, and `NotReady` if it was not accepted.
     """
     with open_session(file) as session:
-        there, stack = recipient(session), session.stack.name
-        send(there, stack, Message(Kind.TEST, f"{stack}: this is a test of pgstead's alerts"))
-        return str(there)
+        tested(session)
+        there = recipient(session)
+        return str(there) if there.listens else "the heartbeat URL"
+
+
+def tested(session: Session) -> list[str]:
+    """Have each sender send a test message and a heartbeat; gives the outcome, in sentences.
+
+    Raises `SpecError` if the stack has no alerts, and `NotReady` if nothing would send them or if
+    they were not accepted.
+    """
+    there, stack = recipient(session), session.stack.name
+    session.must_exist()
+    if found := _senders(session):
+        return [line for one in found for line in _tested_by(session, one, there)]
+    if not there.listens:
+        raise NotReady(f"no agent of {stack} calls the heartbeat URL; only a sentinel would")
+    said = send(there, stack, Alert(AlertKind.TEST, f"{stack}: {TEST_WORDS}"))
+    return [
+        _accepted(f"{there} has accepted a test message from this computer", said),
+        f"no agent sends this stack's alerts: they are sent only while {_sentinel(session)} runs",
+    ]
+
+
+def _tested_by(session: Session, sender: Sender, there: Recipient) -> list[str]:
+    up = f"run `pgstead up {session.file}`"
+    if not _is_set_up(session, sender):
+        raise NotReady(f"no alert would be sent: {sender.name} has no sender yet", hint=up)
+    if obstacle := sender.obstacle():
+        raise NotReady(
+            f"no test message was sent: {obstacle}", hint=f"see `pgstead status`, or {up}"
+        )
+    request = request_for_test(secrets.token_hex(8), there)
+
+    def answer() -> Mapping[str, str] | None:
+        notes = sender.notes()
+        return notes.test if notes and notes.test.get("request") == request else None
+
+    with sender.asked(request):
+        what = f"{sender.name} to send a test message"
+        try:
+            outcome = wait(answer, deadline=TEST_SECONDS, what=what, interval=(1.0, 2.0))
+        except NotReady as error:
+            raise NotReady(error.message, hint=f"see `pgstead status`, or {up}") from None
+    where = _where(session, outcome["machine"])
+    if outcome.get("outdated"):
+        raise NotReady(f"{where} has other `alerts` than {session.file}", hint=up)
+    if "failure" in outcome:
+        raise NotReady(redact(f"sent from {where}: {outcome['failure']}"))
+    if there.heartbeat and "heartbeat" not in outcome:
+        raise NotReady(f"{where} does not call the heartbeat URL: {sender.name} has no leader")
+    words = {
+        "said": f"{there} has accepted a test message from {where}",
+        "heartbeat": f"the heartbeat URL has accepted a call from {where}",
+    }
+    return [_accepted(text, outcome[key]) for key, text in words.items() if key in outcome]
+
+
+def _accepted(words: str, said: str) -> str:
+    return f"{words}; it answered: {redact(said)}" if said else words
+
+
+def _where(session: Session, machine: str) -> str:
+    known = session.state.recorded().get(f"machine.{machine}")
+    host = known.place.get("host") if known else None
+    return f"{machine} on {host}" if host else f"the machine {machine}"
+
+
+def _senders(session: Session) -> list[Sender]:
+    return senders(session.platform, group(session.machines, session.materials.server_passwords))
+
+
+def _is_set_up(session: Session, sender: Sender) -> bool:
+    recorded = session.state.recorded()
+    if session.platform.kind == "local":
+        return f"machine.{sender.name}" in recorded
+    return any(agents.has_agent(recorded, one) for one in sender.machines)
+
+
+def _sentinel(session: Session) -> str:
+    return f"`pgstead sentinel {session.file}`"
 
 
 def recipient(session: Session) -> Recipient:
     """Who is told. Raises `SpecError` if the stack has no alerts."""
-    alerts = session.stack.alerts
-    if alerts is None:
+    if session.stack.alerts is None:
         raise SpecError(
             f"the stack {session.stack.name} has no alerts",
             hint=f"add `alerts` with a command or a webhook to {session.file}",
         )
-    webhook = alerts.webhook.get_secret_value() if alerts.webhook else None
-    if session.stack.platform.kind != "local":
-        return Recipient(alerts.command, webhook)
-    there = session.local_platform.reach(service.NAME)
-    return Recipient(alerts.command, webhook, there.user, there.environment)
+    return recipient_of(session.stack)
 
 
 def notes_of(session: Session) -> Path:
-    """The notes of `pgstead sentinel`, which sends alerts where that is no machine of the stack."""
+    """The notes of `pgstead sentinel`, which sends the alerts that no agent sends."""
     return session.client_folder / "alerts.json"
+
+
+def note_maintenance(session: Session, machines: Sequence[str]) -> None:
+    """Tell the agents that these machines are stopped on purpose; none ends that.
+
+    Without etcd they send alerts as ever, and they end a maintenance themselves once all is well.
+    """
+    for one in _senders(session):
+        if isinstance(one, ClusterSender):
+            with suppress(ClientError):
+                one.note_maintenance(machines)
 
 
 def condition(session: Session) -> tuple[str, tuple[str, ...]]:
     """When the last alert was sent, in words, and why none can be sent now."""
-    text: str | None = None
-    with suppress(PgsteadError, OSError):
-        if session.platform.kind == "local":
-            text = session.platform.reach(service.NAME).read(service.NOTES)
-        else:
-            text = notes_of(session).read_text(encoding="utf-8")
-    if text is None and session.platform.kind != "local":
-        return f"alerts are sent while `pgstead sentinel {session.file}` runs", ()
-    notes = Notes.parse(text or "")
-    last = (
-        f"the last alert was sent on {shown(notes.sent)}" if notes.sent else "no alert was sent yet"
+    there, each = recipient(session), _senders(session)
+    found = [notes for one in each if _is_set_up(session, one) and (notes := one.notes())]
+    if not found and session.platform.kind != "local":
+        with suppress(OSError):
+            found = [Notes.parse(notes_of(session).read_text(encoding="utf-8"))]
+        if not found and any(_is_set_up(session, one) for one in each):
+            return f"no agent has reported on alerts; `pgstead up {session.file}` sets them up", ()
+        if not found:
+            until = f"until `pgstead up {session.file}` has set up agents, " if each else ""
+            return f"{until}alerts are sent only while {_sentinel(session)} runs", ()
+    sent = max((one.sent for one in found), default=0.0)
+    last = f"the last alert was sent on {shown(sent)}" if sent else "no alert was sent yet"
+    problems = (
+        *(
+            f"alerts cannot be sent since {shown(one.failing)}: {one.failure}"
+            for one in found
+            if one.failure
+        ),
+        *(f"the heartbeat is not accepted: {one.heartbeat}" for one in found if one.heartbeat),
     )
-    if not notes.failure:
-        return last, ()
-    return last, (f"alerts cannot be sent since {shown(notes.failing)}: {notes.failure}",)
+    return last if there.listens else "only a heartbeat is sent", tuple(map(redact, problems))

@@ -81,7 +81,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# where alerts go; `pgstead sentinel` sends them
+# where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
@@ -117,7 +117,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# where alerts go; `pgstead sentinel` sends them
+# where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER
@@ -161,7 +161,7 @@ platform:
 # backups, and restores to any moment; the folder is one that all servers see, e.g. by NFS
 #backup: {repository: {folder: /srv/backups}}
 
-# where alerts go; `pgstead sentinel` sends them
+# where alerts go; the command runs on a PostgreSQL machine
 #alerts: {command: "mail -s pgstead dba@example.org"}
 
 CLUSTER

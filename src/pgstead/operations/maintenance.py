@@ -207,6 +207,22 @@ def _note(session: Session, host: str) -> None:
     now = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
     noted = session.state.maintenance()
     session.state.note_maintenance({host: {"since": now}, **noted})
+    _tell_agents(session)
+
+
+def _note_end(session: Session, host: str) -> None:
+    noted = session.state.maintenance()
+    noted.pop(host, None)
+    session.state.note_maintenance(noted)
+    _tell_agents(session)
+
+
+def _tell_agents(session: Session) -> None:
+    """A host in maintenance causes no alert."""
+    if session.stack.alerts is not None:
+        from pgstead.operations.alerts import note_maintenance  # noqa: PLC0415 - only for some
+
+        note_maintenance(session, list(session.resting))
 
 
 def _reboot(session: Session, platform: HasHosts, host: str) -> Steps:
@@ -237,10 +253,7 @@ def _take_back(session: Session, platform: HasHosts, host: str, machines: tuple[
     """From the first start on, other commands may repair what does not start."""
     what = f"{host} to answer"
     yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what))
-    noted = session.state.maintenance()
-    noted.pop(host, None)
-    title = f"note that {host} is back"
-    yield Step(title, partial(session.state.note_maintenance, noted))
+    yield Step(f"note that {host} is back", partial(_note_end, session, host))
     _must_be_there(session, host, machines)
     yield Step(f"start {', '.join(machines)}", partial(started, session, machines))
 

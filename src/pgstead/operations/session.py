@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead import redaction, spec
-from pgstead.agent.daemon.keys import HOLD_KEY
+from pgstead.agent.daemon.keys import ALERTS_TASK, HOLD_KEY
 from pgstead.agent.patroni.lost_slots import BY_RESTORE
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.postgres import spared
@@ -242,7 +242,7 @@ class Session:
     @property
     def lost_slots(self) -> tuple[str, ...]:
         """The slots that standalone servers lost in a restore, in words."""
-        from pgstead.clusters.patroni.slots import lost_words  # noqa: PLC0415 - start-up time
+        from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415 - start-up time
 
         names = (name for one in self.spared.values() for name in one.slots)
         return tuple(lost_words(name, BY_RESTORE) for name in names)
@@ -385,7 +385,7 @@ class Session:
         who = f"`pgstead {command}` (process {os.getpid()})"
 
         def acts(machine: Machine) -> bool:
-            wanted = not agents.ACTING.isdisjoint(agents.tasks_of(machine))
+            wanted = not (agents.ACTING | {ALERTS_TASK}).isdisjoint(agents.tasks_of(machine))
             # The file may have just switched off what still runs.
             return wanted or (kind != "local" and agents.has_agent(recorded, machine.name))
 

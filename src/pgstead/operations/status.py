@@ -12,7 +12,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from pgstead.alerts.news import LEADER
+from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.problems import IS_PAUSED, NO_LEADER, NO_STANDBY
+from pgstead.agent.certificates.presented import expiry_problems
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
@@ -64,6 +66,9 @@ SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
 NO_SPACE = "no space"
+
+WHOLE = "the stack"
+"""What the problem of a stopped stack is about."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +261,7 @@ def look(
         )
     problems = tuple(_problems(view, clusters.patroni, members))
     told, overdue = backups.result() if backups else ((), ())
-    expiring = tuple(certificates.problems(presented.result(), view.file))
+    expiring = tuple(expiry_problems(presented.result(), view.file))
     return Seen(members, clusters.patroni, problems, told, overdue, expiring)
 
 
@@ -536,7 +541,7 @@ def _problems(
     view: StackView, patroni: ClusterView | None, members: tuple[MemberStatus, ...]
 ) -> Iterable[str]:
     if all(member.state == STOPPED for member in members):
-        yield f"the stack is stopped; start it with `pgstead start {view.file}`"
+        yield Problem(f"the stack is stopped; start it with `pgstead start {view.file}`", WHOLE)
         return
     if trouble := view.platform.trouble():
         yield f"{trouble}; `pgstead up {view.file}` repairs this"
@@ -548,12 +553,12 @@ def _problems(
     if patroni is None:
         return
     if patroni.leader is None:
-        yield Problem("Patroni has no leader", LEADER)
+        yield Problem(NO_LEADER, LEADERLESS)
     if patroni.paused:
-        yield "Patroni is paused: no failover will happen"
+        yield IS_PAUSED
     synchronous = _set(view.machines, "synchronous_mode")
     if synchronous and not any(member.is_synchronous for member in patroni.members):
-        yield "there is no synchronous standby; in strict mode, writes wait for one"
+        yield NO_STANDBY
 
 
 def alike(

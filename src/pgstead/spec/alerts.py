@@ -34,16 +34,23 @@ class Alerts(Model):
     command: Annotated[Line, AfterValidator(_command)] | None = Field(
         None,
         description="A command for `sh`, which gets the text on standard input, e.g. "
-        "mail -s pgstead dba@example.org.",
+        "mail -s pgstead dba@example.org. It runs on a PostgreSQL machine, as the user postgres.",
     )
     webhook: Annotated[Secret, AfterValidator(_address)] | None = Field(
         None,
         description="An address that gets the text by POST, as Slack, Mattermost and others take "
         "it. Best as ${env:NAME} or ${file:PATH}.",
     )
+    heartbeat: Annotated[Secret, AfterValidator(_address)] | None = Field(
+        None,
+        description="An address of a watchdog service. It gets a GET about once a minute while the "
+        "cluster has a leader. Best as ${env:NAME} or ${file:PATH}.",
+    )
 
     @model_validator(mode="after")
     def _one(self) -> Alerts:
-        if (self.command is None) == (self.webhook is None):
-            raise Problems([((), "must have one of command and webhook")])
+        if self.command is not None and self.webhook is not None:
+            raise Problems([((), "must have one of command and webhook, not both")])
+        if self.command is None and self.webhook is None and self.heartbeat is None:
+            raise Problems([((), "must have one of command and webhook, or a heartbeat")])
         return self

@@ -285,3 +285,13 @@ class Backup(Model):
         if seconds(self.full) > seconds(self.keep):
             raise Problems([(("full",), f"must not be longer than keep, which is {self.keep}")])
         return self
+
+
+def backup_limits(settings: Backup) -> dict[str, Any]:
+    """What `agent.alerts.backups` needs to tell whether backups are late, in seconds and MiB."""
+    return {
+        "every": min(seconds(settings.incremental), seconds(settings.full)),
+        "verify": seconds(settings.verify) if settings.verify else 0,
+        "queue": settings.queue,
+        "small_queue": settings.queue < Backup().queue,
+    }

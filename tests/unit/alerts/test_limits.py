@@ -1,4 +1,4 @@
-"""What runs out: disks, certificates, etcd's space, and WAL that is kept for slots."""
+"""What runs out: disks, etcd's space, and WAL that is kept for slots."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 
-from pgstead.alerts import limits
-from pgstead.alerts.limits import HOUR, Filling, running_out, unread
+from pgstead.agent.alerts.problems import AN_HOUR, Filling, rough_span
+from pgstead.alerts.limits import running_out, unread
 from pgstead.clients.http import Answer, Https
 from pgstead.clusters.condition import Disk, about
 from pgstead.errors import PlatformError
@@ -126,4 +126,4 @@ def test_machines_that_are_away_are_left_out(monkeypatch: pytest.MonkeyPatch) ->
     """That they are away is told elsewhere."""
     monkeypatch.setattr(Https, "ask", lambda *_: Answer("GET", 503, "no"))
     assert running_out(cast("Any", Platform(None)), machines(), "db", "shop.yaml") == ()
-    assert limits._span(90 * HOUR) == "4 days"
+    assert rough_span(90 * AN_HOUR) == "4 days"

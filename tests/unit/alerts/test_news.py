@@ -1,24 +1,23 @@
 """What is told when: not what passes soon, once at the beginning, once a day, once at the end."""
 
-from pgstead.alerts.news import (
-    DAY,
-    LEADER,
-    LEADERS_PATIENCE,
-    PATIENCE,
-    Kind,
-    Memory,
-    messages,
+from pgstead.agent.alerts.news import (
+    ALERT_DELAY,
+    LEADERLESS,
+    URGENT_DELAY,
+    AlertKind,
+    Remembered,
+    after_telling,
+    due_alerts,
     remembered,
-    told,
 )
-from pgstead.clusters.condition import Problem
+from pgstead.agent.alerts.problems import A_DAY, Problem
 
 DOWN = Problem("postgres-2: does not answer", "postgres-2")
-LEADERLESS = Problem("Patroni has no leader", LEADER)
+LEADERLESS = Problem("Patroni has no leader", LEADERLESS)
 FULL = Problem("postgres-2: the disk at /srv is full", "postgres-2 disk /srv")
 
 
-def after(looks: list[tuple[float, list[Problem]]], memory: Memory | None = None) -> Memory:
+def after(looks: list[tuple[float, list[Problem]]], memory: Remembered | None = None) -> Remembered:
     """The memory after looks at those times."""
     known = dict(memory or {})
     for at, problems in looks:
@@ -26,26 +25,26 @@ def after(looks: list[tuple[float, list[Problem]]], memory: Memory | None = None
     return known
 
 
-def lines(memory: Memory, now: float) -> list[str]:
-    return [line for one in messages("shop", memory, now) for line in one.text.splitlines()]
+def lines(memory: Remembered, now: float) -> list[str]:
+    return [line for one in due_alerts("shop", memory, now) for line in one.text.splitlines()]
 
 
-def all_told(memory: Memory, now: float) -> Memory:
-    for message in messages("shop", memory, now):
-        memory = told(memory, message, now)
+def all_told(memory: Remembered, now: float) -> Remembered:
+    for message in due_alerts("shop", memory, now):
+        memory = after_telling(memory, message, now)
     return memory
 
 
 def test_what_passes_soon_is_never_told() -> None:
-    memory = after([(1000, [DOWN]), (1000 + PATIENCE - 1, [DOWN])])
-    assert lines(memory, 1000 + PATIENCE - 1) == []
-    assert after([(1000 + PATIENCE + 5, [])], memory) == {}
+    memory = after([(1000, [DOWN]), (1000 + ALERT_DELAY - 1, [DOWN])])
+    assert lines(memory, 1000 + ALERT_DELAY - 1) == []
+    assert after([(1000 + ALERT_DELAY + 5, [])], memory) == {}
 
 
 def test_a_missing_leader_is_told_sooner() -> None:
-    memory = after([(1000, [DOWN, LEADERLESS]), (1000 + LEADERS_PATIENCE, [DOWN, LEADERLESS])])
+    memory = after([(1000, [DOWN, LEADERLESS]), (1000 + URGENT_DELAY, [DOWN, LEADERLESS])])
     assert lines(memory, 1020) == ["shop: Patroni has no leader (since 1970-01-01 00:16:40 UTC)"]
-    assert len(lines(after([(1000 + PATIENCE, [DOWN, LEADERLESS])], memory), 1100)) == 2
+    assert len(lines(after([(1000 + ALERT_DELAY, [DOWN, LEADERLESS])], memory), 1100)) == 2
 
 
 def test_what_is_over_says_from_when_to_when() -> None:
@@ -56,17 +55,17 @@ def test_what_is_over_says_from_when_to_when() -> None:
 
 
 def test_it_is_told_once_then_daily_and_when_it_is_over() -> None:
-    start = 1000 + PATIENCE
+    start = 1000 + ALERT_DELAY
     memory = all_told(after([(1000, [DOWN]), (start, [DOWN])]), start)
-    assert lines(memory, start + DAY - 1) == []
-    (reminder,) = messages("shop", memory, start + DAY)
-    assert reminder.kind is Kind.REMINDER
+    assert lines(memory, start + A_DAY - 1) == []
+    (reminder,) = due_alerts("shop", memory, start + A_DAY)
+    assert reminder.kind is AlertKind.REMINDER
     assert reminder.text.startswith("shop: still: postgres-2: does not answer")
     memory = after([(start + 100, [])], memory)
     assert lines(memory, start + 100) == []
-    (over,) = messages("shop", memory, start + 100 + PATIENCE)
-    assert over.kind is Kind.OVER
-    assert told(memory, over, start + 200) == {}
+    (over,) = due_alerts("shop", memory, start + 100 + ALERT_DELAY)
+    assert over.kind is AlertKind.OVER
+    assert after_telling(memory, over, start + 200) == {}
 
 
 def test_a_problem_that_comes_and_goes_is_one() -> None:
@@ -82,7 +81,7 @@ def test_other_figures_are_no_other_problem() -> None:
     memory = all_told(after([(1000, [first]), (1100, [first])]), 1100)
     memory = after([(1200, [later])], memory)
     assert lines(memory, 1300) == []
-    assert lines(memory, 1100 + DAY) == [f"shop: still: {later} (since 1970-01-01 00:16:40 UTC)"]
+    assert lines(memory, 1100 + A_DAY) == [f"shop: still: {later} (since 1970-01-01 00:16:40 UTC)"]
     assert lines(after([(1300, [])], memory), 1400)[0].startswith(f"shop: over: {first} (from")
 
 
@@ -97,6 +96,6 @@ def test_what_cannot_be_seen_is_not_over() -> None:
 
 def test_one_message_tells_everything_of_its_kind() -> None:
     memory = after([(1000, [DOWN, FULL]), (1100, [DOWN, FULL])])
-    (message,) = messages("shop", memory, 1100)
-    assert (message.kind, len(message.text.splitlines())) == (Kind.PROBLEM, 2)
+    (message,) = due_alerts("shop", memory, 1100)
+    assert (message.kind, len(message.text.splitlines())) == (AlertKind.PROBLEM, 2)
     assert message.subjects == ("postgres-2", "postgres-2 disk /srv")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.alerts.news import Message
-from pgstead.alerts.notifier import RETRY, Notes, Teller
+from pgstead.agent.alerts.news import Alert
+from pgstead.agent.alerts.notifier import FIRST_RETRY, Notes, Teller
 from pgstead.alerts.sender import Recipient
 from pgstead.clusters.condition import Problem
 from pgstead.errors import NotReady
@@ -35,7 +35,7 @@ class World:
             clock=lambda: self.now,
         )
 
-    def send(self, _: Recipient, stack: str, message: Message) -> None:
+    def send(self, _: Recipient, stack: str, message: Alert) -> None:
         self.tries += 1
         if self.broken:
             raise NotReady("the command failed with exit code 1: no route")
@@ -86,7 +86,7 @@ def test_what_nobody_could_be_told_of_is_told_when_it_is_over(world: World) -> N
     look(world, teller, 100, DOWN)
     look(world, teller, 100)
     world.broken = False
-    look(world, teller, 10 * RETRY)
+    look(world, teller, 10 * FIRST_RETRY)
     assert world.accepted == ["shop over"]
 
 

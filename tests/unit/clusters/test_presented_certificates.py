@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from pgstead.agent.certificates.presented import SSL_REQUEST, Validity
+from pgstead.agent.certificates.presented import SSL_REQUEST, Validity, expiry_problems
 from pgstead.certificates import CertificateRequest, KeyPair, issue, make_authority, read
 from pgstead.clients.tls import pem_file
 from pgstead.clusters import certificates
@@ -78,8 +78,8 @@ def test_problems_name_the_machines_and_the_cure() -> None:
     now = time.time()
     days = {"a": (-400, 9), "b": (-400, 9), "c": (-400, -2), "far": (-400, 15), "short": (-2, 5)}
     found = {name: Validity(now + a * DAY, now + b * DAY) for name, (a, b) in days.items()}
-    soon, over = certificates.problems(found, "shop.yaml")
+    soon, over = expiry_problems(found, "shop.yaml")
     assert soon.startswith("a, b: a certificate expires on 20")
     assert over.startswith("c: a certificate expired on 20")
     assert over.endswith("; `pgstead up shop.yaml` renews those that pgstead issued")
-    assert about(soon) == "a certificate expires"
+    assert about(soon).startswith("certificate expires on 20"), "whichever machines answer"

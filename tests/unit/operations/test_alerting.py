@@ -7,15 +7,16 @@ from typing import Any, cast
 
 import pytest
 
-from pgstead.alerts.limits import Filling
-from pgstead.alerts.notifier import Teller
+from pgstead.agent.alerts.notifier import Teller
+from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import Watched
-from pgstead.clusters.condition import Condition, Disk, about
-from pgstead.errors import ClientError
+from pgstead.clusters.condition import Condition, Disk, Problem, about
+from pgstead.clusters.groups import group
+from pgstead.errors import ClientError, PlatformError
 from pgstead.machine import Machine, Software
-from pgstead.membership import PatroniMember, PostgresAccess, TlsClient
+from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
 from pgstead.operations import alerting, status
-from pgstead.operations.alerting import ALONE, ActiveSentinel, Conditions, View
+from pgstead.operations.alerting import ALONE, ActiveSentinel, Agents, Conditions, View
 from pgstead.operations.results import MemberStatus
 from pgstead.sentinel.observation import Dcs
 from pgstead.sentinel.store import Store
@@ -110,3 +111,31 @@ def test_nothing_ends_the_loop(
     said = capsys.readouterr().err
     assert "ValueError: a defect" in said
     assert "could not check the stack: no answer" in said
+
+
+def test_a_sentinel_adds_only_what_no_agent_can_see(view: View) -> None:
+    (db,) = view.machines
+    assert isinstance(db.membership, PatroniMember)
+    tls = db.membership.operator
+    etcds = (
+        Machine(name, name, address, Software(), EtcdMember(cluster, name, address, tls))
+        for name, cluster, address in (
+            ("beside", "used", db.address),
+            ("apart", "used", "127.9.0.2"),
+            ("unused", "keys", "127.9.0.3"),
+        )
+    )
+    machines = (replace(db, membership=replace(db.membership, etcd_cluster="used")), *etcds)
+    platform: Any = SimpleNamespace(power=lambda _: None)
+    view = View(replace(view.stack, machines=machines), platform)
+    theirs = ("leader", "db", "db disk /", "apart", "apart space", "beside disk /", "shop backups")
+    own = ["db crash", "apart disk /", "unused", "keys backups late"]
+    problems = [Problem("words", one) for one in (*theirs, *own)]
+    agents = Agents(group(machines))
+    assert [about(one) for one in agents.left_over(view, problems)] == own
+
+    def unreachable(_: str) -> None:
+        raise PlatformError("no route")
+
+    platform.power = unreachable
+    assert agents.left_over(view, problems)[-1].startswith("db cannot be reached")

@@ -6,9 +6,13 @@ import re
 import socket
 import ssl
 import struct
+import time
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
+
+from pgstead.agent.alerts.problems import Problem
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """Asks PostgreSQL or PgBouncer to begin TLS (PostgreSQL's manual, "Message Formats")."""
@@ -70,3 +74,20 @@ def _certificate_time(digits: bytes) -> float:
     if len(text) == len("YYMMDDHHMMSS"):
         text = ("20" if text < "50" else "19") + text
     return datetime.strptime(f"{text}+0000", "%Y%m%d%H%M%S%z").timestamp()
+
+
+def expiry_problems(found: Mapping[str, Validity], file: object) -> Iterator[Problem]:
+    """Certificates that expire soon or have expired; once for all that end on the same day."""
+    now = time.time()
+    alike: dict[str, list[str]] = {}
+    for machine, one in found.items():
+        if one.is_ending(now):
+            day = time.strftime("%Y-%m-%d", time.gmtime(one.ends))
+            words = f"expires on {day}" if one.ends > now else f"expired on {day}"
+            alike.setdefault(words, []).append(machine)
+    for words, machines in alike.items():
+        yield Problem(
+            f"{', '.join(machines)}: a certificate {words}; `pgstead up {file}` renews those that"
+            " pgstead issued",
+            f"certificate {words}",
+        )

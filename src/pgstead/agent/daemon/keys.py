@@ -19,3 +19,23 @@ FAILOVER_KEYS = f"{AGENT_KEYS}failovers/"
 
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
+
+ALERT_NOTES_KEY = f"{AGENT_KEYS}alerts/notes"
+"""Which alerts were sent, and which machine sends the next (`alerts.notifier.Notes`)."""
+
+FINDING_KEYS = f"{AGENT_KEYS}alerts/found/"
+"""For each member, what only its own machine can see."""
+
+LEADER_FINDINGS_KEY = f"{AGENT_KEYS}alerts/leading"
+"""What the last primary has seen of the backups and the replication slots."""
+
+ALERT_TEST_KEY = f"{AGENT_KEYS}alerts/test"
+"""On the lease of `pgstead alerts test`: its request to the agent that sends."""
+
+MAINTENANCE_KEY = f"{AGENT_KEYS}alerts/maintenance"
+"""`{"at": seconds since 1970, "machines": [...]}` while a host is in maintenance."""
+
+ALERTS_TASK = "alerts"
+
+ALERT_NOTES, ALERT_TEST = "alerts.json", "alerts-test"
+"""Files in the agent's folder: its copy of the notes, and without etcd the request for a test."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, TypeVar
 
+from pgstead.agent.alerts.backups import backup_facts, backup_problems, backup_warnings
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
@@ -14,7 +14,6 @@ from pgstead.clusters.backups.timelines import (
     Hole,
     TakenBackup,
     Timeline,
-    in_words,
     shown,
     timelines_of,
     window,
@@ -23,25 +22,11 @@ from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, StackView, every_server, leading
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.membership import AGENT
 from pgstead.parallel import together
-from pgstead.spec.backup import DAY, MINUTE, Backup, seconds
+from pgstead.spec.backup import Backup, backup_limits
 from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
-
-MANY = 8
-"""Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.
-With a small `queue`, half of it is reported at once."""
-
-LATE = 150
-"""Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
-
-SILENT = 180
-"""Seconds that the schedule may be silent. It looks twice a minute, and a look may take one."""
-
-STALLED = 900
-"""Seconds that a backup may go without progress."""
 
 LONGEST = calls.LONGEST
 
@@ -202,25 +187,17 @@ def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backu
 
 def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
     """The answer of a machine's verb `state`. `queue` is the stack file's."""
-    check, waiting, waited = answer["check"], answer["waiting"], answer["waiting_seconds"]
+    facts = backup_facts(answer, queue)
+    check = facts["verified"] or {}
     known = {one.name: check[one.name] for one in fields(Verified) if one.name in check}
-    return Backups(
-        target,
-        tuple(TakenBackup(**one) for one in (answer["stanza"] or {}).get("taken", ())),
-        waiting,
-        hole=answer["dropped"],
-        failed=answer["failed"].get("said", ""),
-        verified=Verified(**known | {"damaged": tuple(check.get("damaged", ()))})
-        if check
-        else None,
-        waiting_seconds=waited,
-        holes=tuple(Hole(**one) for one in answer["holes"]),
-        behind=waiting > queue // 32 or waited > (MINUTE if waiting > MANY else LATE),
-        damaged=tuple(DamagedFile(**one) for one in answer["damaged"]),
-        listed=not answer["listing"]["unlisted"],
-        schedule_idle_seconds=answer["schedule_idle"],
-        backup_idle_seconds=answer["backup_idle"],
-    )
+    damaged = tuple(check.get("damaged", ()))
+    typed = {
+        "taken": tuple(TakenBackup(**one) for one in facts["taken"]),
+        "verified": Verified(**known | {"damaged": damaged}) if check else None,
+        "holes": tuple(Hole(**one) for one in facts["holes"]),
+        "damaged": tuple(DamagedFile(**one) for one in facts["damaged"]),
+    }
+    return Backups(target, **facts | typed)
 
 
 def _best_first(target: Servers) -> Sequence[str]:
@@ -280,82 +257,9 @@ def _in_words(found: Backups) -> str:
 
 def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
     """What is wrong: a word that stays the same, and a sentence."""
-    if found.failed:
-        yield "failed", f"the last one failed: {found.failed.splitlines()[0]}"
-    if found.behind:
-        limit = (
-            f"{settings.queue} MiB" if settings.queue < Backup().queue else "the free disk space"
-        )
-        yield (
-            "archive",
-            (
-                f"{found.waiting} files of WAL wait for the repository, the oldest for"
-                f" {found.waiting_seconds // 60} minutes; beyond {limit}, WAL is dropped"
-            ),
-        )
-    if found.hole:
-        yield (
-            "hole",
-            (
-                "WAL was dropped to keep the disk from filling, which left a gap in the WAL"
-                " archive: a full backup is due"
-            ),
-        )
-    elif found.holes and found.holes[-1].end is None:
-        yield (
-            "hole",
-            (
-                f"nothing {in_words(found.holes[-1])} can be restored, since there is a gap in"
-                " the WAL archive: a full backup is due"
-            ),
-        )
-    if found.verified and not found.verified.ok:
-        said = found.verified.said.strip().rpartition("\n")[2]
-        yield "check", f"in the last check, one could not be restored: {said}"
-    yield from _overdue(found, settings)
-    yield from warnings(found).items()
-
-
-def _overdue(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
-    if not found.taken:
-        return
-    late = 2 * min(seconds(settings.incremental), seconds(settings.full))
-    if time.time() - found.taken[-1].end > late:
-        yield "late", f"the last one was taken on {shown(found.taken[-1].end)}"
-    since = found.verified.at if found.verified else found.taken[0].end
-    if settings.verify and time.time() - since > seconds(settings.verify) + 2 * DAY:
-        yield "unchecked", f"none was restored as a test since {shown(since)}"
+    return backup_problems(asdict(found), backup_limits(settings))
 
 
 def warnings(found: Backups) -> dict[str, str]:
     """What `status`, `backups` and the console all say, each under a word that stays the same."""
-    said = {}
-    if found.taken and found.taken[-1].damaged:
-        places = ", ".join(dict.fromkeys(map(_place_of_damage, found.damaged))) or "the database"
-        said["damaged"] = (
-            f"the newest backup found a damaged page in {places}. Rebuild an index with REINDEX;"
-            " get a table back with `pgstead restore --preview`"
-        )
-    if found.verified and found.verified.damaged:
-        said["corrupt"] = (
-            f"the check of {shown(found.verified.at)} found corruption in"
-            f" {', '.join(found.verified.damaged)}. After the repair, run `pgstead backup verify`"
-        )
-    if found.leader_error:
-        said["leader"] = f"only a standby can list them; {found.leader_error}"
-    if found.schedule_idle_seconds > SILENT:
-        said["schedule"] = (
-            f"no backup is being scheduled: the leader's agent has not looked for"
-            f" {found.schedule_idle_seconds // 60} minutes. `pgstead logs MACHINE {AGENT}` may"
-            " say why, and `pgstead backup` takes one now"
-        )
-    if found.backup_idle_seconds > STALLED:
-        minutes = found.backup_idle_seconds // 60
-        said["stalled"] = f"the running backup has made no progress for {minutes} minutes"
-    return said
-
-
-def _place_of_damage(one: DamagedFile) -> str:
-    what = f"table {one.table}" if one.table else f"file {one.file}"
-    part = f"{one.part} of " if one.part else ""
-    return f"{part}{what} of database {one.database}" if one.database else f"{part}{what}"
+    return backup_warnings(asdict(found))

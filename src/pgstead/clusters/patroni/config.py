@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from pgstead.agent.alerts.problems import lost_words
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
@@ -115,7 +116,7 @@ class PatroniProvider(ClusterProvider):
             state.update(slots.dropped(scope.access, found.has))
         if unguarded := slots.unguarded(config):
             state[slots.UNGUARDED] = ", ".join(unguarded)
-        lost = (slots.lost_words(*one) for one in lost_slots.noted(config).items())
+        lost = (lost_words(*one) for one in lost_slots.noted(config).items())
         labels = {slots.UNGUARDED: "replication slots that Patroni would recreate with a gap"}
         return Present({**values, **state}, (*notes, *left, *lost), labels)
 

@@ -8,13 +8,13 @@ skips changes without an error: `agent/patroni/lost_slots.py` says how that is p
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from pgstead.agent.alerts.problems import how_to_drop, is_subscribers
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
@@ -25,7 +25,7 @@ from pgstead.clusters.postgres.content import DROPPED, password_key
 from pgstead.engine.resource import Attribute, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
-from pgstead.membership import OWN_SLOTS, PatroniMember, PostgresAccess
+from pgstead.membership import PatroniMember, PostgresAccess
 from pgstead.parallel import together
 from pgstead.waiting import wait
 
@@ -40,9 +40,6 @@ SYNCING = {"sync_replication_slots": "on", "hot_standby_feedback": "on"}
 
 COPY_SECONDS = 150.0
 """PostgreSQL starts its worker for failover slots once a minute, which may then sleep for 30 s."""
-
-_TABLE_COPY = re.compile(r"pg_\d+_sync_\d+_\d+")
-"""A subscription has such a slot only while it copies a table."""
 
 
 def key(name: str) -> str:
@@ -66,36 +63,9 @@ def dropped(access: PostgresAccess, exists: Callable[[str], bool]) -> Iterator[t
             yield key(slot.name), "there" if exists(slot.name) else DROPPED
 
 
-def is_subscribers(name: str) -> bool:
-    """Whether a logical slot is neither pgstead's own nor that of a table's first copy."""
-    return not name.startswith(OWN_SLOTS) and not _TABLE_COPY.fullmatch(name)
-
-
 def of_subscribers(server: PostgresClient) -> tuple[LogicalSlot, ...]:
     """The logical slots that a server has for subscribers."""
     return tuple(slot for slot in server.logical_slots() if is_subscribers(slot.name))
-
-
-def how_to_drop(name: str) -> str:
-    """Words for a message."""
-    return f"`{name}: {{drop: true}}` in `slots` removes it"
-
-
-def lost_words(name: str, reason: str) -> str:
-    """What `status` says of a slot until the user has seen to its subscriber."""
-    return (
-        f"replication slot {name} was lost in {reason}, so its subscriber has missed changes: copy"
-        " its data again with a new slot of that name, and run `pgstead up`; or"
-        f" {how_to_drop(name)}"
-    )
-
-
-def invalid_words(name: str) -> str:
-    """What `status` says of a slot whose WAL is gone."""
-    return (
-        f"replication slot {name} is invalid, so its subscriber has missed changes:"
-        f" {how_to_drop(name)}; then copy the subscriber's data again"
-    )
 
 
 def refusals(

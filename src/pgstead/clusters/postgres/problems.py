@@ -9,6 +9,13 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from pgstead.agent.alerts.problems import (
+    UNREAD,
+    how_to_drop,
+    invalid_words,
+    is_subscribers,
+    lost_words,
+)
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
 from pgstead.clusters.etcd.view import Previous
@@ -23,9 +30,6 @@ from pgstead.clusters.postgres.provider import (
 from pgstead.errors import ClientError
 from pgstead.membership import OWN_SLOTS
 from pgstead.parallel import together
-
-UNREAD = 1 << 30
-"""Bytes of WAL that may be kept for an inactive subscriber before a warning."""
 
 
 class Problems(NamedTuple):
@@ -98,10 +102,10 @@ def _not_in_effect(
 def unread(machine: str, server: PostgresClient) -> Iterator[str]:
     """Slots that nobody can read, or that fill a primary's disk. Raises `ClientError`."""
     for slot in server.logical_slots():
-        if slot.lost and slots.is_subscribers(slot.name):
-            yield slots.invalid_words(slot.name)
+        if slot.lost and is_subscribers(slot.name):
+            yield invalid_words(slot.name)
         elif not slot.active and slot.retained >= UNREAD:
-            how = "" if slot.name.startswith(OWN_SLOTS) else f" ({slots.how_to_drop(slot.name)})"
+            how = "" if slot.name.startswith(OWN_SLOTS) else f" ({how_to_drop(slot.name)})"
             yield (
                 f"replication slot {slot.name} is inactive, and {machine} keeps"
                 f" {slot.retained / UNREAD:.1f} GiB of WAL for it: connect its subscriber, or"
@@ -116,7 +120,7 @@ def _unsafe(target: Target, previous: Previous) -> list[str]:
     found = slots.look(replace(target.scope, previous=previous))
     lost = lost_slots.noted(found.config)
     return [
-        *(slots.lost_words(name, reason) for name, reason in lost.items()),
+        *(lost_words(name, reason) for name, reason in lost.items()),
         *(
             f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
             for name in found.unsafe

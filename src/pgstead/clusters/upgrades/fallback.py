@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.alerts.problems import rollback_ended, rollback_words
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import in_words, some
 from pgstead.errors import PgsteadError
@@ -55,9 +56,7 @@ class Following:
     def __str__(self) -> str:
         title = f"rollback to PostgreSQL {self.way.old}"
         if self.ended:
-            return (
-                f"{title} is no longer possible: {self.ended}; `pgstead upgrade --finish` cleans up"
-            )
+            return rollback_words(self.way.old, self.ended)
         if self.blocked:
             return f"{title} is not possible now: {self.blocked}"
         return (
@@ -110,8 +109,8 @@ def _judged(answers: Mapping[str, Mapping[str, Any]]) -> Following | None:
     if way is None:
         return None
     source, follower = answers.get(way.source, {}), answers.get(way.follower, {})
-    if source.get("ended") or time.time() > way.until:
-        return Following(way, ended=source.get("ended") or "its time is over")
+    if why := rollback_ended(answers, time.time()):
+        return Following(way, ended=why)
     for machine, version, said in (
         (way.source, way.new, source),
         (way.follower, way.old, follower),
@@ -119,8 +118,5 @@ def _judged(answers: Mapping[str, Mapping[str, Any]]) -> Following | None:
         if "large" not in said:
             why = "".join(f": {line}" for line in said.get("error", "").splitlines()[:1])
             return Following(way, blocked=f"PostgreSQL {version} on {machine} does not answer{why}")
-    for name, digest in source["large"].items():
-        if digest and follower["large"][name] not in ("", digest):
-            return Following(way, ended=f"large objects of database {name} were changed")
     silent = f"the old version does not follow; see {follower['log']} on {way.follower}"
     return Following(way, blocked="" if source["follows"] else silent, behind=int(source["behind"]))

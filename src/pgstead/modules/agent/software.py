@@ -20,6 +20,7 @@ from pgstead.machine import (
 )
 from pgstead.membership import AGENT, PatroniMember, StandaloneServer
 from pgstead.modules.agent import upkeep
+from pgstead.modules.agent.alerts import alerts_task
 from pgstead.modules.agent.failover import failover_task
 from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
@@ -38,6 +39,7 @@ NOTES = "/var/lib/pgstead-agent"
 
 TASKS: Sequence[Callable[[Site], Task | None]] = (
     failover_task,
+    alerts_task,
     upkeep.backup_task,
     upkeep.lost_clients_task,
     upkeep.lost_slots_task,

@@ -1,0 +1,114 @@
+"""What is wrong with a server's backups, in words. Pure.
+
+`found` has the fields of `clusters.backups.catalog.Backups`, as JSON.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pgstead.agent.alerts.problems import A_DAY
+
+_MANY_WAITING = 8
+"""Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.
+With a small `queue`, half of it is reported at once."""
+
+_LATE_WAL = 150
+"""Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
+
+_SILENT_SCHEDULE = 180
+"""Seconds that the schedule may be silent. It looks twice a minute, and a look may take one."""
+
+_STALLED_BACKUP = 900
+"""Seconds that a backup may go without progress."""
+
+
+def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
+    """What the backup program's verb `state` has found. `queue` is the stack file's."""
+    waiting, waited = answer["waiting"], answer["waiting_seconds"]
+    return {
+        "taken": (answer["stanza"] or {}).get("taken", ()),
+        "waiting": waiting,
+        "hole": answer["dropped"],
+        "failed": answer["failed"].get("said", ""),
+        "verified": answer["check"] or None,
+        "waiting_seconds": waited,
+        "holes": answer["holes"],
+        "behind": waiting > queue // 32 or waited > (60 if waiting > _MANY_WAITING else _LATE_WAL),
+        "damaged": answer["damaged"],
+        "listed": not answer["listing"]["unlisted"],
+        "schedule_idle_seconds": answer["schedule_idle"],
+        "backup_idle_seconds": answer["backup_idle"],
+        "leader_error": "",
+    }
+
+
+def backup_problems(
+    found: Mapping[str, Any], limits: Mapping[str, Any]
+) -> Iterator[tuple[str, str]]:
+    """A word that stays the same, and a sentence. `limits` are from `spec.backup.backup_limits`."""
+    taken, holes, verified = found["taken"], found["holes"], found["verified"]
+    if found["failed"]:
+        yield "failed", f"the last one failed: {found['failed'].splitlines()[0]}"
+    if found["behind"]:
+        limit = f"{limits['queue']} MiB" if limits["small_queue"] else "the free disk space"
+        words = f"{found['waiting']} files of WAL wait for the repository, the oldest for"
+        minutes = found["waiting_seconds"] // 60
+        yield "archive", f"{words} {minutes} minutes; beyond {limit}, WAL is dropped"
+    gap = "a gap in the WAL archive: a full backup is due"
+    if found["hole"]:
+        yield "hole", f"WAL was dropped to keep the disk from filling, which left {gap}"
+    elif holes and holes[-1]["end"] is None:
+        after = local_time(holes[-1]["begin"])
+        yield "hole", f"nothing after {after} can be restored, since there is {gap}"
+    if verified and not verified["ok"]:
+        said = verified["said"].strip().rpartition("\n")[2]
+        yield "check", f"in the last check, one could not be restored: {said}"
+    if taken and time.time() - taken[-1]["end"] > 2 * limits["every"]:
+        yield "late", f"the last one was taken on {local_time(taken[-1]['end'])}"
+    if taken and limits["verify"]:
+        since = verified["at"] if verified else taken[0]["end"]
+        if time.time() - since > limits["verify"] + 2 * A_DAY:
+            yield "unchecked", f"none was restored as a test since {local_time(since)}"
+    yield from backup_warnings(found).items()
+
+
+def backup_warnings(found: Mapping[str, Any]) -> dict[str, str]:
+    """The problems that need no limits from the stack file."""
+    said, verified = {}, found["verified"]
+    if found["taken"] and found["taken"][-1]["damaged"]:
+        places = ", ".join(dict.fromkeys(map(_place_of_damage, found["damaged"]))) or "the database"
+        said["damaged"] = (
+            f"the newest backup found a damaged page in {places}. Rebuild an index with REINDEX;"
+            " get a table back with `pgstead restore --preview`"
+        )
+    if verified and verified.get("damaged"):
+        said["corrupt"] = (
+            f"the check of {local_time(verified['at'])} found corruption in"
+            f" {', '.join(verified['damaged'])}. After the repair, run `pgstead backup verify`"
+        )
+    if found["leader_error"]:
+        said["leader"] = f"only a standby can list them; {found['leader_error']}"
+    if found["schedule_idle_seconds"] > _SILENT_SCHEDULE:
+        said["schedule"] = (
+            "no backup is being scheduled: the leader's agent has not looked for"
+            f" {found['schedule_idle_seconds'] // 60} minutes. `pgstead logs MACHINE agent` may"
+            " say why, and `pgstead backup` takes one now"
+        )
+    if found["backup_idle_seconds"] > _STALLED_BACKUP:
+        minutes = found["backup_idle_seconds"] // 60
+        said["stalled"] = f"the running backup has made no progress for {minutes} minutes"
+    return said
+
+
+def _place_of_damage(one: Mapping[str, str]) -> str:
+    what = f"table {one['table']}" if one["table"] else f"file {one['file']}"
+    part = f"{one['part']} of " if one["part"] else ""
+    return f"{part}{what} of database {one['database']}" if one["database"] else f"{part}{what}"
+
+
+def local_time(moment: float) -> str:
+    """A moment in the time zone of this machine."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(moment))

@@ -1,0 +1,161 @@
+"""What an agent finds on its own machine: disks and memory; on a primary, backups and slots.
+
+Findings are JSON. Their `problems` are texts by subject.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, suppress
+from glob import escape, glob
+from typing import Any
+
+from pgstead.agent.alerts.backups import backup_facts, backup_problems
+from pgstead.agent.alerts.problems import (
+    Disk,
+    Filling,
+    Memory,
+    Problem,
+    about,
+    is_subscribers,
+    shortages,
+    unread_slot,
+)
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.tasks import Agent
+
+_SELDOM_SECONDS = 60.0
+
+_SLOTS_QUERY = """
+SELECT slot_name, slot_type, active, CASE WHEN NOT pg_is_in_recovery()
+  THEN pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) END
+FROM pg_replication_slots WHERE NOT temporary"""
+
+
+class Seldom:
+    """Looks once a minute, in a thread: a disk or a repository may take minutes to answer."""
+
+    def __init__(self, look: Callable[[], Any], log: Callable[[str], None]) -> None:
+        self._look, self._log = look, log
+        self._found: Any = None
+        self._began = float("-inf")
+        self._thread = threading.Thread()
+
+    def latest(self) -> Any:
+        """What the last look that ended has found; None before that."""
+        if not self._thread.is_alive() and time.monotonic() - self._began >= _SELDOM_SECONDS:
+            self._began = time.monotonic()
+            self._thread = threading.Thread(target=self._run, daemon=True)
+            self._thread.start()
+        return self._found
+
+    def forget(self) -> None:
+        """What was found no longer counts, and the next look need not wait."""
+        self._found, self._began = None, float("-inf")
+
+    def _run(self) -> None:
+        try:
+            self._found = self._look()
+        except Exception as error:  # noqa: BLE001 - the next look may work
+            self._log(f"a check failed: {type(error).__name__}: {error}")
+
+
+def by_subject(problems: Iterable[str]) -> dict[str, str]:
+    return {about(one): str(one) for one in problems}
+
+
+def problems_in(findings: Mapping[str, Any] | None) -> list[str]:
+    found = (findings or {}).get("problems", {})
+    return [Problem(text, subject) for subject, text in found.items()]
+
+
+def machine_findings(agent: Agent, settings: Mapping[str, Any], filling: Filling) -> dict[str, Any]:
+    """Its problems, the `slots` that it has, and what it knows of a `rollback`."""
+    name, data = settings["machine"], agent.member.data
+    disks = _disks_of(data)
+    found = list(shortages(disks, _free_memory()))
+    for disk in disks:
+        found += filling.warnings(disk.mount, disk, time.monotonic())
+    slots: list[str] = []
+    with suppress(OSError):
+        slots = sorted(os.listdir(f"{data}/pg_replslot"))
+    rollback = {}
+    if settings["rollback"]:
+        with suppress(OSError, ValueError):
+            said = _answer_of(settings["rollback"], 20)
+            rollback = {key: said[key] for key in ("way", "ended", "large") if key in said}
+    problems = {f"{name} {about(one)}": f"{name}: {one}" for one in found}
+    return {"problems": problems, "slots": slots, "rollback": rollback}
+
+
+def _disks_of(data: str) -> list[Disk]:
+    """The file systems of the data, the WAL and the tablespaces."""
+    found = {}
+    for folder in (data, f"{data}/pg_wal", *glob(f"{escape(data)}/pg_tblspc/*")):
+        mount = os.path.realpath(folder)
+        while not os.path.ismount(mount):
+            mount = os.path.dirname(mount)
+        with suppress(OSError):
+            one = os.statvfs(folder if os.path.exists(folder) else mount)
+            # Some file systems, such as btrfs, have no fixed number of inodes, and say 0.
+            inodes = one.f_ffree if one.f_files else None
+            size, free = one.f_blocks * one.f_frsize, one.f_bavail * one.f_frsize
+            found[mount] = Disk(mount, size, free, inodes)
+    return list(found.values())
+
+
+def _free_memory() -> Memory | None:
+    with suppress(OSError, KeyError), open("/proc/meminfo", encoding="ascii") as file:
+        said = {name: int(size) * 1024 for name, size, *_ in map(str.split, file)}
+        return Memory(said["MemTotal:"], said["MemAvailable:"])
+    return None
+
+
+def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Problems of backups and slots, and the `subscribers`' slots; None unless it is a primary."""
+    name, member = settings["machine"], agent.member
+    if os.path.exists(f"{member.data}/standby.signal"):
+        return None
+    try:
+        with closing(SqlSession(member)) as session:
+            slots = session.rows(_SLOTS_QUERY)
+    except SqlError:
+        return None
+    found = list(_backup_findings(member.cluster, settings["backups"]))
+    for slot, kind, active, kept in slots:
+        if active != "t":
+            size = float(kept) if kept else None
+            found += unread_slot(name, slot, size, logical=kind == "logical")
+    logical = sorted(one[0] for one in slots if one[1] == "logical" and is_subscribers(one[0]))
+    return {"machine": name, "problems": by_subject(found), "subscribers": logical}
+
+
+def _backup_findings(target: str, backups: Mapping[str, Any] | None) -> Iterator[str]:
+    if backups is None:
+        return
+    try:
+        said = _answer_of([sys.executable, "-IS", *backups["program"], "state"], 120)
+    except (OSError, ValueError) as error:
+        said = {"error": str(error)}
+    answer = said.get("answer")
+    if why := (answer or said)["error"]:
+        yield Problem(f"the backups of {target} cannot be listed: {why}", f"{target} backups")
+    if answer:
+        facts = backup_facts(answer, backups["limits"]["queue"])
+        for what, words in backup_problems(facts, backups["limits"]):
+            yield Problem(f"backups of {target}: {words}", f"{target} backups {what}")
+
+
+def _answer_of(command: Iterable[str], seconds: int) -> Any:
+    """The JSON in a program's last line. Raises `OSError` or `ValueError` without one."""
+    words = ["timeout", "-k", "5", str(seconds), *command]
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    if not done.stdout.strip():
+        raise OSError(f"no answer within {seconds} s, or exit code {done.returncode}")
+    return json.loads(done.stdout.splitlines()[-1])

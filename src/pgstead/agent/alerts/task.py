@@ -1,0 +1,412 @@
+"""The task `alerts`: of a cluster's agents, one looks at all servers and sends what is due.
+
+With etcd, the sender is named in the notes there, and stays it while its agent is present. Without
+etcd, it is the first member that still answers; the others note as told what they would have sent.
+Every agent keeps a copy of the notes, and adds what was told meanwhile once etcd is back.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Any
+
+from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.alerts.findings import Seldom, machine_findings, primary_findings, problems_in
+from pgstead.agent.alerts.news import ALERT_DELAY, CUT_OFF, LEADERLESS, LONGEST_DELAY, NO_QUORUM
+from pgstead.agent.alerts.notifier import Notes, Teller
+from pgstead.agent.alerts.probes import (
+    ANY_FILE,
+    NO_ANSWER,
+    Probed,
+    ending_soon,
+    pooler_trouble,
+    probe_machines,
+)
+from pgstead.agent.alerts.problems import (
+    IS_PAUSED,
+    NO_LEADER,
+    NO_SERVER,
+    NO_STANDBY,
+    Filling,
+    Problem,
+    about,
+    in_time,
+    lost_words,
+    rollback_ended,
+    rollback_words,
+    uncopied_slots,
+)
+from pgstead.agent.certificates.presented import Validity
+from pgstead.agent.daemon.etcd import Etcd, EtcdValue
+from pgstead.agent.daemon.keys import (
+    ALERT_NOTES,
+    ALERT_NOTES_KEY,
+    ALERT_TEST,
+    ALERT_TEST_KEY,
+    ALERTS_TASK,
+    EVENT_KEYS,
+    FINDING_KEYS,
+    HOLD_KEY,
+    LEADER_FINDINGS_KEY,
+    MAINTENANCE_KEY,
+    PRESENCE_KEYS,
+)
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.tasks import Agent, task
+
+_ALERTS_PAUSE, _PROBE_PAUSE = 5.0, 9.0
+"""Seconds between two looks at etcd, and at least between two at all servers."""
+
+_TOLD_TASKS = ("failover", "repair")
+"""What these have done is told."""
+
+
+@task("alerts")
+def run_alerts(agent: Agent, settings: Mapping[str, Any]) -> None:
+    if agent.member.etcd is None:
+        _keep_looking(agent, ServerAlerts(agent, settings))
+    with closing(agent.etcd(timeout=2.0)) as etcd:
+        _keep_looking(agent, ClusterAlerts(agent, settings, etcd))
+
+
+def _keep_looking(agent: Agent, alerts: ServerAlerts | ClusterAlerts) -> None:
+    while True:
+        began = time.monotonic()
+        alerts.look()
+        agent.pause(max(1.0, _ALERTS_PAUSE - (time.monotonic() - began)))
+
+
+class _AgentAlerts:
+    """What a standalone server and a member of a cluster have in common."""
+
+    def __init__(self, agent: Agent, settings: Mapping[str, Any]) -> None:
+        self.agent, self.settings, self.me = agent, settings, str(settings["machine"])
+        recipient, file = Recipient(**settings["recipient"]), f"{agent.folder}/{ALERT_NOTES}"
+        self.teller = Teller(settings["stack"], recipient, file, clock=time.time, log=agent.log)
+        filling = Filling()
+        certificates: dict[str, Validity] = {}
+        self.own = Seldom(lambda: machine_findings(agent, settings, filling), agent.log)
+        self.leading = Seldom(lambda: primary_findings(agent, settings), agent.log)
+        self.ending = Seldom(lambda: ending_soon(agent.member, settings, certificates), agent.log)
+        # The agent starts with its host or its stack, and the servers take a while then.
+        self.began = time.time()
+        self.excused_until = self.began + ALERT_DELAY / 2
+        self.unmet: set[str] = set()
+
+    def tell(self, problems: Sequence[str], events: Mapping[str, Any], checked: set[str]) -> None:
+        """`checked` are the subjects that were looked at, whether they have a problem or not."""
+        notes, now = self.teller.notes, time.time()
+        self.unmet = checked.intersection(map(about, problems)).difference(notes.met)
+        met = sorted({*notes.met, *(checked - self.unmet)})
+        # What was seen for a moment before the stack was stopped has not lasted since then.
+        known = {
+            subject: one
+            for subject, one in notes.known.items()
+            if one.due or one.since > min(self.began, now) - LONGEST_DELAY / 2
+        }
+        self.teller.notes = replace(notes, known=known, met=met)
+        done = {machine: _to_be_told(each) for machine, each in events.items()}
+        self.teller.tell(problems, done, self._excused)
+
+    def _excused(self, subject: str) -> float:
+        """A server that was never seen to work is probably being set up."""
+        return time.time() if subject in self.unmet else self.excused_until
+
+    def take_over(self, events: Mapping[str, Any]) -> None:
+        """Become the sender. The very first one does not tell of earlier events."""
+        notes = self.teller.notes
+        if not notes.sender and not notes.events:
+            last = {machine: each[-1]["at"] for machine, each in events.items() if each}
+            notes = replace(notes, events=last)
+        self.teller.notes = replace(notes, sender=self.me)
+
+
+def _to_be_told(events: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    return [one for one in events if one["kind"] == "done" and one["task"] in _TOLD_TASKS]
+
+
+class ServerAlerts(_AgentAlerts):
+    """The alerts of a standalone server."""
+
+    def look(self) -> None:
+        events = {self.me: self.agent.events}
+        self.take_over(events)
+        wrong = in_time({self.me: self._trouble}, 2 * _ALERTS_PAUSE).get(self.me, NO_ANSWER)
+        problems: list[str] = [Problem(f"{self.me}: {wrong}", self.me)] if wrong else []
+        if self.teller.recipient.listens:
+            leading = self.leading.latest()
+            problems += (*problems_in(self.own.latest()), *(self.ending.latest() or ()))
+            problems += problems_in(leading)
+            if leading is None:  # they cannot be seen yet, so they are not over
+                problems += (one for one in self.teller.lasting if " backups" in about(one))
+        self.teller.beat(leads=not wrong)
+        self.tell(problems, events, {self.me})
+        with suppress(OSError), open(f"{self.agent.folder}/{ALERT_TEST}", encoding="utf-8") as file:
+            self.teller.test(file.read(), self.me, leads=not wrong)
+
+    def _trouble(self) -> str:
+        """A server that refuses a session, e.g. since it has too many, is down for new clients."""
+        try:
+            with closing(SqlSession(self.agent.member)) as session:
+                session.rows("SELECT")
+        except SqlError:
+            return NO_ANSWER
+        return pooler_trouble(self.settings["machines"][0])
+
+
+class ClusterAlerts(_AgentAlerts):
+    """One member's part in the alerts of its cluster. `keys` are etcd's, as last seen."""
+
+    def __init__(self, agent: Agent, settings: Mapping[str, Any], etcd: Etcd) -> None:
+        super().__init__(agent, settings)
+        self.etcd = etcd
+        self.kinds = {one["machine"]: one["kind"] for one in settings["machines"]}
+        self.members = {
+            one["machine"]: one["name"] for one in settings["machines"] if "name" in one
+        }
+        self.keys: dict[str, EtcdValue] = {}
+        self.probed: dict[str, Probed] = {}
+        self.probed_at = 0.0
+        self.sending = False
+        # Without etcd: since when, and when another member was last seen to reach it.
+        self.lost_at = self.served_at = 0.0
+
+    def look(self) -> None:
+        error = self._read()
+        now = time.time()
+        if HOLD_KEY in self.keys:
+            self.excused_until = max(now, min(self.excused_until, now + ALERT_DELAY))
+        if error:
+            self._look_without_etcd(error)
+        else:
+            self.lost_at = self.served_at = 0.0
+            self._publish()
+            self._look_with_etcd()
+        self.teller.save()
+
+    def _read(self) -> str:
+        """Gives why no member of etcd answers."""
+        error = ""
+        for _ in self.agent.member.etcd.endpoints if self.agent.member.etcd else ():
+            try:
+                self.keys = self.etcd.read()
+            except OSError as failure:
+                error = str(failure)
+            else:
+                return ""
+        return error
+
+    def _json(self, key: str) -> Any:
+        with suppress(KeyError, ValueError):
+            return json.loads(self.keys[key].value)
+        return {}
+
+    def _publish(self) -> None:
+        """Put this machine's findings into etcd, for whoever sends."""
+        if not self.teller.recipient.listens:
+            return
+        name = self.members[self.me]
+        found = {FINDING_KEYS + name: self.own.latest()}
+        if "leader" in self.keys and self.keys["leader"].value == name:
+            found[LEADER_FINDINGS_KEY] = self.leading.latest()
+        else:
+            self.leading.forget()
+        news = {
+            key: json.dumps(one) for key, one in found.items() if one and one != self._json(key)
+        }
+        if news:
+            self.keys.update({key: EtcdValue(text, 0) for key, text in news.items()})
+            with suppress(OSError):
+                self.etcd.write(news)
+
+    def _look_with_etcd(self) -> None:
+        entry = self.keys.get(ALERT_NOTES_KEY, EtcdValue("", 0))
+        stored, own, now = Notes.parse(entry.value), self.teller.notes, time.time()
+        present = self._present()
+        sender = stored.sender if stored.sender in present else next(iter(present), None)
+        sends = self.me == (sender or self._first_alive(self._probe()))
+        if sends and self.sending:  # its own notes are newer if etcd took no write
+            self.teller.adopt(own.including(stored, now))
+        else:
+            self.teller.adopt(stored.including(own, now))
+        self.sending = sends
+        if not sends:
+            self._store(stored, entry.revision)
+            return
+        self.take_over(self._events())
+        if stored.sender != self.me:
+            # An etcd that is full takes no writes; the others then come to the same sender.
+            if self._store(stored, entry.revision) is False or self._read():
+                self.sending = False
+                return
+            entry = self.keys.get(ALERT_NOTES_KEY, entry)
+            stored = Notes.parse(entry.value)
+        tried, probed = self.teller.notes.tried, self._probe()
+        leads = any(one.leads for one in probed.values())
+        self.teller.turn = lambda: True
+        self.teller.beat(leads=leads)
+        problems = [*self._problems(probed, led="leader" in self.keys), *self._agent_problems()]
+        agents = {f"{one} agent" for one in self.members}
+        checked = {*probed, *agents, LEADERLESS, NO_STANDBY, NO_QUORUM, CUT_OFF}
+        self.tell(problems, self._events(), checked)
+        if ALERT_TEST_KEY in self.keys:
+            self.teller.test(self.keys[ALERT_TEST_KEY].value, self.me, leads=leads)
+        if self.teller.notes.tried != tried and self.me in present:  # another host may get through
+            after = present[(present.index(self.me) + 1) % len(present)]
+            self.teller.notes = replace(self.teller.notes, sender=after)
+        self._store(stored, entry.revision)
+        self._end_maintenance(probed)
+
+    def _store(self, stored: Notes, revision: int) -> bool | None:
+        """Whether etcd has the notes now; None if it did not answer."""
+        if self.teller.notes == stored:
+            return True
+        with suppress(OSError):
+            news = {ALERT_NOTES_KEY: self.teller.notes.text}
+            return self.etcd.write(news, unchanged={ALERT_NOTES_KEY: revision})
+        return None
+
+    def _look_without_etcd(self, error: str) -> None:
+        before = self.probed if self.lost_at else {}
+        if not self.lost_at:
+            self.lost_at, self.probed_at = time.time(), 0.0
+        probed, now = self._probe(), time.time()
+        others = [one for one in self.members if one != self.me]
+        if any(0 < before.get(one, Probed()).seen_etcd < probed[one].seen_etcd for one in others):
+            self.served_at = now
+        rounds = 2 * float(self._json("config").get("loop_wait", 10)) + _PROBE_PAUSE
+        lost = [one for one in others if not probed[one].reached]
+        cut_off = bool(lost) and 2 * len(lost) >= len(self.members)
+        if now - self.served_at < rounds and not cut_off:
+            return  # etcd works for the others, so one of them sends
+        sure = now - self.lost_at >= rounds or len(lost) == len(others)
+        turn = self.me == self._first_alive(probed) if sure else None
+        self.teller.turn = lambda: turn
+        if cut_off:
+            self._tell_cut_off(lost)
+            return
+        leads = any(one.leads for one in probed.values())
+        self.teller.beat(leads=leads)
+        refuses = any(not probed[one].wrong for one, kind in self.kinds.items() if kind == "etcd")
+        words = f"etcd cannot be used ({error})" if refuses else "etcd has no quorum"
+        problems = [
+            Problem(f"{words}: no failover will happen", NO_QUORUM),
+            *self._problems(probed, led=leads),
+            *(one for one in self.teller.lasting if about(one).endswith(" agent")),
+        ]
+        self.tell(problems, self._events(), {*probed, LEADERLESS, NO_QUORUM})
+
+    def _tell_cut_off(self, lost: Sequence[str]) -> None:
+        """It cannot know whether the others are lost or it is, so it says that and nothing else."""
+        words = (
+            f"etcd has no quorum, as far as {self.me} can see, and it cannot reach"
+            f" {' or '.join(lost)}: the cluster takes no writes, unless only {self.me} is cut off"
+        )
+        known = self.teller.notes.known
+        rest = {subject: one for subject, one in known.items() if subject != CUT_OFF and one.due}
+        own = {CUT_OFF: known[CUT_OFF]} if CUT_OFF in known else {}
+        self.teller.notes = replace(self.teller.notes, known=own)
+        self.tell([Problem(words, CUT_OFF)], {}, {CUT_OFF})
+        self.teller.notes = replace(self.teller.notes, known={**rest, **self.teller.notes.known})
+
+    def _reports(self, machine: str) -> Mapping[str, Mapping[str, Any]]:
+        """Those of its agent's tasks; none if it is gone."""
+        return dict(self._json(PRESENCE_KEYS + self.members[machine]).get("tasks", {}))
+
+    def _present(self) -> list[str]:
+        """The members whose agent can send."""
+        reports = {one: self._reports(one).get(ALERTS_TASK) for one in self.members}
+        return [one for one, said in reports.items() if said is not None and not said.get("error")]
+
+    def _first_alive(self, probed: Mapping[str, Probed]) -> str:
+        """The sender without etcd. Each agent also judges itself by what the others see of it."""
+        present = self._present() or list(self.members)
+        able = [one for one in self.members if one in present or one == self.me]
+        answering = (one for one in able if probed[one].answers)
+        return next(answering, next((one for one in able if probed[one].reached), self.me))
+
+    def _probe(self) -> dict[str, Probed]:
+        if abs(time.time() - self.probed_at) >= _PROBE_PAUSE:
+            self.probed_at = time.time()
+            self.probed = probe_machines(self.agent.member, self.settings)
+        return self.probed
+
+    def _events(self) -> dict[str, Any]:
+        return {machine: self._json(EVENT_KEYS + name) for machine, name in self.members.items()}
+
+    def _resting(self) -> list[str]:
+        return list(self._json(MAINTENANCE_KEY).get("machines", ()))
+
+    def _end_maintenance(self, probed: Mapping[str, Probed]) -> None:
+        """In case the command could not: its mark would silence these machines for ever."""
+        resting = self._resting()
+        if not resting or HOLD_KEY in self.keys:
+            return
+        back = not any(probed[one].wrong for one in resting if one in probed)
+        if back and time.time() - self._json(MAINTENANCE_KEY)["at"] > LONGEST_DELAY:
+            unchanged = {MAINTENANCE_KEY: self.keys[MAINTENANCE_KEY].revision}
+            with suppress(OSError):
+                self.etcd.write(delete=[MAINTENANCE_KEY], unchanged=unchanged)
+
+    def _problems(self, probed: Mapping[str, Probed], *, led: bool) -> Iterator[str]:
+        if not self.teller.recipient.listens:
+            return
+        resting, config = self._resting(), self._json("config")
+        for machine, one in probed.items():
+            # Without quorum, every member of etcd is unhealthy.
+            follows = self.lost_at and self.kinds[machine] == "etcd" and one.answers
+            if one.wrong and machine not in resting and not follows:
+                yield Problem(f"{machine}: {one.wrong}", machine)
+        if not any(probed[one].answers for one in self.members):
+            yield Problem(NO_SERVER, LEADERLESS)
+        elif not led:
+            yield Problem(NO_LEADER, LEADERLESS)
+        if config.get("pause"):
+            yield IS_PAUSED
+        waived = resting and not config.get("synchronous_mode_strict")
+        if config.get("synchronous_mode") and not (
+            waived or self._json("sync").get("sync_standby")
+        ):
+            yield NO_STANDBY
+        yield from self.ending.latest() or ()
+        yield from self._found(config)
+        # What was told of a machine before its maintenance is not over.
+        told = {subject for subject, one in self.teller.notes.known.items() if one.told}
+        yield from (one for one in self.teller.lasting if about(one) in told.intersection(resting))
+
+    def _found(self, config: Mapping[str, Any]) -> Iterator[str]:
+        """The problems in the members' findings."""
+        found = {machine: self._json(FINDING_KEYS + name) for machine, name in self.members.items()}
+        leading, scope = self._json(LEADER_FINDINGS_KEY), self.agent.member.cluster
+        for one in (*found.values(), leading):
+            yield from problems_in(one)
+        standbys = [one for machine, one in found.items() if machine != leading.get("machine")]
+        if standbys:
+            copied = {slot for one in standbys for slot in one.get("slots", ())}
+            yield from uncopied_slots(set(leading.get("subscribers", ())) - copied, ANY_FILE)
+        for slot, reason in (config.get(self.settings["lost_slots"]) or {}).items():
+            yield Problem(lost_words(slot, reason), f"{scope} slot {slot}")
+        ways = {machine: one["rollback"] for machine, one in found.items() if one.get("rollback")}
+        if why := rollback_ended(ways, time.time()):
+            old = next(iter(ways.values()))["way"]["old"]
+            yield Problem(rollback_words(old, why), f"{scope} way back")
+
+    def _agent_problems(self) -> Iterator[str]:
+        resting = self._resting()
+        for machine in self.members:
+            reports = self._reports(machine)
+            errors = [
+                f"{name}: {one['error']}" for name, one in reports.items() if one.get("error")
+            ]
+            if machine in resting or not self.probed[machine].answers:
+                continue
+            if not reports:
+                words = f"its agent does not run; see `pgstead logs {ANY_FILE} {machine} agent`"
+                yield Problem(f"{machine}: {words}", f"{machine} agent")
+            elif errors:
+                words = f"a task of its agent keeps failing ({'; '.join(errors)})"
+                yield Problem(f"{machine}: {words}", f"{machine} agent")

@@ -1,0 +1,148 @@
+"""What sends a stack's alerts, as pgstead reaches it: its notes, and the request for a test."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from pgstead.agent.alerts.notifier import Notes
+from pgstead.agent.daemon.keys import (
+    ALERT_NOTES,
+    ALERT_NOTES_KEY,
+    ALERT_TEST,
+    ALERT_TEST_KEY,
+    ALERTS_TASK,
+    MAINTENANCE_KEY,
+)
+from pgstead.alerts import service
+from pgstead.clients.etcd import EtcdClient, encoded
+from pgstead.clusters import agents
+from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.errors import ClientError, PgsteadError
+from pgstead.machine import File, path
+from pgstead.modules.agent.software import NOTES
+from pgstead.parallel import first_answer
+from pgstead.platforms.base import Platform
+
+TEST_SECONDS = 90
+"""For a test: the sender may first have to wait for another message, and then for this one."""
+
+
+@dataclass(frozen=True, slots=True)
+class MachineSender:
+    """A machine that sends on its own: a standalone server's agent, or the machine `alerts`."""
+
+    platform: Platform
+    name: str
+    file: str = f"{NOTES}/{ALERT_NOTES}"
+
+    @property
+    def machines(self) -> tuple[str, ...]:
+        return (self.name,)
+
+    def notes(self) -> Notes | None:
+        """None if there are none yet, or if they cannot be read."""
+        with suppress(PgsteadError):
+            text = self.platform.reach(self.name).read(self.file)
+            return Notes.parse(text) if text else None
+        return None
+
+    def obstacle(self) -> str:
+        """Why nothing would be sent; empty if nothing is known against it."""
+        return "" if self.platform.power(self.name).on else f"{self.name} is stopped"
+
+    @contextmanager
+    def asked(self, request: str) -> Iterator[None]:
+        """Leave that request for a test while the context lasts."""
+        reach, place = (
+            self.platform.reach(self.name),
+            f"{self.file.rpartition('/')[0]}/{ALERT_TEST}",
+        )
+        reach.push(File(place, request, mode=0o600, owner="postgres"))
+        try:
+            yield
+        finally:
+            with suppress(PgsteadError):
+                reach.run(("rm", "-f", path(place)))
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSender:
+    """The agents of a Patroni cluster, of which one sends."""
+
+    platform: Platform
+    scope: PatroniScope
+    etcd: EtcdClient
+
+    @property
+    def name(self) -> str:
+        return self.scope.name
+
+    @property
+    def machines(self) -> tuple[str, ...]:
+        return tuple(self.scope.members)
+
+    def notes(self) -> Notes | None:
+        """From etcd; without it, the copy of any member that answers."""
+
+        def ask(place: tuple[str, int]) -> list[str] | None:
+            with suppress(ClientError):
+                found = self.etcd.at(*place).range(self.scope.prefix + ALERT_NOTES_KEY)
+                return [one.value for one in found]
+            return None
+
+        found = first_answer(ask, {str(place): place for place in self.etcd.endpoints})
+        if found is not None:
+            return Notes.parse(found[0]) if found else None
+        members = {name: MachineSender(self.platform, name) for name in self.machines}
+        return first_answer(MachineSender.notes, members)
+
+    def obstacle(self) -> str:
+        """Why a test would not be sent; empty if nothing is known against it."""
+        seen = agents.reports(self.etcd, self.scope)
+        if seen is None:
+            return f"the etcd of {self.name} does not answer, and the request goes through it"
+        if any(
+            ALERTS_TASK in one.tasks and ALERTS_TASK not in one.errors
+            for one in seen.running.values()
+        ):
+            return ""
+        return f"no agent of {self.name} runs the task `alerts`"
+
+    @contextmanager
+    def asked(self, request: str) -> Iterator[None]:
+        """Leave that request for a test while the context lasts."""
+        lease = self.etcd.call("/v3/lease/grant", {"TTL": str(TEST_SECONDS)})["ID"]
+        key = encoded(self.scope.prefix + ALERT_TEST_KEY)
+        self.etcd.call("/v3/kv/put", {"key": key, "value": encoded(request), "lease": lease})
+        try:
+            yield
+        finally:
+            with suppress(ClientError):
+                self.etcd.call("/v3/lease/revoke", {"ID": lease})
+
+    def note_maintenance(self, machines: Sequence[str]) -> None:
+        """These machines cause no alert from now on; none ends that. Raises `ClientError`."""
+        key = self.scope.prefix + MAINTENANCE_KEY
+        if machines:
+            self.etcd.put(key, json.dumps({"at": time.time(), "machines": machines}))
+        else:
+            self.etcd.delete_key(key)
+
+
+Sender = MachineSender | ClusterSender
+
+
+def senders(platform: Platform, groups: Groups) -> list[Sender]:
+    """One for each cluster and standalone server with the task; on the platform local, one."""
+    if platform.kind == "local":
+        return [MachineSender(platform, service.NAME, service.NOTES)]
+    able = {name for name, one in groups.machines.items() if ALERTS_TASK in agents.tasks_of(one)}
+    scopes = (one for one in groups.patroni.values() if able & one.members.keys())
+    return [
+        *(ClusterSender(platform, one, agents.etcd_of(groups, one)) for one in scopes),
+        *(MachineSender(platform, name) for name in groups.standalone if name in able),
+    ]

@@ -1,0 +1,100 @@
+"""The agent's task that sends the stack's alerts and its heartbeat."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+
+from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.daemon.keys import ALERTS_TASK
+from pgstead.agent.patroni.lost_slots import LOST
+from pgstead.machine import Machine, path
+from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.modules import upgrades
+from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS
+from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.scripts import call
+from pgstead.spec import Stack
+from pgstead.spec.backup import backup_limits
+from pgstead.spec.hosts import HostsPlatform
+
+
+def alerts_task(site: Site) -> Task | None:
+    """On one computer, the machine `alerts` does this work."""
+    if site.stack.alerts is None or site.context.facts.shares_kernel:
+        return None
+    settings = alerts_settings(site.stack, site.machine, site.machines)
+    return Task(ALERTS_TASK, "alerts/task.py", settings)
+
+
+def alerts_settings(
+    stack: Stack, machine: Machine, machines: Sequence[Machine]
+) -> dict[str, object]:
+    """What the task on that machine needs to know, as JSON."""
+    files = {one.path for one in machine.software.files}
+    backups = None
+    if stack.backup is not None and PROGRAM in files:
+        program = [path(PROGRAM), path(PROGRAM_SETTINGS)]
+        backups = {"program": program, "limits": backup_limits(stack.backup)}
+    return {
+        "stack": stack.name,
+        "recipient": asdict(recipient_of(stack)),
+        "machine": machine.name,
+        "machines": [_described(one) for one in watched_by(machine, machines)],
+        "backups": backups,
+        "rollback": call(upgrades.SERVICE, "look") if machine.fallback else None,
+        "lost_slots": LOST,
+    }
+
+
+def recipient_of(stack: Stack) -> Recipient:
+    """Where the alerts of a stack that has some go."""
+    alerts, platform = stack.alerts, stack.platform
+    assert alerts is not None  # noqa: S101 - the caller looked
+    return Recipient(
+        alerts.command,
+        reveal(alerts.webhook) or None,
+        heartbeat=reveal(alerts.heartbeat) or None,
+        proxy=platform.http_proxy if isinstance(platform, HostsPlatform) else None,
+    )
+
+
+def watched_by(machine: Machine, machines: Sequence[Machine]) -> Iterator[Machine]:
+    """The machines that a server's agent looks at: its cluster's, or only its own.
+
+    Where clusters share an etcd or a load balancer, the first of them looks at it.
+    """
+    own = machine.membership
+    if not isinstance(own, PatroniMember):
+        yield machine
+        return
+    members = [one.membership for one in machines if isinstance(one.membership, PatroniMember)]
+    for one in machines:
+        other, users = one.membership, []
+        if isinstance(other, PatroniMember):
+            users = [other]
+        elif isinstance(other, EtcdMember):
+            users = [each for each in members if each.etcd_cluster == other.cluster]
+        elif isinstance(other, LoadBalancer):  # it may find its servers by DNS, or name them itself
+            users = [each for each in members if each.name in other.members] or members
+        if users and (users[0].namespace, users[0].scope) == (own.namespace, own.scope):
+            yield one
+
+
+def _described(machine: Machine) -> dict[str, object]:
+    """`https` is a port that shows its certificate."""
+    member = machine.membership
+    own: dict[str, object] = {}
+    if isinstance(member, PatroniMember):
+        own = {"kind": "patroni", "name": member.name}
+        own |= {"https": member.api_port, "postgres": member.port}
+    elif isinstance(member, EtcdMember):
+        own = {"kind": "etcd", "https": member.client_port}
+    elif isinstance(member, LoadBalancer):
+        own = {"kind": "balancer", "port": member.port, "pooler": member.pooler_port}
+        own |= {"https": member.statistics_port or member.metrics_port}
+        own |= {"statistics": member.statistics_port is not None}
+    elif isinstance(member, StandaloneServer):
+        own = {"kind": "standalone", "postgres": member.port, "pooler": member.pooler_port}
+    return {"machine": machine.name, "address": machine.address, **own}

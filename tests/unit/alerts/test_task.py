@@ -1,0 +1,412 @@
+"""A cluster's agents send each alert once, whatever is lost: three hosts in simulated time."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from pgstead.agent.alerts import notifier, task
+from pgstead.agent.alerts.delivery import Recipient, Undelivered
+from pgstead.agent.alerts.news import Alert
+from pgstead.agent.alerts.notifier import Notes, request_for_test
+from pgstead.agent.alerts.probes import Probed
+from pgstead.agent.daemon import keys
+from pgstead.agent.daemon.etcd import EtcdValue
+
+HOSTS = (1, 2, 3)
+RECIPIENT = {"webhook": "http://hook.example.org/x", "heartbeat": "http://dog.example.org/x"}
+MACHINES = [
+    *({"machine": f"etcd-{one}", "kind": "etcd"} for one in HOSTS),
+    *({"machine": f"db-{one}", "kind": "patroni", "name": f"m{one}"} for one in HOSTS),
+]
+
+
+@dataclass
+class World:
+    """Hosts that are `off`, or `cut` from the others; etcd members and agents that are stopped."""
+
+    folder: Path
+    now: float = 1e9
+    off: set[int] = field(default_factory=set)
+    cut: set[int] = field(default_factory=set)
+    no_etcd: set[int] = field(default_factory=set)
+    no_agent: set[int] = field(default_factory=set)
+    no_webhook: set[int] = field(default_factory=set)
+    shut_out: set[int] = field(default_factory=set)
+    full: bool = False
+    found: dict[str, Any] = field(default_factory=dict)
+    stored: dict[str, EtcdValue] = field(default_factory=dict)
+    revision: int = 0
+    agents: dict[int, task.ClusterAlerts] = field(default_factory=dict)
+    renewed: dict[int, float] = field(default_factory=dict)
+    seen_etcd: dict[int, int] = field(default_factory=dict)
+    sent: list[tuple[int, Alert]] = field(default_factory=list)
+    tries: int = 0
+    beats: list[int] = field(default_factory=list)
+
+    def sees(self, one: int, other: int) -> bool:
+        return other not in self.off and (one == other or not self.cut & {one, other})
+
+    def has_quorum(self, host: int) -> bool:
+        return sum(self.sees(host, one) and one not in self.no_etcd for one in HOSTS) >= 2
+
+    def put(self, key: str, value: object) -> None:
+        self.revision += 1
+        text = value if isinstance(value, str) else json.dumps(value)
+        self.stored[key] = EtcdValue(text, self.revision)
+
+    def probe(self, member: Any, _settings: object) -> dict[str, Probed]:
+        found = {}
+        for one in HOSTS:
+            found[f"db-{one}"] = found[f"etcd-{one}"] = Probed()
+            if self.sees(member.host, one):
+                leads = self.stored["leader"].value == f"m{one}" and one not in self.cut
+                found[f"db-{one}"] = Probed("", True, True, leads, self.seen_etcd.get(one, 0))
+                health = Probed("" if self.has_quorum(one) else "unhealthy", True, True)
+                found[f"etcd-{one}"] = Probed(reached=True) if one in self.no_etcd else health
+        return found
+
+    def boot(self, host: int) -> task.ClusterAlerts:
+        def read() -> dict[str, EtcdValue]:
+            if not self.has_quorum(host) or host in self.shut_out:
+                raise OSError("timed out")
+            return dict(self.stored)
+
+        def write(put: Any = None, delete: Any = (), unchanged: Any = None) -> bool:
+            if self.full:
+                raise OSError("database space exceeded")
+            now = read()
+            if any(now.get(key, ("", 0))[1] != one for key, one in (unchanged or {}).items()):
+                return False
+            for key, value in (put or {}).items():
+                self.put(key, value)
+            for key in delete:
+                del self.stored[key]
+            return True
+
+        def send(_: Recipient, _stack: str, message: Alert) -> str:
+            self.tries += 1
+            if host in self.no_webhook:
+                raise Undelivered("no route")
+            self.sent.append((host, message))
+            return "200 ok"
+
+        folder = self.folder / str(host)
+        folder.mkdir(exist_ok=True)
+        member = SimpleNamespace(host=host, cluster="shop", etcd=SimpleNamespace(endpoints=["a"]))
+        agent: Any = SimpleNamespace(member=member, folder=str(folder), log=lambda _: None)
+        settings = {"stack": "shop", "recipient": RECIPIENT, "lost_slots": "lost"}
+        etcd: Any = SimpleNamespace(read=read, write=write)
+        own = {"machine": f"db-{host}", "machines": MACHINES}
+        alerts = task.ClusterAlerts(agent, settings | own, etcd)
+        alerts.teller.send = send
+        return alerts
+
+    def run(self, seconds: float, order: Callable[[list[int]], None] = list.reverse) -> None:
+        for _ in range(int(seconds / 5)):
+            self.now += 5
+            running = [one for one in HOSTS if one not in self.off | self.no_agent]
+            self._expire(running)
+            self.agents = {one: self.agents.get(one) or self.boot(one) for one in running}
+            order(running)
+            for one in running:
+                self.agents[one].look()
+
+    def _expire(self, running: list[int]) -> None:
+        """What etcd's leases and Patroni do."""
+        served = [one for one in HOSTS if one not in self.off and self.has_quorum(one)]
+        self.seen_etcd |= dict.fromkeys(served, int(self.now))
+        for one in HOSTS:
+            key = f"{keys.PRESENCE_KEYS}m{one}"
+            if one in running and one in served and one not in self.shut_out:
+                self.renewed[one] = self.now
+                self.put(key, {"tasks": {"alerts": {}}})
+            elif served and self.now - self.renewed.get(one, 0) > 10:
+                self.stored.pop(key, None)
+        if served and int(self.stored["leader"].value[1:]) not in served:
+            self.put("leader", f"m{served[0]}")
+
+    def news(self) -> list[str]:
+        """Kind and subject of all that was sent since the last call."""
+        sent, self.sent = self.sent, []
+        return sorted(
+            f"{one.kind} {each}".strip() for _, one in sent for each in one.subjects or [""]
+        )
+
+    @property
+    def notes(self) -> Notes:
+        return Notes.parse(self.stored[keys.ALERT_NOTES_KEY].value)
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
+    made = World(tmp_path)
+    clock = SimpleNamespace(time=lambda: made.now, monotonic=lambda: made.now)
+    at_once = SimpleNamespace(Thread=lambda target, **_: SimpleNamespace(start=target))
+    for module, name, value in (
+        (task, "time", clock),
+        (task, "probe_machines", made.probe),
+        (task, "Seldom", lambda look, _: SimpleNamespace(latest=look, forget=lambda: None)),
+        (task, "machine_findings", lambda _, settings, __: made.found.get(settings["machine"])),
+        (task, "primary_findings", lambda *_: made.found.get("leading")),
+        (task, "ending_soon", lambda *_: []),
+        (notifier, "time", clock),
+        (notifier, "threading", at_once),
+        (notifier, "call_heartbeat", lambda _: made.beats.append(int(made.now)) or "200"),
+        (Notes, "write", lambda self, file: Path(file).write_text(self.text)),
+    ):
+        monkeypatch.setattr(module, name, value)
+    made.put("leader", "m1")
+    made.put("config", {"loop_wait": 5})
+    made.run(120)
+    assert made.news() == []
+    return made
+
+
+def done(world: World, member: str, text: str, task: str = "failover", kind: str = "done") -> None:
+    key = keys.EVENT_KEYS + member
+    before = json.loads(world.stored[key].value) if key in world.stored else []
+    world.put(key, [*before, {"at": world.now, "kind": kind, "task": task, "text": text}])
+
+
+@pytest.mark.parametrize("host", HOSTS)
+def test_a_lost_host_is_told_once_and_so_is_its_return(world: World, host: int) -> None:
+    world.off = {host}
+    world.run(100)
+    assert len(world.sent) == 1
+    assert world.news() == [f"problem db-{host}", f"problem etcd-{host}"]
+    world.off = set()
+    world.run(300)
+    assert world.news() == [f"over db-{host}", f"over etcd-{host}"]
+
+
+def test_the_next_sender_repeats_nothing_and_reminds(world: World) -> None:
+    world.found["db-3"] = {"problems": {"db-3 disk /": "db-3: the disk at / is full"}}
+    world.run(100)
+    assert (world.news(), world.notes.sender) == (["problem db-3 disk /"], "db-1")
+    world.no_agent = {1}
+    world.run(100)
+    assert world.news() == ["problem db-1 agent"]
+    world.now += 86400
+    world.run(5)
+    assert world.news() == ["reminder db-1 agent", "reminder db-3 disk /"]
+
+
+@pytest.mark.parametrize("left", HOSTS)
+def test_the_last_host_tells_that_there_is_no_quorum(world: World, left: int) -> None:
+    world.off = set(HOSTS) - {left}
+    world.beats.clear()
+    world.run(900)
+    assert "etcd has no quorum" in world.sent[0][1].text
+    assert (world.news(), world.beats) == (["problem alone"], [])
+    world.off = set()
+    world.run(300)
+    assert world.news() == ["over alone"]
+
+
+def test_without_etcd_one_of_three_tells_and_the_next_goes_on(world: World) -> None:
+    world.no_etcd = {2, 3}
+    world.run(200)
+    assert {host for host, _ in world.sent} == {1}
+    assert world.news() == ["problem etcd-2", "problem etcd-3", "problem quorum"]
+    world.off = {1}
+    world.run(200)
+    assert world.news() == ["problem db-1", "problem etcd-1", "problem leader"]
+    world.no_etcd = set()
+    world.run(200)
+    assert world.news() == ["over etcd-2", "over etcd-3", "over leader", "over quorum"]
+    world.off = set()  # with notes in which all of that is still told
+    world.run(300)
+    assert world.news() == ["over db-1", "over etcd-1"]
+
+
+@pytest.mark.parametrize("host", HOSTS)
+@pytest.mark.parametrize("heard", [True, False])
+def test_a_host_that_is_cut_off_says_one_thing_at_most(
+    world: World, host: int, *, heard: bool
+) -> None:
+    world.cut, world.no_webhook = {host}, set() if heard else {host}
+    world.run(3600)
+    own = ["alone"] if heard else []
+    subjects = [*own, f"db-{host}", f"etcd-{host}"]
+    assert world.news() == [f"problem {one}" for one in subjects]
+    world.cut, world.no_webhook = set(), set()
+    world.run(900)
+    assert world.news() == [f"over {one}" for one in subjects]
+
+
+def test_an_agent_that_alone_lacks_etcd_leaves_it_to_the_others(world: World) -> None:
+    world.shut_out = {1}
+    world.run(900)
+    assert world.news() == ["problem db-1 agent"]
+
+
+def test_a_full_etcd_loses_and_repeats_nothing(world: World) -> None:
+    world.full, world.off = True, {1}
+    world.run(300)
+    assert world.news() == ["problem db-1", "problem etcd-1"]
+    world.full = False
+    world.run(300)
+    assert (world.news(), world.notes.known["db-1"].told > 0) == ([], True)
+
+
+def test_notes_outlive_the_loss_of_etcds_keys(world: World) -> None:
+    done(world, "m2", "deposed the leader m1")
+    world.off = {3}
+    world.run(100)
+    assert world.news() == ["event", "problem db-3", "problem etcd-3"]
+    del world.stored[keys.ALERT_NOTES_KEY]
+    world.run(300)
+    assert world.news() == []
+
+
+def test_failovers_and_repairs_are_told_once(world: World) -> None:
+    world.off = {1}
+    done(world, "m2", "the leader m1 is silent", kind="seen")
+    done(world, "m2", "deposed the leader m1")
+    done(world, "m3", "ended a session", task="lost-clients")
+    world.run(30)
+    ((_, message),) = world.sent
+    assert message.text == "shop: db-2: deposed the leader m1 (at 2001-09-09 01:48:40 UTC)"
+    world.off, world.no_agent = set(), {2}
+    world.run(30)
+    assert world.news() == ["event"]
+
+
+def test_another_host_tries_what_is_not_accepted_and_no_more_often(world: World) -> None:
+    world.no_webhook, world.no_etcd = set(HOSTS), {3}
+    world.run(60 + 1000)
+    assert 5 <= world.tries <= 8
+    assert world.notes.failure == "no route"
+    world.no_webhook = {1, 2}
+    world.run(2000)
+    assert (world.news(), world.notes.failure) == (["problem etcd-3"], "")
+
+
+def test_a_command_delays_alerts_but_not_for_ever(world: World) -> None:
+    world.put(keys.HOLD_KEY, "`pgstead up`")
+    world.off = {3}
+    world.run(400)
+    del world.stored[keys.HOLD_KEY]
+    world.run(30)
+    world.off = set()
+    world.run(200)
+    assert world.news() == []
+    world.put(keys.HOLD_KEY, "`pgstead up`")
+    world.off = {3}
+    world.run(630)
+    assert world.news() == ["problem db-3", "problem etcd-3"]
+
+
+def test_a_stack_that_is_stopped_and_started_causes_no_alert(world: World) -> None:
+    world.put(keys.HOLD_KEY, "`pgstead stop`")
+    world.off = {3}
+    world.run(100)
+    world.off = set(HOSTS)
+    del world.stored[keys.HOLD_KEY]
+    world.now += 86400
+    world.run(5)
+    for off in ({2, 3}, {3}, set()):
+        world.off = off
+        world.run(35)
+    world.run(300)
+    assert world.news() == []
+
+
+def test_what_is_being_set_up_gets_time(world: World) -> None:
+    world.agents.clear()
+    del world.stored[keys.ALERT_NOTES_KEY]
+    for file in world.folder.glob("*/alerts.json"):
+        file.unlink()
+    world.put("config", {"synchronous_mode": "quorum"})
+    world.off = {3}
+    world.run(500)
+    assert world.news() == []
+    world.put("sync", {"sync_standby": "m2"})
+    world.run(200)
+    assert world.news() == ["problem db-3", "problem etcd-3"]
+
+
+def test_a_host_in_maintenance_causes_no_alert_until_it_is_back(world: World) -> None:
+    world.put(keys.MAINTENANCE_KEY, {"at": world.now, "machines": ["db-1", "etcd-1"]})
+    world.off = {1}
+    world.run(3600)
+    world.off = set()
+    world.run(60)
+    assert (world.news(), keys.MAINTENANCE_KEY in world.stored) == ([], False)
+
+
+def test_findings_of_several_members_are_put_together(world: World) -> None:
+    way = {"old": "15", "source": "db-1", "follower": "db-2", "until": 2e9}
+    world.found = {
+        "db-1": {"slots": ["a", "b"], "rollback": {"way": way, "large": {"shop": "1"}}},
+        "db-2": {"slots": ["a"], "rollback": {"way": way, "large": {"shop": "2"}}},
+        "leading": {
+            "machine": "db-1",
+            "subscribers": ["a", "b"],
+            "problems": {"shop backups late": "backups of shop: late"},
+        },
+    }
+    world.put("config", {"lost": {"c": "a failover"}})
+    world.run(100)
+    subjects = ["shop backups late", "shop slot c", "shop way back", "slot b"]
+    assert world.news() == [f"problem {one}" for one in subjects]
+
+
+def test_the_heartbeat_comes_once_a_minute_while_there_is_a_leader(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.beats.clear()
+    world.run(600)
+    assert len(world.beats) == 10
+
+    def leaderless(*arguments: Any) -> Mapping[str, Probed]:
+        return {name: one._replace(leads=False) for name, one in world.probe(*arguments).items()}
+
+    monkeypatch.setattr(task, "probe_machines", leaderless)
+    world.run(10)
+    world.beats.clear()
+    world.run(600)
+    assert world.beats == []
+
+
+def test_a_test_is_sent_once_and_only_to_the_recipient_that_is_meant(world: World) -> None:
+    world.put(keys.ALERT_TEST_KEY, request_for_test("a", Recipient(**cast("Any", RECIPIENT))))
+    world.run(60)
+    assert world.news() == ["test"]
+    assert (world.notes.test["machine"], world.notes.test["said"]) == ("db-1", "200 ok")
+    world.put(keys.ALERT_TEST_KEY, request_for_test("b", Recipient("mail")))
+    world.run(60)
+    assert (world.news(), "outdated" in world.notes.test) == ([], True)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_whatever_happens_each_problem_begins_once_and_ends_once(world: World, seed: int) -> None:
+    """Faults come and go; one host at least stays, and it has seen the last change."""
+    chance = random.Random(seed)
+    lasting: Counter[str] = Counter()
+    for last in [False] * 6 + [True]:
+        fault = chance.choice(("off", "cut", "no_etcd", "no_agent"))
+        hosts = (
+            set()
+            if last
+            else set(chance.sample(HOSTS, 1 if fault == "cut" else chance.choice((1, 2))))
+        )
+        setattr(world, fault, hosts)
+        world.run(200, chance.shuffle)
+        begun = world.news()
+        assert bool(begun) == bool(hosts)
+        setattr(world, fault, set())
+        world.run(200, chance.shuffle)
+        for kind, _, subject in (one.partition(" ") for one in (*begun, *world.news())):
+            lasting[subject] += 1 if kind == "problem" else -1
+            assert lasting[subject] in (0, 1), (fault, hosts, subject)
+        assert not +lasting, (fault, hosts)
