@@ -372,7 +372,7 @@ def test_the_heartbeat_comes_once_a_minute_while_there_is_a_leader(
         return {name: one._replace(leads=False) for name, one in world.probe(*arguments).items()}
 
     monkeypatch.setattr(task, "probe_machines", leaderless)
-    world.run(10)
+    world.run(20)
     world.beats.clear()
     world.run(600)
     assert world.beats == []

@@ -58,8 +58,11 @@ from pgstead.agent.daemon.keys import (
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 
-_ALERTS_PAUSE, _PROBE_PAUSE = 5.0, 9.0
-"""Seconds between two looks at etcd, and at least between two at all servers."""
+_ALERTS_PAUSE = 5.0
+"""Seconds between two looks at etcd."""
+
+_PROBE_PAUSE, _CALM_PROBE_PAUSE = 9.0, 19.0
+"""Seconds at least between two looks at all servers; more while all is well, as TLS is costly."""
 
 _TOLD_TASKS = ("failover", "repair")
 """What these have done is told."""
@@ -330,7 +333,9 @@ class ClusterAlerts(_AgentAlerts):
         return next(answering, next((one for one in able if probed[one].reached), self.me))
 
     def _probe(self) -> dict[str, Probed]:
-        if abs(time.time() - self.probed_at) >= _PROBE_PAUSE:
+        whole = "leader" in self.keys and len(self._present()) == len(self.members)
+        calm = whole and not (self.lost_at or any(one.wrong for one in self.probed.values()))
+        if abs(time.time() - self.probed_at) >= (_CALM_PROBE_PAUSE if calm else _PROBE_PAUSE):
             self.probed_at = time.time()
             self.probed = probe_machines(self.agent.member, self.settings)
         return self.probed
