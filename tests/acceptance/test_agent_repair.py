@@ -97,7 +97,7 @@ def nothing_is_copied_while_others_are_at_work(stack: Stack, name: str, one: Rep
     one.kill()
     eventually(lambda: not mark.exists(), SECONDS)
     stack.up()
-    stack.becomes_whole(SECONDS)
+    eventually(members(stack).api(name).ready, SECONDS)  # `status` reports the crashes for minutes
     assert members(stack).one(name, "SELECT count(*) FROM row") == 0
 
 

@@ -11,7 +11,10 @@ from support.stack import Stack
 
 
 def a_damaged_standby_is_copied_again_by_its_agent(lab: Lab, cluster: Stack) -> None:
-    """Only the journal tells of this damage, so the agent must be able to read it."""
+    """Only the journal tells of this damage, so the agent must be able to read it.
+
+    It comes last: `status` reports the standby's crashes for five minutes.
+    """
     standby = next(name for name, role in cluster.roles().items() if role != "leader")
     host, unit = lab.hosts[f"db{standby[-1]}"], f"pgstead_{cluster.name}_{standby}"
     data = f"/var/lib/pgstead/{cluster.name}/{standby}/var/lib/postgresql/data"
@@ -31,4 +34,3 @@ def a_damaged_standby_is_copied_again_by_its_agent(lab: Lab, cluster: Stack) -> 
 
     wait(streams, deadline=400, what=f"{standby} to stream", error=journal, interval=(2, 5))
     assert f"repair: {standby} is copied again from" in journal()
-    cluster.becomes_whole(400)
