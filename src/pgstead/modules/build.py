@@ -279,7 +279,7 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
         if without := left_out(site):
             warning = (
                 f"the agent runs without {' and '.join(without)}: with platform.delivery user_data,"
-                " there is no room beside the programs for backups or for an upgrade's fallback."
+                " there is no room beside the machine's other programs, such as that for backups."
                 " Use delivery reach."
             )
             machine = replace(machine, warnings=(*machine.warnings, warning))

@@ -69,7 +69,7 @@ def test_a_member_without_backups_fits_with_fast_failover(built: Callable[..., B
     blueprint = built()
     member = member_of(blueprint)
     user_data.check_fits(member, text_of(member))
-    assert "failover" in tasks_of(member)
+    assert {"failover", "alerts"} <= tasks_of(member)
     assert not [one for one in blueprint.warnings if "no room" in one]
 
 

@@ -48,7 +48,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
 )
 """Each gives a machine's task, or None if it has no need of it."""
 
-_ROOM = 50_000
+_ROOM = 26_000
 """Characters of other programs beside which all tasks fit into OpenStack's user data. A count, not
 the compressed size: that differs with each certificate, and each change replaces the machine."""
 
