@@ -138,8 +138,8 @@ def a_standby_that_keeps_breaking_waits_for_a_person(
     one.says(words)
     one.says(f"{name} is copied again from", 2)
     one.kill()
-    stack.run("rebuild", str(stack.file), name, "--yes")
     assert [one.name for one in data_of(stack, name).parent.glob("data*")] == ["data"]
+    stack.run("rebuild", str(stack.file), name, "--yes")
 
 
 def a_commit_that_only_a_former_leader_has_stays(
@@ -184,7 +184,9 @@ def full(open_folder: Path) -> Iterator[BackupServer]:
     if shutil.which("pgbackrest") is None:
         pytest.skip("pgbackrest is not installed")
     (open_folder / "disk").mkdir()
-    with small_disk(open_folder / "disk") as disk, backup_server(open_folder) as server:
+    # With `always`, each start that fails would archive a part of the backlog.
+    created = backup_server(open_folder, parameters={"archive_mode": "on"})
+    with small_disk(open_folder / "disk") as disk, created as server:
         server.sql("CREATE TABLE kept (id int)")
         assert server.ask("flush") is True
         server.stop()

@@ -235,7 +235,8 @@ class _Repairs:
         """As while a server runs, one refusal of the repository is no reason to drop WAL."""
         drops = self.refusals[-1:] == ["repository"]
         said = self._backup_program("unfill", goes_on, how=how, drops=drops)
-        if "error" in said and self._backup_program("full").get("answer"):
+        stays_full = "error" in said and self._backup_program("full").get("answer")
+        if stays_full and self._state() != "serves":  # a server may take the new room at once
             self.refusals = [*self.refusals[-1:], said.get("kind", "")]
             if self.refusals[1:] == [""]:
                 words = f"is down, and its disk stays full: {said['error']}"
