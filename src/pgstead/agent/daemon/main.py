@@ -98,6 +98,14 @@ def _store_events(agent: Agent, stored: list[dict[str, Any]]) -> list[dict[str, 
     return stored
 
 
+def _store_presence(agent: Agent) -> None:
+    """Without etcd, `status` reads the reports from a note."""
+    presence = {"tasks": agent.reports}
+    with suppress(OSError):
+        if agent.member.etcd is None and presence != agent.note("presence"):
+            agent.keep("presence", presence)
+
+
 def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
     """SIGHUP replaces this process by the program as it is now, so that its children go on."""
     heard: list[int] = []
@@ -116,10 +124,7 @@ def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
     while not heard:
         time.sleep(0.5)
         stored = _store_events(agent, stored)
-        if agent.member.etcd is None:  # `status` reads it here
-            with suppress(OSError):
-                if (presence := {"tasks": agent.reports}) != agent.note("presence"):
-                    agent.keep("presence", presence)
+        _store_presence(agent)
     if set(heard) == {signal.SIGHUP}:
         # A second one waits until the new program can take it.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
