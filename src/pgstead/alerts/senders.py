@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from pgstead.agent.alerts.notifier import Notes
+from pgstead.agent.alerts.problems import in_time
 from pgstead.agent.daemon.keys import (
     ALERT_NOTES,
     ALERT_NOTES_KEY,
@@ -29,6 +30,9 @@ from pgstead.platforms.base import Platform
 
 TEST_SECONDS = 90
 """For a test: the sender may first have to wait for another message, and then for this one."""
+
+COPY_SECONDS = 5.0
+"""For all members together to give their copy of the notes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +90,7 @@ class ClusterSender:
         return tuple(self.scope.members)
 
     def notes(self) -> Notes | None:
-        """From etcd; without it, the copy of any member that answers."""
+        """From etcd; without it, the newest copy of the members that answer."""
 
         def ask(place: tuple[str, int]) -> list[str] | None:
             with suppress(ClientError):
@@ -97,8 +101,9 @@ class ClusterSender:
         found = first_answer(ask, {str(place): place for place in self.etcd.endpoints})
         if found is not None:
             return Notes.parse(found[0]) if found else None
-        members = {name: MachineSender(self.platform, name) for name in self.machines}
-        return first_answer(MachineSender.notes, members)
+        asked = {name: MachineSender(self.platform, name).notes for name in self.machines}
+        copies = filter(None, in_time(asked, COPY_SECONDS).values())
+        return max(copies, key=lambda one: max(one.sent, one.tried), default=None)
 
     def obstacle(self) -> str:
         """Why a test would not be sent; empty if nothing is known against it."""

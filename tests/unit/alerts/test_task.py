@@ -207,7 +207,10 @@ def test_the_last_host_tells_that_there_is_no_quorum(world: World, left: int) ->
     world.run(900)
     assert "etcd has no quorum" in world.sent[0][1].text
     assert (world.news(), world.beats) == (["problem alone"], [])
-    world.off = set()
+    world.off, world.no_etcd = set(), world.off  # the hosts boot
+    world.run(35)
+    assert world.news() == []
+    world.no_etcd = set()
     world.run(300)
     assert world.news() == ["over alone"]
 

@@ -177,6 +177,12 @@ class ClusterAlerts(_AgentAlerts):
         self.sending = False
         # Without etcd: since when, and when another member was last seen to reach it.
         self.lost_at = self.served_at = 0.0
+        self.cut_off_at = 0.0
+
+    def _excused(self, subject: str) -> float:
+        """Hosts that have only just come back are starting their servers."""
+        returning = 0.0 if subject == CUT_OFF else self.cut_off_at + ALERT_DELAY / 2
+        return max(returning, super()._excused(subject))
 
     def look(self) -> None:
         error = self._read()
@@ -296,8 +302,11 @@ class ClusterAlerts(_AgentAlerts):
         self.teller.beat(leads=leads)
         refuses = any(not probed[one].wrong for one, kind in self.kinds.items() if kind == "etcd")
         words = f"etcd cannot be used ({error})" if refuses else "etcd has no quorum"
+        # That the other hosts answer again is no news while etcd still has no quorum.
+        told = [one for one in self.teller.lasting if about(one) == CUT_OFF]
+        told = told if told and self.teller.notes.known[CUT_OFF].told else []
         problems = [
-            Problem(f"{words}: no failover will happen", NO_QUORUM),
+            *(told or [Problem(f"{words}: no failover will happen", NO_QUORUM)]),
             *self._problems(probed, led=leads),
             *(one for one in self.teller.lasting if about(one).endswith(" agent")),
         ]
@@ -309,7 +318,7 @@ class ClusterAlerts(_AgentAlerts):
             f"etcd has no quorum, as far as {self.me} can see, and it cannot reach"
             f" {' or '.join(lost)}: the cluster takes no writes, unless only {self.me} is cut off"
         )
-        known = self.teller.notes.known
+        known, self.cut_off_at = self.teller.notes.known, time.time()
         rest = {subject: one for subject, one in known.items() if subject != CUT_OFF and one.due}
         own = {CUT_OFF: known[CUT_OFF]} if CUT_OFF in known else {}
         self.teller.notes = replace(self.teller.notes, known=own)
