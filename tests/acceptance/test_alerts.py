@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts import news, problems
+from pgstead.agent.alerts import findings, news, problems
 from pgstead.agent.alerts.notifier import request_for_test
 from pgstead.agent.alerts.probes import ending_soon, probe_machines
 from pgstead.agent.alerts.problems import about
@@ -30,6 +30,9 @@ from support.stack import SMALL, Stack, stack_in
 from support.webhook import Hook, webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
+
+CLUSTER = {**SMALL, "postgres": {"members": 2, "parameters": {"wal_level": "logical"}}}
+"""On this computer, a machine has an agent only with a task, such as that for logical slots."""
 
 COMMAND = "cd '{}' && test ! -e broken && {{ echo \"$PGSTEAD_ALERT\" && cat; }} >> told"
 """It fails while there is a file `broken` in its folder."""
@@ -53,7 +56,7 @@ def desk() -> Iterator[Path]:
 def cluster(folder: Path, desk: Path) -> Iterator[Stack]:
     (folder / "cluster").mkdir()
     with stack_in(folder / "cluster", "t-alerts") as made:
-        made.write(SMALL, alerts={"command": COMMAND.format(desk)})
+        made.write(CLUSTER, alerts={"command": COMMAND.format(desk)})
         made.up()
         yield made
 
@@ -73,6 +76,7 @@ def server(folder: Path, hook: Hook) -> Iterator[Stack]:
         made.write(
             certificate_authorities={"own": {}},
             modules={"db": db},
+            backup={"verify": False},
             alerts={"webhook": f"{hook.url}/a-secret-token", "heartbeat": f"{hook.url}/alive"},
         )
         made.up()
@@ -125,8 +129,12 @@ def test_a_webhook_that_refuses_is_told_without_its_address(server: Stack, hook:
 
 def task_of(stack: Stack, session: Session, name: str, hook: Hook) -> tuple[Agent, dict[str, Any]]:
     """The task `alerts` as that machine would have it on a host, to run in this process."""
-    own = json.loads(session.platform.reach(name).read(SETTINGS) or "")
-    settings = alerts_settings(session.stack, session.machine(name), session.machines)
+    reach = session.local_platform.reach(name)
+    own = json.loads(reach.read(SETTINGS) or "")
+    settings: Any = alerts_settings(session.stack, session.machine(name), session.machines)
+    if backups := settings["backups"]:
+        backups["program"] = [reach.text(one) for one in backups["program"]]
+        backups["limits"]["every"] = 0
     agent = load_agent({**own, "folder": str(stack.folder)})
     return agent, {**settings, "recipient": {"webhook": hook.url}}
 
@@ -170,6 +178,7 @@ def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repai
     monkeypatch.setattr(problems, "UNREAD", 0)
     monkeypatch.setattr(problems, "FILLING", 2.0)
     monkeypatch.setattr(news, "LONGEST_DELAY", 0.0)
+    monkeypatch.setattr(findings, "_SELDOM_SECONDS", 2.0)
     with webhook() as hook, open_session(server.file) as session:
         agent, settings = task_of(server, session, "db", hook)
         with closing(SqlSession(agent.member)) as sql:
@@ -181,7 +190,8 @@ def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repai
                 return any(words in one["text"] for one in hook.posted)
 
             try:
-                for words in ("db: replication slot forgotten is inactive", "is filling up"):
+                late = "backups of db: the last one was taken on"
+                for words in ("db: replication slot forgotten is inactive", "is filling up", late):
                     wait(partial(has_told, words), deadline=60, what=words)
             finally:
                 sql.rows("SELECT pg_drop_replication_slot('forgotten')")
@@ -250,7 +260,7 @@ def unsent(stack: Stack) -> str:
 
 def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook) -> None:
     address = f"http://127.0.0.1:{hook.server_port}/other-token"
-    cluster.write(SMALL, alerts={"webhook": address})
+    cluster.write(CLUSTER, alerts={"webhook": address})
     plan = cluster.run("plan", str(cluster.file), "--format", "json").stdout
     assert [one["address"] for one in json.loads(plan)["changes"]] == ["machine.alerts"]
     assert "other-token" not in plan
@@ -258,6 +268,6 @@ def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook
     assert "the machine alerts has other `alerts` than" in said
     cluster.up()
     assert cluster.plan() == {}
-    cluster.write(SMALL)
+    cluster.write(CLUSTER)
     cluster.up()
     assert cluster.status()["alerts"] == ""
