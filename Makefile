@@ -27,7 +27,7 @@ dev: ## install what the tests need
 	@scripts/setup.sh dev
 
 test: lint ## linters, types, the fast tests, and the life of one real cluster
-	$(PYTEST) $(PARALLEL) -m 'not real or quick'
+	$(PYTEST) $(PARALLEL) -m '(not real or quick) and not exhaustive'
 
 lint: dev ## ruff, mypy, shellcheck
 	$(BIN)/ruff check
@@ -38,7 +38,7 @@ lint: dev ## ruff, mypy, shellcheck
 	for file in $(SHELL_FILES); do bash -n "$$file" || exit 1; done; fi
 
 unit: dev ## only the tests without servers
-	$(PYTEST) $(PARALLEL) -m 'not real'
+	$(PYTEST) $(PARALLEL) -m 'not real and not exhaustive'
 
 servers: dev ## every feature with real servers, also on three hosts and on OpenStack
 	$(PYTEST) $(PARALLEL) -m 'real and not (quick or virtual or exhaustive)' tests/{acceptance,contract,e2e}

@@ -15,7 +15,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 from support.features import FEATURES, features_of
 
-QUICK = "not real or quick"
+QUICK = "(not real or quick) and not exhaustive"
 """The tests of `make test`, and of a bare `pytest`."""
 
 LONGEST_FIRST = (

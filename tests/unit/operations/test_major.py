@@ -48,8 +48,11 @@ def versions(file: Path) -> list[str]:
 def test_a_newer_one_changes_nothing_and_new_members_follow(file: Path) -> None:
     assert not plan(file).pending
     file.write_text(STACK.format(3, ""))
-    machines = {one.address for one in plan(file).pending if one.kind == "machine"}
-    assert machines == {"machine.postgres-3", "machine.load-balancer-1"}
+    changes = {one.address: one for one in plan(file).pending if one.kind == "machine"}
+    for old in ("machine.postgres-1", "machine.postgres-2"):  # their agents can now fail over
+        assert all("agent" in key or "package:" in key for key in changes[old].changed)
+        assert not changes.pop(old).exclusive
+    assert set(changes) == {"machine.postgres-3", "machine.load-balancer-1"}
     assert versions(file) == ["17", "17", "17"]
 
 

@@ -13,10 +13,10 @@ from patroni import global_config
 from patroni.dcs import Cluster, ClusterConfig, Member, Status, SyncState, TimelineHistory
 from patroni.ha import Ha, _MemberStatus
 
+from pgstead.agent.failover import cluster as in_etcd
 from pgstead.agent.failover.cluster import LeaderKey, Mode, Sync
 from pgstead.clients.patroni import NodeStatus
 from pgstead.modules.patroni_server.settings import NO_LAG_LIMIT
-from pgstead.sentinel import observation
 from pgstead.sentinel.observation import Dcs, Seen, obstacle
 
 logging.getLogger("patroni").setLevel(logging.CRITICAL)
@@ -128,12 +128,12 @@ def sentinel_expects(given: dict[str, Any]) -> bool:
         failsafe=None if given["failsafe"] is None else frozenset(given["failsafe"]),
         timeline=3,
         position=given["told"],
-        most_lag=observation.PATRONIS_LAG if given["most_lag"] is None else given["most_lag"],
+        most_lag=in_etcd.PATRONIS_LAG if given["most_lag"] is None else given["most_lag"],
     )
-    members = {LEADER: observation.Member(LEADER, answers=False)}
+    members = {LEADER: in_etcd.Member(LEADER, answers=False)}
     for name, said in given["answering"].items():
         one = NodeStatus.parse(said)
-        members[name] = observation.Member(
+        members[name] = in_etcd.Member(
             name,
             answers=True,
             running=True,
