@@ -113,6 +113,7 @@ def test_what_cannot_be_done_here_is_refused_with_the_reason(cluster: DrilledClu
         "clock-ahead",
         "clock-back",
         "disk-full",
+        "leader-unplugged",
         "restore",
     }
     assert "has no file system of its own" in refused["disk-full"]
