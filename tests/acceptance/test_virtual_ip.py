@@ -124,6 +124,11 @@ class Balancer:
             for one in found:
                 with suppress(psutil.NoSuchProcess):
                     one.suspend()
+            # Until a thread of HAProxy has taken the signal, the others still pass queries on.
+            proxies = psutil.Process(self.haproxy.process.pid).children(recursive=True)
+            threads = [psutil.Process(each.id) for one in proxies for each in one.threads()]
+            still = {psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE}
+            wait(lambda: {one.status() for one in threads} <= still, deadline=60, what="a freeze")
             yield
         finally:
             for one in found:
