@@ -196,6 +196,16 @@ class PatroniMember:
     sync_path: str | None = None
     client: tuple[tuple[str, str], ...] = ()
 
+    @property
+    def prefix(self) -> str:
+        """The prefix of its cluster's keys in etcd."""
+        return key_prefix(self.namespace, self.scope)
+
+
+def key_prefix(namespace: str, scope: str) -> str:
+    """Where Patroni keeps its keys, with a slash at each end. It drops repeated slashes."""
+    return "/" + "".join(f"{one}/" for one in f"{namespace}/{scope}".split("/") if one)
+
 
 @dataclass(frozen=True, slots=True)
 class StandaloneServer:

@@ -130,7 +130,7 @@ class PatroniScope:
     @property
     def prefix(self) -> str:
         """The prefix of its keys in etcd, with a slash at its end."""
-        return f"/{self.first.namespace.strip('/')}/{self.name}/".replace("//", "/")
+        return self.first.prefix
 
     def without(self, machine: str) -> PatroniScope:
         """The scope without one of its members."""

@@ -37,8 +37,7 @@ def of(machine: Machine) -> dict[str, Any]:
             "etcd", member.cluster, member.name, member.address, member.peer_port
         )
     elif isinstance(member, PatroniMember):
-        prefix = f"/{member.namespace.strip('/')}/{member.scope}/".replace("//", "/")
-        etcd = member.etcd_cluster or ""
+        etcd, prefix = member.etcd_cluster or "", member.prefix
         place = RecordedMember(
             "patroni", member.scope, member.name, member.address, member.api_port, etcd, prefix
         )

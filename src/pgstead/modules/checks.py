@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from pgstead.errors import SpecError
 from pgstead.machine import Command, Machine, Software, path
-from pgstead.membership import EtcdAccess, EtcdMember, LoadBalancer, PatroniMember
+from pgstead.membership import EtcdAccess, EtcdMember, LoadBalancer, PatroniMember, key_prefix
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.etcd_versions import asks_for_login, tells_root_alone
 from pgstead.modules.parts.scripts import DONE, folders
@@ -151,7 +151,7 @@ def _check_etcd_user(
     stack: Stack, module: ModuleSource, variables: PatroniServer, access: EtcdAccess
 ) -> None:
     name, patroni = variables.etcd.username, variables.patroni
-    place = "/".join(("", *patroni.namespace.strip("/").split("/"), patroni.scope, ""))
+    place = key_prefix(patroni.namespace, patroni.scope)
     users = {user.name: user for user in access.users}
     if name == "root":
         return

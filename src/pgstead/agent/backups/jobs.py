@@ -21,6 +21,8 @@ from pgstead.agent.daemon.tasks import Agent, task
 
 _JOBS_NOTE = "backup-jobs"
 
+_LOOK_SECONDS = 600
+
 _RUN_CACHED = """
 import sys, importlib.machinery as machinery
 _, sys.pycache_prefix, *sys.argv = sys.argv
@@ -116,7 +118,12 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
     request = json.dumps({"running": jobs.running, "ended": ended})
     words = [*python, "-c", _RUN_CACHED, f"{agent.folder}/bytecode", *program, "look", request]
     look = jobs.start("look", words, {}, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    said, complained = look.communicate()
+    try:
+        said, complained = look.communicate(timeout=_LOOK_SECONDS)
+    except subprocess.TimeoutExpired:
+        look.kill()
+        look.wait()
+        said, complained = b"", f"no answer in {_LOOK_SECONDS} s".encode()
     with jobs.lock:
         jobs.running.pop("look", None)
     if look.returncode != 0:

@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from typing import Any
 
@@ -23,6 +23,9 @@ AGENT_LEASE = 10
 
 _STEADY = 60.0
 """Seconds that a task has to run before its earlier failures are forgotten."""
+
+STUCK_SECONDS = 900
+"""More than any round of a task takes, unless it waits for something like a disk that hangs."""
 
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 
@@ -98,12 +101,22 @@ def _store_events(agent: Agent, stored: list[dict[str, Any]]) -> list[dict[str, 
     return stored
 
 
-def _store_presence(agent: Agent) -> None:
-    """Without etcd, `status` reads the reports from a note."""
-    presence = {"tasks": agent.reports}
-    with suppress(OSError):
-        if agent.member.etcd is None and presence != agent.note("presence"):
-            agent.keep("presence", presence)
+def _store_reports(agent: Agent, stored: object) -> object:
+    """Without etcd, `status` reads them from a note."""
+    if agent.member.etcd is None and (reports := agent.reports) != stored:
+        with suppress(OSError):
+            agent.keep("presence", {"tasks": reports})
+            return reports
+    return stored
+
+
+def report_stuck(agent: Agent, tasks: Iterable[str], before: set[str]) -> set[str]:
+    """Give an error to each task that stands still, until it goes on. Returns those."""
+    stuck = {name for name in tasks if agent.still_for(name) > STUCK_SECONDS}
+    words = f"it has been stuck for over {STUCK_SECONDS // 60} minutes"
+    for name in stuck ^ before:
+        agent.report(name, error=words if name in stuck else None)
+    return stuck
 
 
 def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
@@ -121,10 +134,13 @@ def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
             agent.report(name)
         arguments = (agent.for_task(name), each, settings)
         threading.Thread(target=_supervise, args=arguments, name=name, daemon=True).start()
+    reports: object = None
+    stuck: set[str] = set()
     while not heard:
         time.sleep(0.5)
+        stuck = report_stuck(agent, tasks, stuck)
         stored = _store_events(agent, stored)
-        _store_presence(agent)
+        reports = _store_reports(agent, reports)
     if set(heard) == {signal.SIGHUP}:
         # A second one waits until the new program can take it.
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])

@@ -33,6 +33,7 @@ class Agent:
         self._events: deque[dict[str, Any]] = deque(self.note("events") or (), KEPT_EVENTS)
         self._reports: dict[str, dict[str, Any]] = {}
         self._lease = [0]
+        self._moved: dict[str, float] = {}
 
     def for_task(self, name: str) -> Agent:
         found = copy.copy(self)
@@ -74,6 +75,7 @@ class Agent:
 
     def report(self, task: str, **facts: object) -> None:
         """Set facts about a task for `status` and the other agents; None removes one."""
+        self._moved[self.task] = time.monotonic()
         with self._lock:
             before = self._reports.get(task)
             merged = {**(before or {}), **facts}
@@ -82,7 +84,13 @@ class Agent:
                 self.changed.set()
 
     def pause(self, seconds: float) -> None:
+        self._moved[self.task] = time.monotonic()
         time.sleep(seconds)
+
+    def still_for(self, task: str) -> float:
+        """Seconds since that task has last paused or reported: each does so in every round."""
+        now = time.monotonic()
+        return now - self._moved.setdefault(task, now)
 
     def etcd(self, timeout: float = 3.0) -> Etcd:
         """A client of its own for the caller's thread."""

@@ -13,6 +13,7 @@ import re
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent import futures
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -58,6 +59,9 @@ _UNFINISHED_MARKS = {
 _TURN_LEASE = 15
 _PUBLISH_SECONDS = 60.0
 """For Patroni to tell etcd that it copies."""
+
+_ANSWER_SECONDS = 60
+"""For the leader, and for the journal."""
 
 _ROOM_SECONDS = 600
 """For one run of the backup program, whose repository may hang. The next run continues."""
@@ -197,9 +201,11 @@ class _Repairs:
         """The damage that PostgreSQL has just logged. A machine's units have one prefix."""
         own = re.search(r"([^/\s]*)agent\.service", Path("/proc/self/cgroup").read_text("utf-8"))
         words = [one.replace("{units}", own[1] if own else "") for one in self.settings["log"]]
-        done = subprocess.run(words, capture_output=True, check=False)
+        limit = ("timeout", "-k", "5", str(_ANSWER_SECONDS))
+        done = subprocess.run([*limit, *words], capture_output=True, check=False)
         if done.returncode != 0:
-            raise OSError(f"{words[0]}: {done.stderr.decode(errors='replace').strip()[-200:]}")
+            said = done.stderr.decode(errors="replace").strip()[-200:]
+            raise OSError(f"{words[0]}: {said or f'exit code {done.returncode}'}")
         lines = filter(None, map(fatal_line, done.stdout.decode(errors="replace").splitlines()))
         now = time.time()
         return damage_in(text for at, _, text in lines if now - at.timestamp() < FRESH_DAMAGE)[:300]
@@ -330,8 +336,17 @@ class _Repairs:
         address = urlsplit(view.members.get(view.leader, {}).get("conn_url", "")).hostname
         if not address:
             raise OSError(f"etcd has no address of the leader {view.leader}")
-        with closing(SqlSession(self.member, address)) as session:
-            return session.rows(sql)
+
+        def ask() -> list[list[str]]:
+            with closing(SqlSession(self.member, address)) as session:
+                return session.rows(sql)
+
+        pool = futures.ThreadPoolExecutor(1)
+        answer = pool.submit(ask)
+        pool.shutdown(wait=False)
+        if not futures.wait([answer], _ANSWER_SECONDS).done:
+            raise OSError(f"the leader {view.leader} gave no answer in {_ANSWER_SECONDS} s")
+        return answer.result()
 
     def _say(self, topic: str, words: str) -> None:
         """Tell once, until the server serves again, why it waits for a person."""

@@ -131,7 +131,7 @@ def _member(site: Site) -> LocalMember:
         tls = Tls(str(files["ca"]), files["client_certificate"], files["client_key"])
         etcd = EtcdLogin(
             endpoints=list(variables.etcd.endpoints),
-            prefix="/" + "".join(f"{one}/" for one in _parts(member.namespace, member.scope)),
+            prefix=member.prefix,
             tls=Tls(str(files["etcd_ca"]), files["etcd_certificate"], files["etcd_key"]),
             user=variables.etcd.username,
             password=reveal(variables.etcd.password),
@@ -150,8 +150,3 @@ def _member(site: Site) -> LocalMember:
         api=api,
         etcd=etcd,
     )
-
-
-def _parts(namespace: str, scope: str) -> list[str]:
-    """Patroni drops repeated slashes."""
-    return [one for one in (*namespace.split("/"), scope) if one]
