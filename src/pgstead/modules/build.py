@@ -283,10 +283,7 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
                 " Use delivery reach."
             )
             machine = replace(machine, warnings=(*machine.warnings, warning))
-            if isinstance(variables, PatroniServer):  # for the timings
-                off = variables.agent.model_copy(update={"failover": False})
-                variables = variables.model_copy(update={"agent": off})
-        return replace(one, variables=variables, machine=replace(machine, software=software))
+        return replace(one, machine=replace(machine, software=software), left_out=tuple(without))
 
     return [added(one) for one in built]
 

@@ -46,6 +46,8 @@ class Built:
     kind: Kind
     variables: Issuing
     machine: Machine
+    left_out: tuple[str, ...] = ()
+    """The agent's tasks for which the machine's user data has no room."""
 
 
 def check_names(stack: Stack, named: Iterable[tuple[ModuleSource, str]]) -> None:

@@ -46,6 +46,7 @@ def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> C
     first = members[0]
     assert isinstance(first.variables, PatroniServer)  # noqa: S101 - a PatroniMember's is
     variables, key = first.variables, first.module.key
+    has_room = not any("failover" in one.left_out for one in members)
     found = ClusterTimings(
         scope,
         Settings(
@@ -53,7 +54,7 @@ def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> C
             replication=variables.patroni.replication(len(members)),
             server=server_timings(variables.postgres),
             client=Client(**reads("client", variables.postgres.client, module=True)),
-            agent=variables.agent_timings,
+            agent=replace(variables.agent_timings, has_room=has_room),
         ),
         dict.fromkeys(("agent", "patroni", "replication", "server", "client"), key),
     )

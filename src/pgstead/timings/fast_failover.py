@@ -38,7 +38,7 @@ FAULTS = {
 """The faults that the agents shorten, and what becomes of the leader."""
 
 
-def obstacle(settings: Settings) -> str:
+def obstacle(settings: Settings) -> str:  # noqa: PLR0911 - one for each reason
     """Why the agents cannot fail over with these settings; empty if they can."""
     agent, replication = settings.agent, settings.replication
     if agent is None or replication is None or not agent.failover:
@@ -53,6 +53,8 @@ def obstacle(settings: Settings) -> str:
     needed = replication.node_count + 2
     if replication.members < needed:
         return f"it needs {needed} members, and there are {replication.members}"
+    if not agent.has_room:
+        return "the machines' user data has no room for it (platform.delivery: user_data)"
     return ""
 
 

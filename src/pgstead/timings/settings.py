@@ -97,6 +97,8 @@ class Agent:
 
     stall: float
     failover: bool = True
+    has_room: bool = True
+    """False where a machine's user data is too small for that task."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

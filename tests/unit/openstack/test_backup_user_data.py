@@ -28,6 +28,7 @@ from pgstead.platforms.cloud_init import Access, conventional
 from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
+from pgstead.timings.fast_failover import obstacle
 from support.dummy_guest import cloud_configs
 
 S3 = {"bucket": "shop", "endpoint": "https://s3.example.org", "key": "a", "secret": "b"}
@@ -71,6 +72,7 @@ def test_a_member_without_backups_fits_with_fast_failover(built: Callable[..., B
     user_data.check_fits(member, text_of(member))
     assert {"failover", "alerts"} <= tasks_of(member)
     assert not [one for one in blueprint.warnings if "no room" in one]
+    assert not obstacle(blueprint.timings[0].settings)
 
 
 @pytest.mark.parametrize(
@@ -85,6 +87,7 @@ def test_beside_large_programs_tasks_are_left_out_with_a_warning(
     assert tasks_of(member) | {"backup"} == set(FORMER_SERVICES)
     assert ("backup" in tasks_of(member)) == ("backup" in more)
     assert [one for one in blueprint.warnings if "runs without failover" in one]
+    assert "user data has no room" in obstacle(blueprint.timings[0].settings)
 
 
 def test_the_first_boot_unpacks_every_program_before_it_starts_any(
