@@ -25,7 +25,6 @@ ADOPTED = frozenset({"patroni"})
 """Services whose children survive when they are killed alone; the next instance adopts them."""
 
 KILL_SECONDS = 10.0
-HEARING_SECONDS = 10.0
 
 
 @dataclass
@@ -90,7 +89,7 @@ class Services:
         service = self.card.service(name)
         number = signal.Signals[f"SIG{service.reload_signal}"]
         for process in self._main_processes(service):
-            _wait_listening(process, number)
+            _wait_listening(process, number, service.deadline)
             processes.send(process, number)
 
     def restart(self, name: str) -> None:
@@ -299,11 +298,11 @@ class Services:
         self.kill_all()
 
 
-def _wait_listening(process: Process, number: int) -> None:
+def _wait_listening(process: Process, number: int, seconds: float) -> None:
     """Wait until a process handles the signal: HAProxy misses signals just after its start."""
     wait(
         lambda: processes.catches(process, number) or not processes.alive(process),
-        deadline=HEARING_SECONDS,
+        deadline=seconds,
         what=f"{process.name} ({process.pid}) to handle signals",
     )
 
