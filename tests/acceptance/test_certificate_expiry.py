@@ -70,13 +70,10 @@ def up_repairs_it(stack: Stack, dsns: tuple[str, ...]) -> None:
     assert stack.plan() == {}
 
 
-NOT_REPAIRED = pytest.mark.xfail(reason="`up` starts Patroni before etcd trusts the new authority")
-
-
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("ended", ["certificates", pytest.param("authority", marks=NOT_REPAIRED)])
+@pytest.mark.parametrize("ended", ["certificates", "authority"])
 def test_up_repairs_what_was_restarted_after_it_expired(folder: Path, ended: str) -> None:
-    cluster = {**SMALL, "etcd": {"members": 3 if ended == "authority" else 1}}
+    cluster = {**SMALL, "postgres": {"members": 3}, "etcd": {"members": 3}}
     with stack_in(folder, "t-expired", deadline=480) as stack:
         stack.write(cluster)
         back_then.run(stack, 5 * YEAR, back_then.authority)
@@ -89,7 +86,11 @@ def test_up_repairs_what_was_restarted_after_it_expired(folder: Path, ended: str
         else:
             back_then.run(stack, 4.5 * YEAR, back_then.certificates)
         stack.run(program=back_then.power_cut)  # connections outlive their certificates
+        if ended == "authority":
+            stack.run("up", str(stack.file), "--yes", program=back_then.cut_short, code=130)
         stack.up()
         stack.becomes_whole(120)
         takes_writes(stack.dsn())
+        with psycopg.connect(stack.dsn()) as session:
+            assert session.execute("SELECT count(*) FROM t").fetchone() == (2,)
         assert stack.plan() == {}

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import patch
@@ -10,9 +10,9 @@ from unittest.mock import patch
 from pgstead.cli import main
 from pgstead.engine.secrets import trust
 from pgstead.engine.secrets.authorities import Authorities
-from pgstead.errors import NotReady
 from pgstead.machine import OnChange
 from pgstead.operations.session import open_session
+from pgstead.platforms.local.services import Services
 from support.stack import Stack
 
 
@@ -71,10 +71,20 @@ def other_authority() -> None:
 
 
 def power_cut() -> None:
-    """Restart etcd, and leave a PostgreSQL off: to start it takes an etcd that it trusts."""
-    with open_session(Path("stack.yaml"), command="start") as session:
-        session.platform.stop("postgres-2")
-        for name in (one.name for one in session.machines if one.name.startswith("etcd-")):
+    """Restart etcd. One Patroni keeps running, one is off, and one starts and waits for etcd."""
+    with (
+        open_session(Path("stack.yaml"), command="start") as session,
+        patch.object(Services, "wait_ready"),  # as systemd, which does not wait either
+    ):
+        restarted = [one.name for one in session.machines if one.name.startswith("etcd-")]
+        restarted.append("postgres-3")
+        for name in ("postgres-2", *reversed(restarted)):
             session.platform.stop(name)
-            with suppress(NotReady):
-                session.platform.start(name)
+        for name in restarted:
+            session.platform.start(name)
+
+
+def cut_short() -> None:
+    """The command, interrupted when etcd has its new files and is about to be restarted."""
+    with patch.object(Services, "restart", side_effect=KeyboardInterrupt):
+        main()
