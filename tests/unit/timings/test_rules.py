@@ -136,7 +136,7 @@ def test_the_table_knows_every_setting_once(clock: Clock) -> None:
         for part in ("agent", "patroni", "server", "etcd", "balancer", "client")
         for name in type(getattr(settings, part)).__dataclass_fields__
     }
-    assert set(BY_KEY) == fields - {"etcd.members", "agent.failover"}
+    assert set(BY_KEY) == fields - {"etcd.members", "agent.failover", "agent.has_room"}
     assert len(TABLE) == len(BY_KEY)
 
 
