@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from pgstead.agent.daemon.keys import ALERTS_TASK
+from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
 from pgstead.clusters import agents
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
 from pgstead.clusters.condition import Problem
@@ -257,9 +258,9 @@ def without_fast_failover(session: Session, cluster: ClusterTimings) -> str:
         why, when = _unready(seen, (name for name in members if name in able)), " now"
     if not why:
         return ""
+    lack = f"{cluster.scope} has no fast failover by agents{when}: {why}."
+    if TOO_FEW_STANDBYS in why:
+        return f"{lack} If the leader's machine dies too, writes stop until a member is back."
     seconds = outage_of_a_dead_leader(cluster.settings)
     cost = "until it is back" if math.isinf(seconds) else f"for up to {seconds:g} s"
-    return (
-        f"{cluster.scope} has no fast failover by agents{when}: {why}. Without a sentinel, writes"
-        f" stop {cost} if the leader's machine dies."
-    )
+    return f"{lack} Without a sentinel, writes stop {cost} if the leader's machine dies."

@@ -37,5 +37,8 @@ MAINTENANCE_KEY = f"{AGENT_KEYS}alerts/maintenance"
 
 ALERTS_TASK = "alerts"
 
+FENCED_NOTE = "fenced"
+"""A file in the agent's folder, as old as its last refusal of a leader. For `restore_command`."""
+
 ALERT_NOTES, ALERT_TEST = "alerts.json", "alerts-test"
 """Files in the agent's folder: its copy of the notes, and without etcd the request for a test."""

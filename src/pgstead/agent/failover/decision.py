@@ -28,6 +28,8 @@ from pgstead.agent.failover.steps import (
     Wait,
 )
 
+TOO_FEW_STANDBYS = "too few standbys run for a new leader to write"
+
 MOST_FAILOVERS, FAILOVER_PERIOD = 3, 600
 """After so many in so many seconds, the next one is left to Patroni's lease."""
 
@@ -70,10 +72,7 @@ def lasting_hindrance(view: EtcdView) -> str:
         (not cluster.strict, "synchronous replication is not strict"),
         (cluster.paused, "Patroni is paused"),
         (view.held, f"{view.held} is changing the cluster"),
-        (
-            len(view.standbys) <= cluster.node_count,
-            "too few standbys run for a new leader to write",
-        ),
+        (len(view.standbys) <= cluster.node_count, TOO_FEW_STANDBYS),
         (not view.voters, "there is no synchronous standby"),
     )
     return next((reason for holds, reason in reasons if holds), "")

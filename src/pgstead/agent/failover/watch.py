@@ -8,10 +8,11 @@ import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from pgstead.agent.daemon.keys import FAILOVER_KEYS, PRESENCE_KEYS, VOTE_KEYS
+from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS, VOTE_KEYS
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step, race_is_over
@@ -273,6 +274,7 @@ class FailoverWatch:
         if isinstance(step, MakePromise):
             self._keep(step.promise)
             self._promised = time.monotonic()
+            Path(self._agent.folder, FENCED_NOTE).touch()
         elif isinstance(step, Block) and promise:
             self._block(promise)
         elif isinstance(step, CastVote) and view:

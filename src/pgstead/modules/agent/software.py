@@ -25,7 +25,7 @@ from pgstead.modules.agent.failover import failover_task
 from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.scripts import FOLDER, folders, python
+from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER, folders, python
 from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server import machine as patroni
 from pgstead.modules.patroni_server.credentials import credentials
@@ -35,7 +35,7 @@ from pgstead.modules.postgres_server import installation as standalone
 PROGRAM = f"{FOLDER}/agent.py"
 CONFIGURATION = "/etc/pgstead-agent"
 SETTINGS = f"{CONFIGURATION}/settings.json"
-NOTES = "/var/lib/pgstead-agent"
+NOTES = AGENT_NOTES
 
 TASKS: Sequence[Callable[[Site], Task | None]] = (
     failover_task,

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from math import ceil
 
 from pgstead import agent
+from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
@@ -26,7 +27,16 @@ from pgstead.modules.backups.resident import resident
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import PackageSource, from_postgresql
-from pgstead.modules.parts.scripts import DONE, FOLDER, folders, python, script, step, word
+from pgstead.modules.parts.scripts import (
+    AGENT_NOTES,
+    DONE,
+    FOLDER,
+    folders,
+    python,
+    script,
+    step,
+    word,
+)
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.backup import DAY, S3, Backup, Repository, Sftp, seconds
@@ -323,6 +333,7 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         program_settings=path(PROGRAM_SETTINGS),
         conf=path(CONFIGURATION),
         notes=path(NOTES),
+        fenced=path(f"{AGENT_NOTES}/{FENCED_NOTE}"),
         data=path(server.data),
         folder=None if s3 or settings.sftp else f"{backups.place}/{server.cluster}",
         programs=directory_of("postgresql"),

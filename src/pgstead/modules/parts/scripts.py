@@ -8,9 +8,10 @@ from pgstead.machine import Command, Directory, File, OnChange, directory_of, pa
 from pgstead.modules.base import Facts
 from pgstead.render import render
 
-__all__ = ["DONE", "FOLDER", "call", "folders", "python", "script", "step", "word"]
+__all__ = ["AGENT_NOTES", "DONE", "FOLDER", "call", "folders", "python", "script", "step", "word"]
 
 FOLDER = "/usr/local/lib/pgstead"
+AGENT_NOTES = "/var/lib/pgstead-agent"
 DONE = "/var/lib/pgstead"
 """Where setup commands that create no file of their own note that they are done."""
 
