@@ -1,15 +1,12 @@
 """The quickstart's cluster, in its short form, on seven virtual machines that really boot.
 
-Emulation only. One `up` brings it up; then its leader's machine is lost under a writer, and a
-member's machine is replaced around its data.
+Emulation only. One `up` brings it up; then a member's machine is replaced around its data.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,18 +16,14 @@ import yaml
 pytest.importorskip("libvirt")
 pytest.importorskip("pycdlib")
 
-from pgstead.clusters.groups import group
-from pgstead.drills.agents import DrilledAgents
-from pgstead.drills.cluster import scope_of
 from pgstead.image.cache import usual_image
-from pgstead.waiting import wait
-from support.ledger import WRITER, Ledger, writing
-from support.members import session_of
-from support.stack import QUICKSTART
+from support.ledger import writing
 from support.virtual import (
     LATE,
     PASSWORD,
+    PATIENT,
     Lab,
+    goes_on,
     ground,
     lab,
     platform,
@@ -53,18 +46,12 @@ pytestmark = [
 ]
 
 BOOT_SECONDS = 2400
-FAILOVER_SECONDS = 240.0
-"""The stall limit, and what emulated machines take to vote, to promote and to be checked."""
 
 MACHINES = {
     *(f"etcd-{number}" for number in (1, 2, 3)),
     *(f"postgres-{number}" for number in (1, 2, 3)),
     "load-balancer-1",
 }
-PATIENT = replace(WRITER, connect_timeout=20.0, pause=0.2)
-"""A writer whose host has processors left for a machine that comes back, and who bears that an
-emulated one takes seconds for a connection by TLS."""
-
 REPLACED = "etcd-2"
 MAC = "52:54:00:99:00:23"
 
@@ -98,46 +85,6 @@ def test_one_up_brings_up_seven_machines_and_leaves_nothing_to_do(up: Lab) -> No
     assert list(up.roles().values()).count("leader") == 1
 
 
-def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) -> None:
-    wait(lambda: _agents_are_ready(up), deadline=LATE, what="the agents", interval=(5, 10))
-    dsn = up.stack.dsn()
-    lost = next(machine for machine, role in up.roles().items() if role == "leader")
-    with up.daemon.network(), writing(dsn, PATIENT) as ledger:
-        _goes_on(ledger)
-        up.virsh("destroy", lost)
-        _goes_on(ledger)
-        assert up.virsh("domstate", lost).strip() == "shut off"
-        assert any(f"deposed the leader {lost}" in one for one in _agents_did(up))
-        up.stack.up()
-        _goes_on(ledger)
-    assert up.plan() == {}
-    roles = up.roles()
-    assert len(roles) == QUICKSTART["postgres"]["members"]
-    assert roles[lost] != "leader"
-
-
-def _agents_are_ready(up: Lab) -> bool:
-    agents = [one["agent"] for one in up.stack.status()["members"] if one["agent"]]
-    return [one["fast_failover"] for one in agents] == [True] * QUICKSTART["postgres"]["members"]
-
-
-def _agents_did(up: Lab) -> list[str]:
-    with session_of(up.stack) as session:
-        groups = group(session.machines)
-        agents = DrilledAgents(groups, scope_of(groups))
-        return [text for _, text in agents.events(datetime.min.replace(tzinfo=UTC))]
-
-
-def _goes_on(ledger: Ledger) -> None:
-    """Wait until rows are acknowledged that were not yet on their way."""
-    enough = len(ledger.acknowledged) + 10
-    wait(
-        lambda: len(ledger.acknowledged) >= enough or None,
-        deadline=FAILOVER_SECONDS,
-        what="writes that are acknowledged",
-    )
-
-
 def test_a_replaced_member_keeps_its_data_and_its_seat(up: Lab) -> None:
     """One machine alone is changed, in the modules that `expand` says the cluster stands for."""
     seats, disks = _seats(up), _data_disks(up)
@@ -149,7 +96,7 @@ def test_a_replaced_member_keeps_its_data_and_its_seat(up: Lab) -> None:
     assert pending == {f"machine.{REPLACED}": "replace"}
     with up.daemon.network(), writing(up.stack.dsn(), PATIENT) as ledger:
         up.stack.up()
-        _goes_on(ledger)
+        goes_on(ledger)
     assert up.plan() == {}
     up.stack.becomes_whole(LATE)
     assert MAC in up.virsh("dumpxml", REPLACED)

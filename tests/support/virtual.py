@@ -8,7 +8,7 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from pgstead.reach.guest_agent import agent_reach, libvirt_call
 from pgstead.reach.ssh import SshTarget, ssh_reach
 from pgstead.waiting import wait
 from support import libvirt as daemons
+from support.ledger import WRITER, Ledger
 from support.libvirt import Libvirtd, libvirtd
 from support.stack import QUICKSTART, Stack, roles, stack_in
 
@@ -33,6 +34,13 @@ PASSWORD = "only-for-this-test"
 USER = "ubuntu"
 UP_SECONDS = 1800.0
 """For anything that boots machines, emulated, on two processors that do other work too."""
+FAILOVER_SECONDS = 240.0
+"""The stall limit, and what emulated machines take to vote, to promote and to be checked."""
+
+PATIENT = replace(WRITER, connect_timeout=20.0, pause=0.2)
+"""A writer whose host has processors left for a machine that comes back, and who bears that an
+emulated one takes seconds for a connection by TLS."""
+
 LATE = 180.0
 """For all to answer at the same time: one that is asked while its host is busy may be late."""
 
@@ -67,6 +75,16 @@ def platform(image: Path) -> dict[str, Any]:
         "boot_deadline": 1200,
         "cloud_init_deadline": 1500,
     }
+
+
+def goes_on(ledger: Ledger) -> None:
+    """Wait until rows are acknowledged that were not yet on their way."""
+    enough = len(ledger.acknowledged) + 10
+    wait(
+        lambda: len(ledger.acknowledged) >= enough or None,
+        deadline=FAILOVER_SECONDS,
+        what="writes that are acknowledged",
+    )
 
 
 def small_cluster() -> dict[str, Any]:

@@ -1,0 +1,86 @@
+"""The agents' failover on the fewest virtual machines that can have one: two cores bear them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("libvirt")
+pytest.importorskip("pycdlib")
+
+from pgstead.clusters.groups import group
+from pgstead.drills.agents import DrilledAgents
+from pgstead.drills.cluster import scope_of
+from pgstead.image.cache import usual_image
+from pgstead.waiting import wait
+from support.ledger import writing
+from support.members import session_of
+from support.stack import QUICKSTART
+from support.virtual import (
+    LATE,
+    PATIENT,
+    Lab,
+    goes_on,
+    ground,
+    lab,
+    platform,
+    small_cluster,
+    why_not,
+)
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.exhaustive,
+    pytest.mark.virtual,
+    pytest.mark.skipif(why_not() is not None, reason=str(why_not())),
+    pytest.mark.timeout(3600),
+]
+
+BOOT_SECONDS = 2400
+
+
+@pytest.fixture
+def up(folder: Path) -> Iterator[Lab]:
+    cluster = small_cluster()
+    cluster["etcd"]["members"] = 1
+    cluster["load_balancer"] = {"members": 0}
+    waits = {"boot_deadline": BOOT_SECONDS, "cloud_init_deadline": BOOT_SECONDS}
+    with ground() as daemon, lab(daemon, folder, "vma") as made:
+        made.stack.deadline = BOOT_SECONDS
+        where = platform(usual_image(say=print).image) | waits
+        made.write({"name": made.stack.name, "platform": where, "cluster": cluster})
+        made.stack.up()
+        yield made
+
+
+def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) -> None:
+    wait(lambda: _agents_are_ready(up), deadline=LATE, what="the agents", interval=(5, 10))
+    dsn = up.stack.dsn()
+    lost = next(machine for machine, role in up.roles().items() if role == "leader")
+    with up.daemon.network(), writing(dsn, PATIENT) as ledger:
+        goes_on(ledger)
+        up.virsh("destroy", lost)
+        goes_on(ledger)
+        assert up.virsh("domstate", lost).strip() == "shut off"
+        assert any(f"deposed the leader {lost}" in one for one in _agents_did(up))
+        up.stack.up()
+        goes_on(ledger)
+    assert up.plan() == {}
+    roles = up.roles()
+    assert len(roles) == QUICKSTART["postgres"]["members"]
+    assert roles[lost] != "leader"
+
+
+def _agents_are_ready(up: Lab) -> bool:
+    agents = [one["agent"] for one in up.stack.status()["members"] if one["agent"]]
+    return [one["fast_failover"] for one in agents] == [True] * QUICKSTART["postgres"]["members"]
+
+
+def _agents_did(up: Lab) -> list[str]:
+    with session_of(up.stack) as session:
+        groups = group(session.machines)
+        agents = DrilledAgents(groups, scope_of(groups))
+        return [text for _, text in agents.events(datetime.min.replace(tzinfo=UTC))]
