@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from pgstead import agent
 from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, in_time, in_words, shortages
-from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line
+from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.platforms.base import Platform
@@ -184,9 +184,15 @@ _PASSWORD = re.compile(r"(password\s*=\s*)('[^']*'|\S+)|(://[^:/@\s]*:)[^@\s]+(?
 def recent(lines: Iterable[str], now: datetime) -> tuple[LogLine, ...]:
     """The last FATAL and PANIC lines that are not older than `RECENT`, without secrets.
 
-    Those about single sessions are left out where there are others.
+    Those about single sessions are left out where there are others, and so are FATAL lines after
+    which the server has worked: every failover leaves some.
     """
-    parsed = {one for one in map(_parsed, lines) if one and now - one.at <= RECENT}
+    parsed: set[LogLine] = set()
+    for line in lines:
+        if (one := _parsed(line)) and now - one.at <= RECENT:
+            parsed.add(one)
+        elif since := working_since(line):
+            parsed = {each for each in parsed if each.level == "PANIC" or each.at > since}
     found = [one for one in parsed if one.ends_server] or list(parsed)
     return tuple(sorted(found, key=lambda line: (line.at, line.text))[-SHOWN_LINES:])
 

@@ -78,7 +78,7 @@ def in_words(difference: Difference) -> str:
     if difference.key == DAMAGED:
         return f"replace its damaged data with a new copy from the leader: {difference.before}"
     origin = " (changed by hand)" if difference.drift else ""
-    if difference.hidden:
+    if difference.hidden or (kind == "file" and difference.after is None):
         return f"{difference.label}: {_hidden(difference)}{origin}"
     return f"{difference.label}: {_value(difference.before)} -> {_value(difference.after)}{origin}"
 

@@ -163,3 +163,18 @@ def test_a_machine_that_hangs_is_left_to_itself() -> None:
 def test_lines_are_recent_up_to_the_limit(size: timedelta) -> None:
     at = NOW - size
     assert condition.recent([f"{at:%F %T} UTC [1] PANIC:  x"], NOW)
+
+
+@pytest.mark.parametrize(
+    "works",
+    ["database system is ready to accept connections", "started streaming WAL from primary"],
+)
+def test_an_error_after_which_the_server_worked_explains_nothing(works: str) -> None:
+    said = (
+        "PANIC:  crashed",
+        "FATAL:  could not connect to the primary server",
+        f"LOG:  {works}",
+        "FATAL:  could not receive data from WAL stream",
+    )
+    found = condition.recent([f"2026-05-04 11:59:00 UTC [7] {one}" for one in said], NOW)
+    assert [one.text for one in found] == ["could not receive data from WAL stream", "crashed"]
