@@ -10,7 +10,8 @@ from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions, pin_newer
 
 AGENT_SESSION = "pgstead-agent"
 
-_UNLOGGED = {
+_QUIET = {
+    "client_min_messages": "error",
     "log_statement": "none",
     "log_duration": "off",
     "log_min_duration_statement": "-1",
@@ -79,7 +80,7 @@ class SqlSession:
             **self._place,
             "password": member.password,
             "application_name": AGENT_SESSION,
-            "options": pgoptions(0, client_encoding=UNCONVERTED, **_UNLOGGED),
+            "options": pgoptions(0, client_encoding=UNCONVERTED, **_QUIET),
             "sslmode": "verify-full",
             "sslrootcert": member.tls.ca,
             "tcp_user_timeout": "3000",

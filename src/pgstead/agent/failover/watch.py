@@ -120,7 +120,7 @@ class FailoverWatch:
         """Since when this agent has listened to the current leader."""
         self._term = self._told = self._calm_elections = 0
         self._check_filter_at = self._check_lease_at = 0.0
-        self._lease_ends, self._filter_trouble = False, ""
+        self._lease_ends, self._filter_trouble, self._explained = False, "", False
 
     def run(self) -> None:
         self._own.start()
@@ -252,6 +252,11 @@ class FailoverWatch:
     def _report(self, seen: Observation) -> None:
         reason = seen.trouble or self._unreadiness(seen)
         self._agent.report("failover", ready=not reason, reason=reason)
+        if not seen.silent:
+            self._explained = False
+        elif reason and not (self._explained or seen.promise or (seen.view and seen.view.held)):
+            self._explained = True
+            self._agent.event("seen", f"the leader is silent, but {reason}")
 
     def _unreadiness(self, seen: Observation) -> str:
         view = seen.view
@@ -329,7 +334,7 @@ class FailoverWatch:
         elif step.state == REVOKED:
             self._agent.event("decided", f"refuses to confirm the commits of {view.leader}")
         else:
-            self._agent.event("seen", f"{view.leader} stays the leader")
+            self._agent.event("decided", f"withdraws its vote against {view.leader}")
 
 
 def _own_filter(agent: Agent) -> PacketFilter:
