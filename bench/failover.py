@@ -1,7 +1,8 @@
 """Failover by the agents on three hosts: outages, false failovers, and what an idle agent uses.
 
-The hosts are the tests' own (`tests/support/hosts`), with their files on this computer's disk, a
-virtual address, and the default timings. Each part prints its figures as soon as it is done.
+The hosts are the tests' own (`tests/support/hosts`), with their files on this computer's disk. The
+stack has a virtual address, backups in S3, alerts, a lived-in database and the default timings.
+Each part prints its figures as soon as it is done.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ from quickstart import PGSTEAD
 from pgstead.errors import PgsteadError
 
 sys.path.append(str(ROOT / "tests"))
-from support.hosts.lab import NETWORK, PROXY, THREE, running, why_not
+from support import lived_in
+from support.hosts.lab import GATEWAY, NETWORK, PROXY, THREE, running, why_not
+from support.s3 import WEED, s3
+from support.webhook import webhook
 
 FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
 MEDIAN, P95, MEGABYTES, PERCENT = 3.0, 4.0, 60, 3
@@ -96,19 +100,28 @@ def three_hosts() -> Iterator[Path]:
         running(dict.fromkeys(THREE, "bookworm"), on_disk=True) as lab,
         lab.inside(),
         tempfile.TemporaryDirectory(prefix="pgstead-bench-") as folder,
+        s3(Path(folder) / "s3", GATEWAY) as bucket,
+        webhook(GATEWAY) as hook,
     ):
         addresses = {name: host.address for name, host in lab.hosts.items()}
         document = {
             "name": "shop",
             "platform": {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY},
             "cluster": {
-                "postgres": {"allowed_networks": [str(NETWORK)]},
+                "postgres": {"allowed_networks": [str(NETWORK)], "parameters": lived_in.PARAMETERS},
                 "load_balancer": {"members": 3, "virtual_ip": str(NETWORK[100])},
             },
+            "backup": {"verify": False, "repository": {"s3": bucket.settings}},
+            "alerts": {"webhook": hook.url, "heartbeat": hook.url},
         }
         file = Path(folder) / "stack.yaml"
         file.write_text(yaml.safe_dump(document))
         note(f"three hosts: up after {seconds([PGSTEAD, 'up', file, '--yes'])[0]:.0f} s")
+        cluster = Cluster(file)
+        lived_in.before_backup(admin := cluster.says("dsn", "--admin"))
+        cluster.says("backup", "--full")
+        lived_in.after_backup(admin)
+        cluster.says("up", "--yes")  # keeps the logical slot over failovers
         yield file
 
 
@@ -234,7 +247,7 @@ def parts(cluster: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
 def measure(wanted: Wanted | None = None) -> list[Measure]:
     """All of it; nothing where there can be no hosts."""
     wanted, found = wanted or Wanted(), []
-    if wanted.stack is None and (reason := why_not()):
+    if wanted.stack is None and (reason := why_not() if WEED else "weed is not installed"):
         note(f"failover: skipped, {reason}")
         return []
     try:
