@@ -214,6 +214,7 @@ def _new_senders(session: Session, plan: Plan) -> dict[str, str]:
             one.resource is None
             or not was_made(one.recorded)
             or f"service:{AGENT}" not in one.changed
+            or (one.recorded and one.recorded.values.get(f"service:{AGENT}"))
         ):
             continue
         if ALERTS_TASK in tasks_of(session.machine(one.address.removeprefix(f"{MACHINE}."))):

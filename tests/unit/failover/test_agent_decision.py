@@ -11,6 +11,7 @@ from pgstead.agent.failover.decision import hindrance, next_step
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.observation import REVOKED, SUSPECTS, WITHDRAWN, Observation, OwnServer
 from pgstead.agent.failover.steps import CastVote, MakePromise
+from pgstead.agent.failover.watch import FailoverAges
 from support.agent_views import (
     ADDRESSES,
     PROMISE,
@@ -178,3 +179,11 @@ def test_a_new_leader_alone_lifts_no_block(sender: str) -> None:
 )
 def test_when_a_block_is_lifted(observation: Observation) -> None:
     assert does(observation) == "Lift"
+
+
+def test_a_failover_counts_for_ten_minutes_however_long_etcd_keeps_its_record() -> None:
+    ages = FailoverAges()
+    assert ages.outdated([1], 0) == []
+    assert ages.outdated([1, 2], 599) == []
+    assert ages.outdated([1, 2], 601) == [f"{FAILOVER_KEYS}1"]
+    assert ages.outdated([2], 1200) == [f"{FAILOVER_KEYS}2"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -104,6 +104,19 @@ class Gatekeeper(threading.Thread):
         return f"{name} is closed to clients: it may no longer be the leader"
 
 
+class FailoverAges:
+    """How long the records of failovers have been seen: each election of etcd renews a lease."""
+
+    def __init__(self) -> None:
+        self._since: dict[int, float] = {}
+
+    def outdated(self, terms: Iterable[int], now: float) -> list[str]:
+        """The keys of those that count no longer."""
+        self._since = {term: self._since.get(term, now) for term in terms}
+        old = (term for term, since in self._since.items() if now - since > FAILOVER_PERIOD)
+        return [f"{FAILOVER_KEYS}{term}" for term in old]
+
+
 class FailoverWatch:
     """`stall` is how long a leader may be silent; all other times are in proportion to it."""
 
@@ -114,6 +127,7 @@ class FailoverWatch:
         self._own = OwnProbe(self._member, None, stall / 5)
         self._gate = Gatekeeper(agent, self._own, self._packets, stall)
         self._leader: LeaderProbe | None = None
+        self._ages = FailoverAges()
         self._promise, self._promised = _kept_promise(agent), float("-inf")
         self._packets.revoked = self._promise.address if self._promise else ""
         self._awake = time.monotonic()
@@ -220,6 +234,9 @@ class FailoverWatch:
             left = self._etcd.seconds_left(view.cluster.leader.lease)
             self._check_lease_at = asked + max(left - _LAST_SECONDS - 1, 0)
             self._lease_ends = 0 <= left <= _LAST_SECONDS and not self._is_in_failsafe()
+        if old := self._ages.outdated(view.failovers, asked):
+            with suppress(OSError):
+                self._etcd.write(delete=old)
 
     def _is_in_failsafe(self) -> bool:
         """Whether a leader without etcd has told this member that it goes on; if in doubt, yes."""
