@@ -210,14 +210,15 @@ def _new_senders(session: Session, plan: Plan) -> dict[str, str]:
     """Where alerts will come from, for the first existing machine that gets its agent."""
     alerts = session.stack.alerts
     for one in plan.pending if alerts else ():
+        name = one.address.removeprefix(f"{MACHINE}.")
         if (
             one.resource is None
             or not was_made(one.recorded)
             or f"service:{AGENT}" not in one.changed
-            or (one.recorded and one.recorded.values.get(f"service:{AGENT}"))
+            or has_agent(session.state.recorded(), name)
         ):
             continue
-        if ALERTS_TASK in tasks_of(session.machine(one.address.removeprefix(f"{MACHINE}."))):
+        if ALERTS_TASK in tasks_of(session.machine(name)):
             how = "alerts.command runs on them, as postgres"
             how = how if alerts and alerts.command else "they must reach the URLs in alerts"
             words = f"the PostgreSQL machines send the alerts from now on, so {how}"
