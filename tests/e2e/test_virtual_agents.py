@@ -58,7 +58,7 @@ def up(folder: Path) -> Iterator[Lab]:
 
 def test_the_agents_fail_over_from_a_lost_machine_and_no_row_is_lost(up: Lab) -> None:
     wait(lambda: _agents_are_ready(up), deadline=LATE, what="the agents", interval=(5, 10))
-    dsn = up.stack.dsn()
+    dsn = f"{up.stack.dsn()}&tcp_user_timeout=20000&keepalives_idle=10&keepalives_interval=5"
     lost = next(machine for machine, role in up.roles().items() if role == "leader")
     with up.daemon.network(), writing(dsn, PATIENT) as ledger:
         goes_on(ledger)
