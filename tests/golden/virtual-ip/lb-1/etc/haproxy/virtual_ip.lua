@@ -50,7 +50,9 @@ local function reason()
   if heard_now < heard_before then doubts = 3 end
   heard_before = heard_now
   if doubts == 0 and core.backends.primary:get_stats().act > 0 then return nil, 0.1 end
+  local tried = {}
   for _, primary in ipairs(up("primary")) do
+    tried[primary[1]] = true
     if reaches(primary[1], primary[2], 0.25) then
       doubts = math.max(doubts - 1, 0)
       return nil, 0.2
@@ -60,7 +62,13 @@ local function reason()
   if #heard == 0 then return "alone", 0.1 end
   for _, other in ipairs(heard) do
     -- An open port proves nothing: the kernel of a frozen host accepts connections too.
-    if reaches(other[1], PORT, 0.5, SSL_REQUEST) then return "other", 1 end
+    if reaches(other[1], PORT, 0.5, SSL_REQUEST) then
+      -- A new primary may have come meanwhile. Else all would give way to each other.
+      for _, primary in ipairs(up("primary")) do
+        if not tried[primary[1]] then return nil, 0.05 end
+      end
+      return "other", 1
+    end
   end
   return nil, 0.2
 end
