@@ -118,10 +118,9 @@ def three_hosts() -> Iterator[Path]:
         file.write_text(yaml.safe_dump(document))
         note(f"three hosts: up after {seconds([PGSTEAD, 'up', file, '--yes'])[0]:.0f} s")
         cluster = Cluster(file)
-        lived_in.before_backup(admin := cluster.says("dsn", "--admin"))
+        lived_in.before_backup(admin := cluster.says("dsn", "--admin"), slot=False)
         cluster.says("backup", "--full")
         lived_in.after_backup(admin)
-        cluster.says("up", "--yes")  # keeps the logical slot over failovers
         yield file
 
 

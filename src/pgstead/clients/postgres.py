@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, LiteralString
 from urllib.parse import quote
 
 from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
+from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients import scram
 from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError, NotReady
@@ -403,15 +404,10 @@ class PostgresClient:
     def logical_slots(self) -> tuple[LogicalSlot, ...]:
         """The slots of subscribers."""
         rows = self.rows(
-            "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("
+            "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("  # noqa: S608
             " case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()"
             " else pg_catalog.pg_current_wal_lsn() end, restart_lsn), 0)::pg_catalog.int8, plugin,"
-            # wal_status does not know about WAL that a standby never had. A file's name ends with
-            # the upper half of its position, and its number within that half.
-            " restart_lsn - '0/0' < (select min("
-            " ('x' || substr(name, 9, 8))::bit(32)::int8 * 4294967296"
-            " + ('x' || substr(name, 17, 8))::bit(32)::int8 * size)"
-            " from pg_catalog.pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'),"
+            f" {SLOT_LACKS_WAL},"
             " pg_catalog.to_jsonb(slot) from pg_catalog.pg_replication_slots as slot"
             " where slot_type = 'logical' and not temporary order by 1"
         )

@@ -29,13 +29,14 @@ from pgstead.agent.alerts.problems import (
 )
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent
+from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 
 _SELDOM_SECONDS = 60.0
 
-_SLOTS_QUERY = """
-SELECT slot_name, slot_type, active, CASE WHEN NOT pg_is_in_recovery()
+_SLOTS_QUERY = f"""
+SELECT slot_name, slot_type, active, CASE WHEN NOT (pg_is_in_recovery() OR {SLOT_LACKS_WAL})
   THEN pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn) END
-FROM pg_replication_slots WHERE NOT temporary"""
+FROM pg_replication_slots WHERE NOT temporary"""  # noqa: S608 - a constant
 
 
 class Seldom:

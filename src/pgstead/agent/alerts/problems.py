@@ -203,7 +203,7 @@ def is_subscribers(name: str) -> bool:
 def unread_slot(machine: str, name: str, kept: float | None, *, logical: bool) -> list[str]:
     """The problem of an inactive slot for which so many bytes are `kept`, if it has one.
 
-    PostgreSQL takes the position from a slot that it invalidates: `kept` is None then.
+    `kept` is None if PostgreSQL has invalidated the slot, or the server lacks its WAL.
     """
     if kept is None and logical:
         words = invalid_words(name)
