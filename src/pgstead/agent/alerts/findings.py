@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -128,7 +127,7 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
             slots = session.rows(_SLOTS_QUERY)
     except SqlError:
         return None
-    found = list(_backup_findings(member.cluster, settings["backups"]))
+    found = list(_backup_findings(agent, settings["backups"]))
     for slot, kind, active, kept in slots:
         if active != "t":
             size = float(kept) if kept else None
@@ -137,11 +136,12 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
     return {"machine": name, "problems": by_subject(found), "subscribers": logical}
 
 
-def _backup_findings(target: str, backups: Mapping[str, Any] | None) -> Iterator[str]:
+def _backup_findings(agent: Agent, backups: Mapping[str, Any] | None) -> Iterator[str]:
     if backups is None:
         return
+    target = agent.member.cluster
     try:
-        said = _answer_of([sys.executable, "-IS", *backups["program"], "state"], 120)
+        said = _answer_of(agent.cached(*backups["program"], "state"), 120)
     except (OSError, ValueError) as error:
         said = {"error": str(error)}
     answer = said.get("answer")

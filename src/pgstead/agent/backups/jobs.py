@@ -23,15 +23,6 @@ _JOBS_NOTE = "backup-jobs"
 
 _LOOK_SECONDS = 600
 
-_RUN_CACHED = """
-import sys, importlib.machinery as machinery
-_, sys.pycache_prefix, *sys.argv = sys.argv
-__file__ = sys.argv[0]
-code = machinery.SourceFileLoader("main", __file__).get_code("main")
-sys.pycache_prefix = None
-exec(code)"""
-"""Runs a program with its bytecode kept in a folder. To compile it would be most of a look."""
-
 
 class _BackupJobs:
     """The task's children by verb: the `pid` of each, when it `began`, and its request."""
@@ -116,7 +107,7 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
     for verb, job in ended.items():
         agent.log(f"{verb} ended with exit code {job['code']}")
     request = json.dumps({"running": jobs.running, "ended": ended})
-    words = [*python, "-c", _RUN_CACHED, f"{agent.folder}/bytecode", *program, "look", request]
+    words = agent.cached(*program, "look", request)
     look = jobs.start("look", words, {}, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     try:
         said, complained = look.communicate(timeout=_LOOK_SECONDS)
