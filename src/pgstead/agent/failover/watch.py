@@ -234,9 +234,9 @@ class FailoverWatch:
             left = self._etcd.seconds_left(view.cluster.leader.lease)
             self._check_lease_at = asked + max(left - _LAST_SECONDS - 1, 0)
             self._lease_ends = 0 <= left <= _LAST_SECONDS and not self._is_in_failsafe()
-        if old := self._ages.outdated(view.failovers, asked):
+        if outdated := self._ages.outdated(view.failovers, asked):
             with suppress(OSError):
-                self._etcd.write(delete=old)
+                self._etcd.write(delete=outdated)
 
     def _is_in_failsafe(self) -> bool:
         """Whether a leader without etcd has told this member that it goes on; if in doubt, yes."""
