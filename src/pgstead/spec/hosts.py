@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
+from pgstead.spec.layout import Runs
 from pgstead.spec.models import Label, Line, Location, Model, Problems, Text
 from pgstead.spec.virtual import Address
 
@@ -112,6 +113,20 @@ class HostSettings(Model):
         description=(
             "What ssh connects to. By default the host's name, if ~/.ssh/config has settings for"
             " it, or else its address."
+        ),
+    )
+    runs: Runs | None = Field(
+        None,
+        description=(
+            "What it runs, e.g. [etcd]. Once a host has `runs` or `never_leads`, the numbers of"
+            " members follow from the hosts, and a host without `runs` runs all three."
+        ),
+    )
+    never_leads: bool = Field(
+        False,
+        description=(
+            "Whether its PostgreSQL stays a standby that never leads and never confirms writes:"
+            " for reports, or in a far room."
         ),
     )
 
