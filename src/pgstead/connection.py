@@ -9,6 +9,27 @@ from pathlib import Path
 from urllib.parse import quote, urlencode
 
 
+def bracketed(host: str) -> str:
+    """A host as it stands before a port: an IPv6 address in brackets (RFC 3986, 3.2.2)."""
+    return f"[{host}]" if ":" in host else host
+
+
+def host_port(host: str, port: int | None) -> str:
+    """`10.0.0.11:5432`, `db1.example.org:5432` or `[2001:db8::11]:5432`."""
+    return f"{bracketed(host)}:{port}"
+
+
+def split_host_port(text: str) -> tuple[str, int]:
+    """The reverse of `host_port`."""
+    host, _, port = text.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def as_network(address: str) -> str:
+    """The network that has only this address; a network stays as it is."""
+    return address if "/" in address else f"{address}/{128 if ':' in address else 32}"
+
+
 class Target(StrEnum):
     """Which endpoint of a cluster."""
 
@@ -42,7 +63,7 @@ class Connection:
 
     def uri(self, *, with_password: bool = False) -> str:
         """A libpq URI (PostgreSQL manual, 34.1.1.2), without a password unless asked for."""
-        hosts = ",".join(f"{host}:{port}" for host, port in self.endpoint.hosts)
+        hosts = ",".join(host_port(*one) for one in self.endpoint.hosts)
         # By `quote`: libpq knows percent signs only, and takes a form's `+` as it is.
         query = urlencode(self.parameters(with_password=with_password), safe="/", quote_via=quote)
         user, database = self.user(with_password=with_password), quote(self.database, safe="")
@@ -70,7 +91,7 @@ class Connection:
     def passfile_lines(self) -> str:
         """The lines of the password file (PostgreSQL manual, 34.16)."""
         return "".join(
-            passfile_line(self.role, self.password, f"{host}:{port}")
+            passfile_line(self.role, self.password, f"{_escaped(host)}:{port}")
             for host, port in self.endpoint.hosts
         )
 

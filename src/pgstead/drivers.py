@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import StrEnum
 from urllib.parse import quote, urlencode
 
-from pgstead.connection import Connection
+from pgstead.connection import Connection, host_port
 
 __all__ = ["Driver", "advice", "connection_string", "variables"]
 
@@ -53,7 +53,7 @@ def connection_string(connection: Connection, driver: Driver, *, with_password: 
     if driver is Driver.JDBC:
         return _jdbc(connection, with_password=with_password)
     query = connection.parameters(with_password=with_password)
-    hosts = [f"{host}:{port}" for host, port in connection.endpoint.hosts]
+    hosts = [host_port(host, port) for host, port in connection.endpoint.hosts]
     scheme, place, database = "postgresql", ",".join(hosts), quote(connection.database, safe="")
     repeated: list[tuple[str, str]] = []
     if driver is Driver.NODE:
@@ -63,12 +63,16 @@ def connection_string(connection: Connection, driver: Driver, *, with_password: 
         scheme = "postgresql+psycopg"
         if len(hosts) > 1:
             place, repeated = "", [("host", one) for one in hosts]
+        if len(hosts) > 1 and any("[" in one for one in hosts):  # there, it splits at any colon
+            names = ",".join(host for host, _ in connection.endpoint.hosts)
+            ports = ",".join(str(port) for _, port in connection.endpoint.hosts)
+            repeated = [("host", names), ("port", ports)]
         if database != connection.database:  # SQLAlchemy 2.0 does not decode the path
             database, query = "", {"dbname": connection.database, **query}
     elif driver is Driver.DJANGO:
         # dj-database-url decodes the host, and Django hands a list of them on to libpq.
         names, ports = _lists(connection)
-        place = quote(names, safe="")
+        place = quote(names, safe="")  # the colons of IPv6 too
         if "," in ports:
             query = {"port": ports, **query}
         else:
@@ -103,7 +107,7 @@ def _jdbc(connection: Connection, *, with_password: bool) -> str:
         "sslResponseTimeout": f"{seconds}000",
         "tcpKeepAlive": "true",
     }
-    hosts = ",".join(f"{host}:{port}" for host, port in endpoint.hosts)
+    hosts = ",".join(host_port(host, port) for host, port in endpoint.hosts)
     database = quote(connection.database, safe="")
     return f"jdbc:postgresql://{hosts}/{database}?{_query(list(query.items()))}"
 

@@ -376,7 +376,8 @@ class Machine:
     for whichever there is, `next_postgresql` the one that its data is to be upgraded to, and
     `locale` is that of its data. `release` is that of its etcd or Patroni, where it is known
     beforehand. After an upgrade, the old version follows for `fallback` seconds.
-    `refused` says, in words, why it cannot become what is asked for.
+    `refused` says, in words, why it cannot become what is asked for. `private_address` is
+    where the other servers reach a cluster's member, if that is not at `address`.
     """
 
     name: str
@@ -393,3 +394,9 @@ class Machine:
     locale: str | None = None
     release: str | None = None
     refused: tuple[str, ...] = ()
+    private_address: str | None = None
+
+    @property
+    def peer_address(self) -> str:
+        """The address at which the other servers reach it."""
+        return self.private_address or self.address

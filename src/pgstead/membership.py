@@ -19,6 +19,7 @@ API_PORT = 4443
 STATISTICS_PORT = 8404
 ETCD_PORT = 2379
 """Of etcd's members, for clients."""
+ETCD_PEER_PORT = 2380
 METRICS_PORT = 8405
 """Of a load balancer, for everything that Prometheus wants to know."""
 METRICS_USER = "prometheus"
@@ -98,6 +99,8 @@ class EtcdMember:
     """A member of an etcd cluster; `cluster` is its token. One member carries `access`.
 
     `control` is the program etcdctl on its machine, which may be a token (`machine.binary`).
+    Other servers reach it at its `private_address`, if it has one. pgstead cannot, and looks such
+    addresses up in `private_network`: pairs of a private address and the usual one.
     """
 
     cluster: str
@@ -105,9 +108,16 @@ class EtcdMember:
     address: str
     operator: TlsClient
     client_port: int = ETCD_PORT
-    peer_port: int = 2380
+    peer_port: int = ETCD_PEER_PORT
     access: EtcdAccess | None = None
     control: str = "etcdctl"
+    private_address: str | None = None
+    private_network: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def peer_address(self) -> str:
+        """The address by which its cluster knows it."""
+        return self.private_address or self.address
 
 
 @dataclass(frozen=True, slots=True)

@@ -142,6 +142,11 @@ def read(config: Path) -> Config:
     return Config(location, recipient, notes, known)
 
 
+def _fields(member: Membership) -> dict[str, object]:
+    """Without those for private networks, which one computer does not have."""
+    return {key: one for key, one in asdict(member).items() if not key.startswith("private_")}
+
+
 _KINDS = {one.__name__: one for one in get_args(Membership)}
 
 
@@ -154,7 +159,7 @@ def _to_json(about: Watched) -> dict[str, Any]:
             {
                 "name": one.name,
                 "kind": type(one.membership).__name__,
-                "member": asdict(one.membership),
+                "member": _fields(one.membership),
                 "data": [each.path for each in one.software.directories],
                 "services": [each.name for each in one.software.services],
             }

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pgstead.clients.tls import client_context, expired_or_untrusted
+from pgstead.connection import host_port
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
 
@@ -90,7 +91,7 @@ class Https:
         """
         if _idle is not None and timeout in (None, self.timeout):
             return _idle.ask(self, method, path, body, headers)
-        asked = f"{method} https://{self.host}:{self.port}{path}"
+        asked = f"{method} https://{host_port(self.host, self.port)}{path}"
         data = None if body is None else json.dumps(body)
         sent = {"Content-Type": "application/json", **(headers or {})}
         connection = _connection(self, timeout or self.timeout)
@@ -123,7 +124,7 @@ class KeptHttps:
     ) -> Answer:
         """Send one request over the persistent connection, and return the answer."""
         server = self.server
-        asked = f"{method} https://{server.host}:{server.port}{path}"
+        asked = f"{method} https://{host_port(server.host, server.port)}{path}"
         data = None if body is None else json.dumps(body)
         sent = {"Content-Type": "application/json", **(headers or {})}
         try:

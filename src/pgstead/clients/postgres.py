@@ -14,6 +14,7 @@ from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients import scram
 from pgstead.clients.tls import pem_file
+from pgstead.connection import host_port
 from pgstead.errors import ClientError, NotReady
 from pgstead.waiting import wait
 
@@ -79,7 +80,7 @@ class Login:
     def __str__(self) -> str:
         """For errors: everything but the secrets."""
         user, database = quote(self.user, safe=""), quote(self.database, safe="")
-        return f"postgresql://{user}@{self.host}:{self.port}/{database}"
+        return f"postgresql://{user}@{host_port(self.host, self.port)}/{database}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from pgstead import agent
 from pgstead.clients.haproxy import Server, parse
+from pgstead.connection import as_network
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import Machine, path
@@ -50,7 +51,8 @@ def shut_out(balancer: LoadBalancer) -> str | None:
     """
     if not balancer.allow_from:
         return None
-    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+    family = socket.AF_INET6 if ":" in balancer.address else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
         probe.connect((balancer.address, balancer.port))  # only chooses a route; nothing is sent
         own = ip_address(probe.getsockname()[0])
         allowed = (balancer.address, *balancer.allow_from)
@@ -68,7 +70,7 @@ def warnings(machines: Iterable[Machine]) -> Iterator[str]:
             lost += ["the connection pooler is neither checked nor paused"] * bool(one.pooler_port)
             yield (
                 f"allow_from does not include this computer ({own}): `psql` and drills cannot"
-                f" connect through the load balancer, {', '.join(lost)}; add {own}/32 to it"
+                f" connect through the load balancer, {', '.join(lost)}; add {as_network(own)} to it"
             )
             return
 

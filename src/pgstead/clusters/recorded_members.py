@@ -34,7 +34,7 @@ def of(machine: Machine) -> dict[str, Any]:
     member = machine.membership
     if isinstance(member, EtcdMember):
         place = RecordedMember(
-            "etcd", member.cluster, member.name, member.address, member.peer_port
+            "etcd", member.cluster, member.name, member.peer_address, member.peer_port
         )
     elif isinstance(member, PatroniMember):
         etcd, prefix = member.etcd_cluster or "", member.prefix

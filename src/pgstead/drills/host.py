@@ -29,6 +29,7 @@ class LeaderHost:
     machines: tuple[str, ...]
     virtual_ip: str | None
     ahead: float
+    private_address: str | None = None
 
 
 def why_not_whole(platform: Platform, groups: Groups, leader: str) -> str | None:
@@ -58,7 +59,7 @@ def leader_host(groups: Groups, scope: PatroniScope, leader: str) -> LeaderHost:
         closing(connect(superuser_login(scope, leader, ca), Patience(SECONDS))) as wire,
     ):
         _, ahead = min(_clock(wire) for _ in range(5))
-    return LeaderHost(address, here, virtual, ahead)
+    return LeaderHost(address, here, virtual, ahead, groups.machines[leader].private_address)
 
 
 def superuser_login(scope: PatroniScope, machine: str, ca: str, database: str = "postgres") -> str:

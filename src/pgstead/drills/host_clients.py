@@ -85,7 +85,8 @@ def bring_virtual_ip(cluster: DrilledCluster, host: LeaderHost, uri: str) -> Non
 
     def is_there() -> bool:
         with suppress(Failed), closing(connect(uri, Patience(TIMEOUT))) as wire:
-            return wire.rows("SELECT host(inet_client_addr())")[0][0] == host.address
+            client = wire.rows("SELECT host(inet_client_addr())")[0][0]
+            return client in (host.address, host.private_address)
         return False
 
     def restart(machine: str) -> None:
@@ -152,7 +153,8 @@ def start_on_hosts(
     except NotReady as error:
         tell(f"going on without the worst case: {error.message}")
     options = {
-        "host": member.address,
+        # As the other writers arrive, since their answers are compared by the server's address.
+        "host": (host.private_address if cluster.load_balancers else None) or member.address,
         "port": str(member.port),
         "user": primary.role,
         "password": primary.password,

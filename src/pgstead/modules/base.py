@@ -23,7 +23,9 @@ class Facts:
     `lacks_locale` says why it cannot use a locale, and what to do; None if it can, or if nobody
     knows yet. `port_address` gives the first fixed address of a cloud's port, by id or
     name; None where there are no such ports. It raises `PlatformError` for a port that does not
-    exist or has no address.
+    exist or has no address. For a machine's address, `private_address` gives the one of its host in
+    a network for the servers alone, and `dns_name` the name that clients get; None if it has none.
+    `private_network` gives the address that belongs to each private one of a recorded machine.
     """
 
     platform: str
@@ -38,6 +40,17 @@ class Facts:
     lacks_extension: Callable[[str, str | None], bool] = field(
         default=lambda _name, _major: False, compare=False
     )
+    private_address: Callable[[str], str | None] = field(default=lambda _one: None, compare=False)
+    dns_name: Callable[[str], str | None] = field(default=lambda _one: None, compare=False)
+    private_network: Callable[[], Mapping[str, str]] = field(default=dict, compare=False)
+
+    def peer_address(self, address: str) -> str:
+        """The address at which other servers reach the machine that has this one."""
+        return self.private_address(address) or address
+
+    def listen_addresses(self, address: str) -> tuple[str, ...]:
+        """Where a cluster's member listens: for the other servers first, then for pgstead."""
+        return tuple(dict.fromkeys((self.peer_address(address), address)))
 
     @property
     def shares_kernel(self) -> bool:
@@ -82,7 +95,7 @@ class Materials(Protocol):
     """Addresses, passwords and certificates of a stack: made when first asked for, then kept."""
 
     def address(self, machine: str, wanted: str | None = None) -> str:
-        """The machine's IPv4 address; `wanted` is one that the stack file gives."""
+        """The machine's IP address; `wanted` is one that the stack file gives."""
 
     def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:
         """Find addresses for all of those machines that have none, in one go.
@@ -130,7 +143,7 @@ class Context:
     `patroni_members` the addresses of each Patroni cluster's members, by namespace and scope.
     `alerts` is whether somebody is told of problems.
     `virtual_ips` are the addresses of the load balancers that share each virtual address, and
-    `balancers` is how many load balancers there are.
+    `balancers` is how many load balancers there are, and `balancer_addresses` where.
     `with_internal` are the authorities that have an internal one (`modules.authorities`).
     """
 
@@ -152,3 +165,4 @@ class Context:
     etcd_release: Callable[[EtcdMember], str | None] = lambda _member: None
     balancers: int = 1
     with_internal: frozenset[str] = frozenset()
+    balancer_addresses: tuple[str, ...] = ()

@@ -14,6 +14,7 @@ from typing import Protocol, runtime_checkable
 from pydantic import BaseModel, SecretStr
 
 from pgstead.certificates import Authority
+from pgstead.connection import host_port
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
@@ -91,6 +92,11 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
         patroni_members=_members(parsed.values(), context),
         virtual_ips=_virtual_ips(parsed.values(), context),
         balancers=sum(isinstance(one, PostgresLoadBalancer) for one in parsed.values()),
+        balancer_addresses=tuple(
+            context.materials.address(one.name, one.wanted_ip)
+            for one in parsed.values()
+            if isinstance(one, PostgresLoadBalancer)
+        ),
     )
     made = [_built(stack, module, resolver, parsed, context) for module in modules]
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
@@ -137,8 +143,9 @@ def _reserve(
     names = [(module, resolver.name(module)) for module in modules]
     check_names(stack, names)
     for module, _ in names:
-        if existing_port(module.variables.get) is not None:
-            resolver.address(module)  # the port has one already
+        get = module.variables.get
+        if existing_port(get) is not None or ":" in str(get("ip")):
+            resolver.address(module)  # a port has one already; few platforms take one of IPv6
     virtual = (resolver.variable(module, "virtual_ip") for module in modules)
     context.materials.reserve(
         (name for module, name in names if wanted_address(module.variables.get) is None),
@@ -216,7 +223,7 @@ def _built(
 def _with_etcd_clusters(built: Sequence[Built]) -> Sequence[Built]:
     """Add to each Patroni member the etcd cluster that it uses."""
     members = {
-        f"{member.address}:{member.client_port}": (member.cluster, one.machine.name)
+        host_port(member.address, member.client_port): (member.cluster, one.machine.name)
         for one in built
         if isinstance(member := one.machine.membership, EtcdMember)
     }

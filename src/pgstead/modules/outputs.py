@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from pgstead.certificates import KeyPair
+from pgstead.connection import host_port
 
 __all__ = ["COMMON", "Output", "OutputValue", "Source", "endpoint"]
 
@@ -49,7 +50,7 @@ Output = Callable[[Source], OutputValue]
 
 def endpoint(port: int) -> Output:
     """An output "address:port"."""
-    return lambda source: OutputValue(f"{source.address}:{port}")
+    return lambda source: OutputValue(host_port(source.address, port))
 
 
 COMMON: Mapping[str, Output] = {

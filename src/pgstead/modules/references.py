@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from ipaddress import ip_address
 from typing import Any
 
 from pydantic import SecretStr
@@ -18,6 +19,7 @@ from pgstead.modules.parts.interfaces import existing_port, wanted_address
 from pgstead.modules.registry import KINDS, Kind
 from pgstead.spec import ModuleSource, Reference, Stack, Tree, UnknownName, interpolate, parse
 from pgstead.spec.interpolation import references
+from pgstead.spec.models import is_address
 from pgstead.spec.nearest import suggestion
 from pgstead.spec.source import TreePath
 from pgstead.spec.texts_as_numbers import as_fields
@@ -88,7 +90,10 @@ class Resolver:
         wanted = wanted_address(get)
         if wanted is None and (port := existing_port(get)) is not None:
             wanted = self._port_address(port)
-        if wanted is not None and not isinstance(wanted, str):
+        is_six = isinstance(wanted, str) and ":" in wanted and is_address(wanted)
+        if is_six and self._context.facts.shares_host:
+            wanted = str(ip_address(wanted))
+        elif is_six or not isinstance(wanted, str | None):
             raise self._stack.source.error((*module.path, "ip"), "must be an IPv4 address")
         return self._materials.address(self.name(module), wanted)
 

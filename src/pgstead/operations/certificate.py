@@ -10,10 +10,10 @@ from pathlib import Path
 from urllib.parse import quote
 
 from pgstead.certificates import CertificateRequest, KeyPair, read
-from pgstead.connection import Connection, Target
+from pgstead.connection import Connection, Target, host_port
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.membership import EtcdMember, PatroniMember
-from pgstead.operations.connect import connections
+from pgstead.operations.connect import by_name, connections
 from pgstead.operations.session import Session, open_session
 
 DAYS = 365
@@ -57,7 +57,7 @@ def for_role(
         pair = _sign(session, role, days, trusted)
         issued = _write(replace(pair, ca=trusted), folder, role, overwrite=overwrite)
         warnings = (*session.materials.warnings(), *_without_rule(session, role))
-        return replace(issued, uri=_uri(connection, issued), warnings=warnings)
+        return replace(issued, uri=_uri(by_name(session, connection), issued), warnings=warnings)
 
 
 def for_operator(file: Path, folder: Path, *, days: int = DAYS, overwrite: bool = False) -> Issued:
@@ -82,7 +82,7 @@ def for_operator(file: Path, folder: Path, *, days: int = DAYS, overwrite: bool 
         issued = _write(replace(pair, ca=trusted), folder, None, overwrite=overwrite)
         return replace(
             issued,
-            uri=f"https://{patroni.address}:{patroni.api_port}/cluster",
+            uri=f"https://{host_port(patroni.address, patroni.api_port)}/cluster",
             warnings=session.materials.warnings(),
         )
 

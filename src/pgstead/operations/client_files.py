@@ -10,7 +10,7 @@ from pathlib import Path
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import SpecError
-from pgstead.operations.connect import AUTHORITY, chosen, write_private
+from pgstead.operations.connect import AUTHORITY, by_name, chosen, write_private
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 
@@ -45,7 +45,7 @@ def write_client_files(
     """
     folder = folder.absolute()
     with open_session(file) as session:
-        found = chosen(session, target, admin=admin, role=role, database=database)
+        found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
         authority = found.ca.read_text(encoding="utf-8")
     there = replace(found, ca=(at or folder) / AUTHORITY)
     values = variables(there, driver)

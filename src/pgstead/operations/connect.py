@@ -48,6 +48,16 @@ def connections(
     }
 
 
+def by_name(session: Session, connection: Connection) -> Connection:
+    """The connection for an application: with the hosts' DNS names, where the stack file has them.
+
+    pgstead itself connects by address, which needs no DNS.
+    """
+    name = session.facts.dns_name
+    hosts = tuple((name(host) or host, port) for host, port in connection.endpoint.hosts)
+    return replace(connection, endpoint=replace(connection.endpoint, hosts=hosts))
+
+
 def refresh_files(session: Session) -> None:
     """Bring up to date the files that printed strings name: the CA's, and each role's passfile.
 
@@ -73,7 +83,11 @@ def _passfile(session: Session, role: Role) -> Path:
 
 
 def reachable(session: Session) -> dict[Target, Connection]:
-    """The connections, or none if the stack does not have exactly one PostgreSQL."""
+    """The connections for applications, or none without exactly one PostgreSQL."""
+    return {target: by_name(session, one) for target, one in _if_any(session).items()}
+
+
+def _if_any(session: Session) -> dict[Target, Connection]:
     if session.platform.kind == "memory":
         return {}
     try:
@@ -87,7 +101,7 @@ def for_first_write(session: Session) -> Connection | None:
 
     Where the stack file says who may connect, only the superuser's direct way is always open.
     """
-    usual = reachable(session).get(Target.PRIMARY)
+    usual = _if_any(session).get(Target.PRIMARY)
     if usual is None or not any(_restricts(m.variables) for m in session.stack.modules.values()):
         return usual
     servers = (m for m in session.machines if not isinstance(m.membership, LoadBalancer))
@@ -258,7 +272,7 @@ def dsn_with_advice(
 ) -> Printed:
     """As `dsn`, with what the string cannot carry."""
     with open_session(file) as session:
-        found = chosen(session, target, admin=admin, role=role, database=database)
+        found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
         hosts = {one.address for one in session.machines}
         several = len(found.endpoint.hosts) > 1 or (
             session.platform.kind != "local" and len(hosts) > 1

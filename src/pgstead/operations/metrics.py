@@ -12,6 +12,7 @@ import yaml
 
 from pgstead.clients.http import Https
 from pgstead.clusters.balancer import shut_out
+from pgstead.connection import as_network, host_port
 from pgstead.errors import ClientError, SpecError
 from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
 from pgstead.monitoring.pages import merged
@@ -104,7 +105,7 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
         words = f"no load balancer serves metrics: {failed[0][1].message}"
         hint = f"`pgstead up {session.file}` starts what is stopped, and applies the stack file"
         if own := shut_out(wanted[0].balancer):
-            hint = f"its allow_from does not include this computer: add {own}/32"
+            hint = f"its allow_from does not include this computer: add {as_network(own)}"
         raise ClientError(words, hint=hint)
     for page, error in failed:
         tell(f"{page.instance}: no metrics of {page.job}: {error.message}")
@@ -139,7 +140,7 @@ def scrape_configuration(session: Session) -> str:
         "basic_auth": {"username": METRICS_USER, "password_file": str(password)},
         "static_configs": [
             {
-                "targets": [f"{page.balancer.address}:{page.balancer.metrics_port}"],
+                "targets": [host_port(page.balancer.address, page.balancer.metrics_port)],
                 "labels": {
                     "__metrics_path__": page.path,
                     "job": page.job,

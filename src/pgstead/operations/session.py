@@ -43,7 +43,6 @@ from pgstead.operations.journal import Entry, take_over
 from pgstead.platforms.base import HasHosts
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
-from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import waiting_for
 
 if TYPE_CHECKING:
@@ -139,12 +138,7 @@ class Session:
             if password.value is not None
         }
         vault = Vault(self.state, self.keys)
-        settings = self.stack.platform
-        hosts = (
-            frozenset(one.address for one in settings.hosts.values())
-            if isinstance(settings, HostsPlatform)
-            else ()
-        )
+        hosts = self.platform.addresses if isinstance(self.platform, HasHosts) else ()
         return StoredMaterials(vault, allocate=self._allocate, passwords=given, hosts=hosts)
 
     @property

@@ -28,6 +28,7 @@ from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
+from pgstead.connection import host_port
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import (
@@ -454,7 +455,7 @@ def _etcd(machine: Machine, member: EtcdMember, role: str) -> MemberStatus:
         machine.name,
         f"etcd {role}".rstrip(),
         "healthy" if health.ok else NO_SPACE if health.no_space else "unhealthy",
-        f"{member.address}:{member.client_port}",
+        host_port(member.address, member.client_port),
         healthy=health.ok,
         reason=health.reason if health.alarmed else "",
     )
@@ -475,7 +476,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
         machine.name,
         seen.role.replace("_", " ") if seen else own.role if own else "patroni",
         seen.state if seen else alone,
-        f"{member.address}:{member.port}",
+        host_port(member.address, member.port),
         lag=seen.lag if seen else None,
         timeline=seen.timeline if seen else None,
         pending_restart=bool(seen and seen.pending_restart),
@@ -506,7 +507,7 @@ def _balancer(machine: Machine, member: LoadBalancer, view: StackView) -> Member
                 state, healthy = "its connection pooler does not answer", False
     if closed and healthy:
         state = f"{state}; {SHUT_OUT}"
-    address = f"{member.address}:{member.port}"
+    address = host_port(member.address, member.port)
     return MemberStatus(
         machine.name,
         "load balancer",
@@ -532,7 +533,7 @@ def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
         machine.name,
         "standalone",
         state,
-        f"{member.address}:{member.port}",
+        host_port(member.address, member.port),
         healthy=taken,
     )
 

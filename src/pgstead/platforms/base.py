@@ -135,6 +135,13 @@ class HasHosts(Protocol):
     def hosts(self) -> Collection[str]:
         """Their names."""
 
+    @property
+    def addresses(self) -> Collection[str]:
+        """Their IP addresses, which their machines share."""
+
+    def host_at(self, address: str) -> str:
+        """The name of the host with that address."""
+
     def machines_on(self, host: str) -> tuple[str, ...]:
         """The machines that were made on that host."""
 

@@ -402,7 +402,7 @@ class LoadBalancer(Model):
     virtual_ip: VirtualIp | None = Field(
         None,
         description=(
-            "A free IPv4 address that one of the load balancers holds, and another takes"
+            "A free IP address that one of the load balancers holds, and another takes"
             " over if that fails, e.g. 10.0.0.100. It may have a prefix length. Not on the"
             " platforms local and openstack."
         ),

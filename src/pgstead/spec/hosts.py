@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import shlex
-from collections import Counter
+from collections.abc import Iterator
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from pgstead.spec.layout import Runs
-from pgstead.spec.models import Label, Line, Location, Model, Problems, Text
-from pgstead.spec.virtual import Address
+from pgstead.spec.models import Label, Line, Location, Model, Problems, Text, is_address
 
 FOLDER = "/var/lib/pgstead"
+ADDRESS_KEYS = ("address", "private_address")
 
 _USER = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
 _FOLDER = re.compile(r"(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+")
+_DNS_LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
+_DNS_NAME = re.compile(rf"(?=.{{1,253}}$)({_DNS_LABEL}\.)*(?!\d+$){_DNS_LABEL}")
+"""Its last label is no number, so that a mistyped address is not taken for a name."""
 _PROXY = re.compile(r"https?://[^\s/]+/?")
 
 
@@ -36,6 +40,29 @@ def _proxy(value: str) -> str:
     if not _PROXY.fullmatch(value):
         raise ValueError("must be a URL such as http://proxy.example.org:3128")
     return value.rstrip("/")
+
+
+def _address(value: str) -> str:
+    """An address or a DNS name, each in its one spelling."""
+    if not is_address(value):
+        name = value.lower().removesuffix(".")
+        if not _DNS_NAME.fullmatch(name):
+            raise ValueError(
+                "must be an IP address or a DNS name, without a port or brackets, such as"
+                " 192.168.1.10, 2001:db8::11 or db1.example.org"
+            )
+        return name
+    found = ipaddress.ip_address(value)
+    if isinstance(found, ipaddress.IPv6Address):
+        if found.is_link_local or found.scope_id:
+            raise ValueError("must not be link-local or name an interface: use a routed address")
+        found = found.ipv4_mapped or found
+    if found.is_unspecified or found.is_multicast:
+        raise ValueError("is not an address that a host can have")
+    return str(found)
+
+
+HostAddress = Annotated[Text, AfterValidator(_address)]
 
 
 def _address_alone(value: Any) -> Any:
@@ -105,14 +132,25 @@ class PowerCommands(Model):
 class HostSettings(Model):
     """One host; its address alone is enough."""
 
-    address: Address = Field(
-        description="Its IPv4 address, by which the servers reach each other and clients them."
+    address: HostAddress = Field(
+        description=(
+            "Its IPv4 or IPv6 address, or its DNS name. Clients and pgstead connect to it, and"
+            " without `private_address` the other servers too."
+        )
     )
     ssh: Line | None = Field(
         None,
         description=(
             "What ssh connects to. By default the host's name, if ~/.ssh/config has settings for"
             " it, or else its address."
+        ),
+    )
+    private_address: HostAddress | None = Field(
+        None,
+        description=(
+            "Its address or DNS name in a network that only the hosts need to reach: for"
+            " replication, etcd, Patroni's calls, and from the load balancers to PostgreSQL. All"
+            " hosts have one, or none. It cannot be changed while the host has machines."
         ),
     )
     runs: Runs | None = Field(
@@ -130,6 +168,17 @@ class HostSettings(Model):
         ),
     )
 
+    @property
+    def name(self) -> str | None:
+        """The DNS name that clients get, if `address` is one."""
+        return None if is_address(self.address) else self.address
+
+    @property
+    def dns_names(self) -> tuple[str, ...]:
+        """Those of its addresses that are written as names."""
+        written = filter(None, (self.address, self.private_address))
+        return tuple(one for one in written if not is_address(one))
+
 
 class HostsPlatform(Model):
     """Hosts that exist already, reached by SSH: Debian, or Ubuntu (not tested)."""
@@ -144,7 +193,8 @@ class HostsPlatform(Model):
     ] = Field(
         min_length=1,
         description=(
-            "The hosts by name, each with its address, e.g. {db1: 10.0.0.11, db2: 10.0.0.12}."
+            "The hosts by name, each with its IP address or DNS name, e.g. {db1: 10.0.0.11, db2:"
+            " db2.example.org}."
             " Members of one kind are always on different hosts."
         ),
     )
@@ -198,12 +248,26 @@ class HostsPlatform(Model):
 
     @model_validator(mode="after")
     def _different(self) -> HostsPlatform:
-        count = Counter(host.address for host in self.hosts.values())
-        found = [
-            (("hosts", name), f"another host has the address {host.address} as well")
-            for name, host in self.hosts.items()
-            if count[host.address] > 1
-        ]
-        if found:
-            raise Problems(found[1:])
+        if found := [(("hosts", name), words) for name, words in _conflicts(self.hosts)]:
+            raise Problems(found)
         return self
+
+
+def _conflicts(hosts: dict[str, HostSettings]) -> Iterator[tuple[str, str]]:
+    """The hosts whose addresses do not fit those of the others, each with the reason."""
+    private = next((name for name, one in hosts.items() if one.private_address), None)
+    owners: dict[str, str] = {}
+    first: dict[str, str] = {}
+    for name, host in hosts.items():
+        if private is not None and host.private_address is None:
+            yield name, f"needs a private_address, since {private} has one"
+        for key in ADDRESS_KEYS:
+            if (address := getattr(host, key)) is None:
+                continue
+            if owners.get(address) == name:
+                yield name, f"has {address} twice: leave out private_address"
+            elif address in owners:
+                yield name, f"another host has the address {address} as well"
+            owners.setdefault(address, name)
+            if is_address(address) and (":" in address) != (":" in first.setdefault(key, address)):
+                yield name, f"{address} cannot reach {first[key]}: use IPv4 or IPv6 for all hosts"

@@ -186,15 +186,17 @@ def _virtual_ip(value: str) -> str:
     if _is_template(value):
         return value
     try:
-        found = ipaddress.IPv4Interface(value)
+        found = ipaddress.ip_interface(value)
     except ValueError:
-        raise ValueError("must be an IPv4 address such as 10.0.0.100 or 10.0.0.100/24") from None
+        words = "must be an IPv4 address such as 10.0.0.100 or 10.0.0.100/24, or one of IPv6"
+        raise ValueError(words) from None
     ip, network = found.ip, found.network
     ends = (network.network_address, network.broadcast_address)
-    is_end = network.prefixlen < 31 and ip in ends  # noqa: PLR2004 - a /31 has no ends (RFC 3021)
+    is_end = network.num_addresses > 2 and ip in ends  # noqa: PLR2004 - two are no ends (RFC 3021)
     if is_end or ip.is_loopback or ip.is_multicast or ip.is_unspecified:
         raise ValueError(f"{value} is not an address that a machine can have in a network")
-    return value
+    _, slash, length = value.partition("/")
+    return f"{ip}{slash}{length}"
 
 
 def _line(value: str) -> str:
@@ -327,7 +329,7 @@ Network = Annotated[str, AfterValidator(_network)]
 """An IPv4 or IPv6 network, as `10.20.0.0/16`."""
 
 VirtualIp = Annotated[str, AfterValidator(_virtual_ip)]
-"""An IPv4 address that moves between machines; it may have a prefix length."""
+"""An IP address that moves between machines; it may have a prefix length."""
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 """A TCP port."""

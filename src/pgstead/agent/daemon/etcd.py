@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from pgstead.agent.daemon.member import EtcdLogin
+from pgstead.agent.daemon.member import EtcdLogin, address_in
 from pgstead.agent.daemon.web import WebLink
 
 _LOGIN_ERRORS = ("auth token", "user name is empty", "auth store is old", "permission denied")
@@ -37,13 +37,13 @@ class Etcd:
         self.elections = 0
         """Raft's term at the last `read`."""
         self._login, self._token = login, ""
-        places = sorted(login.endpoints, key=lambda one: one.rpartition(":")[0] != near)
+        places = sorted(login.endpoints, key=lambda one: address_in(one) != near)
         self._links = [WebLink(one, login.tls) for one in places]
 
     @property
     def address(self) -> str:
         """That of the member which is asked next."""
-        return self._links[0].place.rpartition(":")[0]
+        return address_in(self._links[0].place)
 
     def avoid(self, address: str) -> None:
         """Ask another member than the one at that address, if there is one."""

@@ -27,7 +27,10 @@ class EtcdLogin:
 
 @dataclass(frozen=True)
 class LocalMember:
-    """A standalone server has no `api` and no `etcd`, and its `cluster` is its own name."""
+    """A standalone server has no `api` and no `etcd`, and its `cluster` is its own name.
+
+    The other servers know it by `address`. If that is private, it has a `public_address` too.
+    """
 
     name: str
     cluster: str
@@ -41,3 +44,16 @@ class LocalMember:
     tls: Tls
     api: str | None = None
     etcd: EtcdLogin | None = None
+    public_address: str = ""
+
+    @property
+    def addresses(self) -> list[str]:
+        return [one for one in (self.address, self.public_address) if one]
+
+
+def endpoint_of(address: str, port: int) -> str:
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+def address_in(endpoint: str) -> str:
+    return endpoint.rpartition(":")[0].strip("[]")

@@ -9,9 +9,9 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from socket import inet_aton, inet_ntoa
+from ipaddress import ip_address
 
-from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.daemon.member import LocalMember, endpoint_of
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, GATE_SHUT
 
 _FILTER_PATH = "/usr/sbin:/sbin:/usr/bin:/bin"
@@ -20,8 +20,7 @@ _TABLE_TEXT = """\
 table inet {table}
 delete table inet {table}
 table inet {table} {{
-  set revoked {{ type ipv4_addr; flags timeout; {revoked} }}
-  set closed {{ type ipv4_addr; flags timeout; {closed} }}
+  {sets}
   chain input {{ type filter hook input priority -10; {inbound} }}
   chain output {{ type filter hook output priority -10; {outbound} }}
 }}
@@ -67,7 +66,7 @@ class PacketFilter:
         Also end Patroni's connections to these members of `etcd`: a request that they passed on to
         a leader of theirs that has died is never answered.
         """
-        places = [f"dst {self.revoked}:{port}" for port in (*self._ports, *self._also)]
+        places = [f"dst {endpoint_of(self.revoked, port)}" for port in (*self._ports, *self._also)]
         with suppress(OSError):
             places += [f"( src {own} and dst {peer} )" for own, peer in _patronis_sockets(etcd)]
         _end_sockets(" or ".join(places))
@@ -76,8 +75,8 @@ class PacketFilter:
         with self._lock:
             self._write(state)
         if state == GATE_SHUT:
-            own = f"{self._member.address}:{self._member.port}"
-            _end_sockets(f"src {own} or dst {own}")
+            own = (endpoint_of(one, self._member.port) for one in self._member.addresses)
+            _end_sockets(" or ".join(f"src {one} or dst {one}" for one in own))
 
     def is_in_place(self) -> bool:
         """Whether the rules are there; a reload of a firewall may flush them."""
@@ -95,30 +94,37 @@ class PacketFilter:
 
     def _write(self, gate: str) -> None:
         revoked, self.written = self.revoked, 0.0
+        sets = []
 
-        def elements(address: str) -> str:
-            return f"elements = {{ {inet_ntoa(inet_aton(address))} timeout {self.seconds}s }};"
+        def declare(name: str, address: str, *, filled: bool) -> str:
+            """Add a set for that address; gives nft's word for its family."""
+            found = ip_address(address)
+            element = f"elements = {{ {found} timeout {self.seconds}s }};" if filled else ""
+            sets.append(f"set {name} {{ type ipv{found.version}_addr; flags timeout; {element} }}")
+            return "ip6" if ":" in address else "ip"
 
         def ports(*numbers: int) -> str:
             return f"tcp dport {{ {', '.join(map(str, numbers))} }}"
 
-        own, (port, api) = self._member.address, self._ports
-        reset = "reject with tcp reset"
+        (port, api), reset = self._ports, "reject with tcp reset"
+        ip = declare("revoked", revoked or self._member.address, filled=bool(revoked))
         # The leader gets no reset: if it saw its standbys go, it would name none in `sync`, and
         # nobody could be elected. Nor may it tell them that it goes on in failsafe mode.
-        inbound = [f"ip saddr @revoked {ports(port, api)} drop"]
-        outbound = [f"ip daddr @revoked {ports(port, api, *self._also)} {reset}"]
-        if gate == GATE_HELD:
-            inbound += [f"ip daddr @closed {ports(port)} drop"]
-            outbound += [f"ip saddr @closed tcp sport {port} drop"]
-        elif gate == GATE_SHUT:
-            inbound += [f"ip daddr @closed {ports(port)} {reset}"]
-            inbound += [f"ip daddr @closed {ports(api)} tcp flags syn {reset}"]
-            outbound += [f"ip saddr @closed tcp sport {port} tcp flags & rst == 0 drop"]
+        inbound = [f"{ip} saddr @revoked {ports(port, api)} drop"]
+        outbound = [f"{ip} daddr @revoked {ports(port, api, *self._also)} {reset}"]
+        for name, own in zip(("closed", "closed_public"), self._member.addresses):
+            ip = declare(name, own, filled=gate != GATE_OPEN)
+            to, sent = f"{ip} daddr @{name}", f"{ip} saddr @{name} tcp sport {port}"
+            if gate == GATE_HELD:
+                inbound += [f"{to} {ports(port)} drop"]
+                outbound += [f"{sent} drop"]
+            elif gate == GATE_SHUT:
+                inbound += [f"{to} {ports(port)} {reset}"]
+                inbound += [f"{to} {ports(api)} tcp flags syn {reset}"]
+                outbound += [f"{sent} tcp flags & rst == 0 drop"]
         text = _TABLE_TEXT.format(
             table=self.table,
-            revoked=elements(revoked) if revoked else "",
-            closed=elements(own) if gate != GATE_OPEN else "",
+            sets="\n  ".join(sets),
             inbound="".join(f"{one};" for one in inbound),
             outbound="".join(f"{one};" for one in outbound),
         )

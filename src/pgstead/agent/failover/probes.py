@@ -17,7 +17,8 @@ SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), sender_host,
   extract(epoch FROM clock_timestamp() - last_msg_receipt_time)
 FROM (SELECT) AS one LEFT JOIN pg_stat_get_wal_receiver() ON true"""
 
-_FOLLOWER_QUERY = "SELECT current_setting('primary_conninfo') WHERE pg_is_in_recovery()"
+_FOLLOWER_QUERY = """
+SELECT current_setting('primary_conninfo'), host(inet_client_addr()) WHERE pg_is_in_recovery()"""
 
 _STALLED = 3.5
 """Intervals between two answers of the agent's own server that count as a stall."""
@@ -85,14 +86,15 @@ class LeaderProbe(Probe):
 class FollowerProbe(Probe):
     """`followed` is when this standby was last asked and said that it follows this server.
 
-    One that has revoked this server does not answer it.
+    One that has revoked this server does not answer it; unless this host sends from another
+    address than its own, so that such an answer does not count.
     """
 
     followed = 0.0
 
     def _ask(self, session: SqlSession, asked: float) -> None:
-        rows = session.rows(_FOLLOWER_QUERY)
-        if rows and f"host={self.member.address}" in rows[0][0].split():
+        rows, own = session.rows(_FOLLOWER_QUERY), self.member.address
+        if rows and f"host={own}" in rows[0][0].split() and rows[0][1] == own:
             self.followed = asked
 
 

@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS, VOTE_KEYS
+from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step, race_is_over
@@ -326,10 +327,9 @@ class FailoverWatch:
         """Etcd on the leader's host is blocked only for speed: Patroni would wait for it."""
         login = self._member.etcd
         endpoints = login.endpoints if login else []
-        places = [one.rpartition(":") for one in endpoints]
-        there = [int(port) for address, _, port in places if address == promise.address]
+        there = [int(one.split(":")[-1]) for one in endpoints if address_in(one) == promise.address]
         try:
-            self._packets.block(promise.address, there if len(places) > len(there) else ())
+            self._packets.block(promise.address, there if len(endpoints) > len(there) else ())
         except OSError as error:
             self._filter_trouble = f"no packet filter: {error}"
             raise

@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pgstead.agent.daemon.member import endpoint_of
 from pgstead.agent.daemon.tasks import Agent, task
 
 LEAST_TRIES = 3
@@ -42,12 +43,13 @@ def silent_clients(table: str, address: str, port: int) -> Iterator[SilentClient
         counts = {RETRANSMITS: int(retransmits, 16), PROBES_WINDOW: int(probes)}
         tries = counts.get(timer.partition(":")[0], 0)
         if tries and state == ESTABLISHED and _socket_place(local) == (address, port):
-            yield SilentClient(inode, "{}:{}".format(*_socket_place(remote)), tries)
+            yield SilentClient(inode, endpoint_of(*_socket_place(remote)), tries)
 
 
 def _socket_place(text: str) -> tuple[str, int]:
     address, _, port = text.partition(":")
-    return socket.inet_ntoa(int(address, 16).to_bytes(4, sys.byteorder)), int(port, 16)
+    words = (int(address[at : at + 8], 16) for at in range(0, len(address), 8))
+    return str(ip_address(b"".join(one.to_bytes(4, sys.byteorder) for one in words))), int(port, 16)
 
 
 class SilenceWatch:
@@ -88,7 +90,10 @@ def run_lost_clients(agent: Agent, settings: Mapping[str, Any]) -> None:
     """A client may be silent for `seconds`."""
     member, watch = agent.member, SilenceWatch(settings["seconds"])
     while True:
-        found = list(silent_clients(Path("/proc/net/tcp").read_text(), member.address, member.port))
+        found: list[SilentClient] = []
+        for address in member.addresses:
+            table = Path("/proc/net/tcp6" if ":" in address else "/proc/net/tcp").read_text()
+            found += silent_clients(table, address, member.port)
         if peers := {one.inode: one.peer for one in watch.lost(found, time.monotonic())}:
             for pid, inode in _backends_with(set(peers)):
                 with suppress(ProcessLookupError):

@@ -15,6 +15,7 @@ from pgstead.clusters.etcd.stop import guarded
 from pgstead.clusters.etcd.view import Previous, as_root, glance, look, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.recorded_members import RecordedMember
+from pgstead.connection import host_port
 from pgstead.engine.lost import has_served
 from pgstead.engine.resource import Data, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError
@@ -258,7 +259,7 @@ class EtcdMachines:
 
 
 def _peer_url(place: RecordedMember) -> str:
-    return f"https://{place.address}:{place.port}"
+    return f"https://{host_port(place.address, place.port)}"
 
 
 def _insist(attempt: Callable[[list[str]], bool], deadline: float, what: str) -> None:

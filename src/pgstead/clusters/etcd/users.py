@@ -11,6 +11,7 @@ from pgstead.clients.http import Unreachable
 from pgstead.clusters.etcd.view import Previous, RootDenied, as_root, serving, user_key
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.provider import ClusterProvider
+from pgstead.connection import host_port
 from pgstead.engine.resource import (
     Attribute,
     Observed,
@@ -352,7 +353,7 @@ def _passwd_command(member: EtcdMember, user: str) -> Sequence[str]:
         'exec "$@" <"$0"',
         path(f"{_ROOT_FOLDER}/password"),
         member.control,
-        f"--endpoints=https://{member.address}:{member.client_port}",
+        f"--endpoints=https://{host_port(member.address, member.client_port)}",
         *(f"{option}={path(f'{_ROOT_FOLDER}/{name}')}" for option, name in options.items()),
         *("user", "passwd", user, "--interactive=false"),
     ]

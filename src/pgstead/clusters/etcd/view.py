@@ -10,6 +10,7 @@ from pgstead.clients.etcd import WRONG_PASSWORD, EtcdClient, EtcdError, Health, 
 from pgstead.clients.http import Unreachable
 from pgstead.clusters.etcd.membership import Seat, View
 from pgstead.clusters.groups import EtcdCluster, Previous, user_key
+from pgstead.connection import host_port
 from pgstead.errors import ClientError
 from pgstead.membership import EtcdMember
 from pgstead.modules.parts.software import numbers
@@ -34,7 +35,7 @@ class RootDenied(ClientError):
 
 def peer_url(member: EtcdMember) -> str:
     """The address at which other members reach it."""
-    return f"https://{member.address}:{member.peer_port}"
+    return f"https://{host_port(member.peer_address, member.peer_port)}"
 
 
 def look(cluster: EtcdCluster) -> View | None:
@@ -61,7 +62,7 @@ def look(cluster: EtcdCluster) -> View | None:
         full = any(one.no_space for one in health.values())
         healthy = {one: places[one] for one in places if health[one].serves}
         version = _oldest(client, healthy or {name: places[name]})
-        return View(_seats(client, members, known), version, no_space=full)
+        return View(_seats(cluster, client, members, known), version, no_space=full)
     return None
 
 
@@ -101,9 +102,12 @@ def _oldest(client: EtcdClient, places: Mapping[str, tuple[str, int]]) -> str:
 
 
 def _seats(
-    client: EtcdClient, members: tuple[Member, ...], known: dict[tuple[str, int], Health]
+    cluster: EtcdCluster,
+    client: EtcdClient,
+    members: tuple[Member, ...],
+    known: dict[tuple[str, int], Health],
 ) -> tuple[Seat, ...]:
-    places = {str(member.id): _place(member) for member in members}
+    places = {str(member.id): _place(cluster, member) for member in members}
     others = {k: at for k, at in places.items() if at is not None and at not in known}
     found = _health(client, others)
 
@@ -120,12 +124,16 @@ def _seats(
     )
 
 
-def _place(member: Member) -> tuple[str, int] | None:
-    """Where a member listens for clients; None for one that never started."""
+def _place(cluster: EtcdCluster, member: Member) -> tuple[str, int] | None:
+    """Where pgstead reaches a member; None for one that never started."""
     if not member.client_urls:
         return None
     parts = urlsplit(member.client_urls[0])
-    return (parts.hostname or "", parts.port or 2379)
+    ours = cluster.members.values()
+    outside = dict(pair for one in ours for pair in one.private_network)
+    outside |= {one.peer_address: one.address for one in ours}
+    host = parts.hostname or ""
+    return (outside.get(host, host), parts.port or 2379)
 
 
 def serving(cluster: EtcdCluster) -> EtcdClient:
@@ -152,7 +160,7 @@ def roles(cluster: EtcdCluster) -> dict[str, str]:
     leader = client.status().leader
     known = {url: one for one in client.members() for url in one.client_urls}
     found = {
-        name: known.get(f"https://{member.address}:{member.client_port}")
+        name: known.get(f"https://{host_port(member.peer_address, member.client_port)}")
         for name, member in cluster.members.items()
     }
     return {name: _role(one, leader) for name, one in found.items() if one is not None}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import yaml
 
 from pgstead.clients.etcd import EtcdClient
+from pgstead.connection import split_host_port
 from pgstead.machine import Machine, path
 from pgstead.membership import TlsClient
 
@@ -14,9 +15,8 @@ def as_patroni(machine: Machine) -> EtcdClient:
     texts = {path(one.path): one.content for one in machine.software.files}
     own = next(one for one in machine.software.files if one.path.endswith("/patroni.yml"))
     etcd = yaml.safe_load(own.content)["etcd3"]
-    places = (one.rpartition(":") for one in etcd["hosts"])
     return EtcdClient(
-        [(host, int(port)) for host, _, port in places],
+        [split_host_port(one) for one in etcd["hosts"]],
         TlsClient(*(texts.get(etcd.get(name), "") for name in ("cacert", "cert", "key"))),
         etcd.get("username"),
         etcd.get("password"),

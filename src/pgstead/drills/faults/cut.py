@@ -49,8 +49,13 @@ class CutOff:
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Drop the packets."""
         machines, leader = cluster.machines, cluster.leader
-        peers = {name: machines[name].address for name in self.peers(cluster)}
-        cut = Cut(leader, machines[leader].address, peers, self.sent, self.received)
+        # A load balancer has no private address of its own, but sends from that of its host.
+        private = {
+            one.address: one.private_address for one in machines.values() if one.private_address
+        }
+        addresses = {name: machines[name].address for name in self.peers(cluster)}
+        peers = {name: private.get(one, one) for name, one in addresses.items()}
+        cut = Cut(leader, machines[leader].peer_address, peers, self.sent, self.received)
         way = {(True, False): "to", (False, True): "from"}.get((self.sent, self.received))
         lost = f"packets {way}" if way else "packets to and from"
         what = f"{leader} loses {lost} {', '.join(peers)}"

@@ -97,4 +97,4 @@ def _described(machine: Machine) -> dict[str, object]:
         own |= {"statistics": member.statistics_port is not None}
     elif isinstance(member, StandaloneServer):
         own = {"kind": "standalone", "postgres": member.port, "pooler": member.pooler_port}
-    return {"machine": machine.name, "address": machine.address, **own}
+    return {"machine": machine.name, "address": machine.peer_address, **own}

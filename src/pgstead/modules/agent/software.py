@@ -8,6 +8,7 @@ from dataclasses import asdict
 
 from pgstead import agent
 from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
+from pgstead.connection import host_port
 from pgstead.machine import (
     Directory,
     File,
@@ -72,8 +73,11 @@ def agent_software(site: Site) -> Software:
     tasks = [one for one in _tasks(site) if one.name not in without]
     if not tasks:
         return Software()
+    member = asdict(_member(site))
+    if not member["public_address"]:
+        del member["public_address"]
     settings = {
-        "member": asdict(_member(site)),
+        "member": member,
         "folder": path(NOTES),
         "tasks": {one.name: one.settings for one in tasks},
     }
@@ -121,16 +125,16 @@ def agent_software(site: Site) -> Software:
 def _member(site: Site) -> LocalMember:
     variables, member = site.variables, site.machine.membership
     assert isinstance(member, PatroniMember | StandaloneServer)  # noqa: S101 - by its variables
-    superuser = member.access.superuser
+    superuser, address = member.access.superuser, site.machine.peer_address
     cluster, api, etcd = member.name, None, None
     data, sockets, tls = standalone.DATA, standalone.SOCKETS, Tls(path(f"{standalone.TLS}/ca.crt"))
     if isinstance(variables, PatroniServer) and isinstance(member, PatroniMember):
         files = credentials(variables, site.context, member.address).paths
-        cluster, api = member.scope, f"https://{member.address}:{member.api_port}"
+        cluster, api = member.scope, f"https://{host_port(address, member.api_port)}"
         data, sockets = patroni.DATA, patroni.SOCKETS
         tls = Tls(str(files["ca"]), files["client_certificate"], files["client_key"])
         etcd = EtcdLogin(
-            endpoints=list(variables.etcd.endpoints),
+            endpoints=list(patroni.etcd_endpoints(variables, site.context)),
             prefix=member.prefix,
             tls=Tls(str(files["etcd_ca"]), files["etcd_certificate"], files["etcd_key"]),
             user=variables.etcd.username,
@@ -139,7 +143,7 @@ def _member(site: Site) -> LocalMember:
     return LocalMember(
         name=member.name,
         cluster=cluster,
-        address=member.address,
+        address=address,
         port=member.port,
         data=path(data),
         sockets=path(sockets),
@@ -149,4 +153,5 @@ def _member(site: Site) -> LocalMember:
         tls=tls,
         api=api,
         etcd=etcd,
+        public_address="" if address == member.address else member.address,
     )

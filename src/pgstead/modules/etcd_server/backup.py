@@ -6,6 +6,7 @@ and its makers have removed it for 2.60 (their commit f26bfb32f).
 
 from __future__ import annotations
 
+from pgstead.connection import host_port
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.membership import EtcdAccess, EtcdMember, administrator
 from pgstead.modules.backups import sftp as ssh
@@ -61,7 +62,7 @@ def snapshot_software(
                 passphrase=path(f"{CONFIGURATION}/passphrase"),
                 login=path(f"{CONFIGURATION}/login") if login else None,
                 control=member.control,
-                endpoint=f"https://{member.address}:{member.client_port}",
+                endpoint=f"https://{host_port(member.address, member.client_port)}",
                 ca=path(f"{TLS}/ca.crt"),
                 certificate=path(f"{TLS}/server.crt"),
                 key=path(f"{TLS}/server.key"),

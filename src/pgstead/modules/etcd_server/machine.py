@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.certificates import KeyPair
+from pgstead.connection import host_port
 from pgstead.machine import (
     BOOTSTRAP_ONLY,
     Directory,
@@ -22,7 +23,14 @@ from pgstead.machine import (
     binary,
     path,
 )
-from pgstead.membership import ETCD_PORT, EtcdAccess, EtcdMember, EtcdUser, TlsClient
+from pgstead.membership import (
+    ETCD_PEER_PORT,
+    ETCD_PORT,
+    EtcdAccess,
+    EtcdMember,
+    EtcdUser,
+    TlsClient,
+)
 from pgstead.modules.base import Context
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.logs.fluentbit import fluentbit_software
@@ -48,7 +56,7 @@ CONFIGURATION = "/etc/etcd/conf.yml"
 TLS = "/etc/etcd/tls"
 DATA = "/var/lib/etcd"
 CLIENT_PORT = ETCD_PORT
-PEER_PORT = 2380
+PEER_PORT = ETCD_PEER_PORT
 
 STAGGER = 0.08
 """Seconds between the starts of members. If all start at once, each connects to ports that are open
@@ -85,6 +93,7 @@ def machine(variables: EtcdServer, context: Context) -> Machine:
         ),
         release=release_of(version),
         refused=refused_minor(context, version, member),
+        private_address=member.private_address,
     )
 
 
@@ -202,8 +211,8 @@ def _service(program: str) -> Service:
 
 def _configuration(variables: EtcdServer, context: Context, address: str) -> str:
     cluster = variables.cluster
-    client_url = f"https://{address}:{CLIENT_PORT}"
-    listen = [client_url]
+    facts = context.facts
+    listen = [_url(one, CLIENT_PORT) for one in facts.listen_addresses(address)]
     if context.facts.alone:
         listen.append(f"https://127.0.0.1:{CLIENT_PORT}")
     # The file names the clients' authority only if they need a certificate: with one, etcd
@@ -213,10 +222,10 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
         "conf.yml.j2",
         name=variables.name,
         data=path(DATA),
-        client_url=client_url,
-        peer_url=f"https://{address}:{PEER_PORT}",
+        client_url=_url(facts.peer_address(address), CLIENT_PORT),
+        peer_url=_url(facts.peer_address(address), PEER_PORT),
         listen_client_urls=listen,
-        initial_cluster=_initial_cluster(variables, address),
+        initial_cluster=_initial_cluster(variables, context, address),
         token=cluster.initial_token,
         state="new" if cluster.is_initializing else "existing",
         etcd=variables.etcd,
@@ -232,10 +241,15 @@ def _configuration(variables: EtcdServer, context: Context, address: str) -> str
     )
 
 
-def _initial_cluster(variables: EtcdServer, address: str) -> str:
+def _url(address: str, port: int) -> str:
+    return f"https://{host_port(address, port)}"
+
+
+def _initial_cluster(variables: EtcdServer, context: Context, address: str) -> str:
     members = {member.name: member.ip for member in variables.cluster.initial_members}
     members[variables.name] = address
-    return ",".join(f"{name}=https://{ip}:{PEER_PORT}" for name, ip in members.items())
+    peer = context.facts.peer_address
+    return ",".join(f"{name}={_url(peer(ip), PEER_PORT)}" for name, ip in members.items())
 
 
 def _membership(variables: EtcdServer, context: Context, address: str, pair: KeyPair) -> EtcdMember:
@@ -252,6 +266,8 @@ def _membership(variables: EtcdServer, context: Context, address: str, pair: Key
         peer_port=PEER_PORT,
         access=_access(variables, context),
         control=_program(variables, context, "etcdctl"),
+        private_address=context.facts.private_address(address),
+        private_network=tuple(context.facts.private_network().items()),
     )
 
 

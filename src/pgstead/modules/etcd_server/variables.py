@@ -10,7 +10,16 @@ from pgstead.modules.logs.fluentbit import EtcdFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.downloads import Download
 from pgstead.modules.parts.guest import DataMachineVariables
-from pgstead.modules.parts.model import Address, Blank, HostName, Line, Many, Model, Secret, problem
+from pgstead.modules.parts.model import (
+    AnyAddress,
+    Blank,
+    HostName,
+    Line,
+    Many,
+    Model,
+    Secret,
+    problem,
+)
 from pgstead.timings.rules import LEAST_HEARTBEATS
 from pgstead.timings.table import meaning
 
@@ -118,7 +127,7 @@ class InitialMember(Model):
     """A member that is there from the start."""
 
     name: HostName = Field(description="Name of the member: its module's `name`.")
-    ip: Address = Field(description="Address of the member.")
+    ip: AnyAddress = Field(description="Address of the member.")
 
 
 class Cluster(Model):

@@ -97,9 +97,13 @@ def issue(
 
     One that a `client` shows is signed by the internal authority, if there is one.
 
-    `hosts` are addresses and names alike. Raises `SpecError` for an unknown authority.
+    `hosts` are addresses and names alike; a host's address brings its private one and its DNS name
+    along. Raises `SpecError` for an unknown authority.
     """
-    hosts = tuple(dict.fromkeys(hosts))
+    given, facts = tuple(hosts), context.facts
+    addresses = [one for one in given if is_address(one)]
+    others = (*map(facts.private_address, addresses), *map(facts.dns_name, addresses))
+    hosts = tuple(dict.fromkeys((*given, *filter(None, others))))
     signer = _for_clients if client else _authority
     request = CertificateRequest(
         name=f"{context.module}/{what}",

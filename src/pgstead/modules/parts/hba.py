@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import ip_address, ip_network
 
+from pgstead.connection import as_network
 from pgstead.membership import POOLER
 from pgstead.modules.base import Facts
 from pgstead.spec.access import Rule
 
-__all__ = ["ANYWHERE", "hba_lines", "lacking_networks"]
+__all__ = ["ANYWHERE", "hba_lines", "lacking_networks", "with_private"]
 
 ANYWHERE = ("0.0.0.0/0", "::/0")
 LOOPBACK = ("127.0.0.0/8",)
@@ -53,7 +54,7 @@ def hba_lines(
     peer = superuser == "postgres" and not facts.shares_kernel
     local = f"local all {_word(superuser)} {'peer' if peer else 'scram-sha-256'}"
     if chosen:
-        through = LOOPBACK if facts.shares_kernel else [_alone(one) for one in balancers]
+        through = LOOPBACK if facts.shares_kernel else [as_network(one) for one in balancers]
         ruled = [
             line
             for rule in (*rules, *_for_tests(rules, creators))
@@ -106,12 +107,15 @@ def lacking_networks(
     for place in LOOPBACK if facts.shares_kernel else members:
         address = ip_address(place.partition("/")[0])
         if not any(address in net for net in given):
-            yield _alone(place)
+            yield as_network(place)
 
 
-def _alone(place: str) -> str:
-    """An address as a network; a network as it is."""
-    return place if "/" in place else f"{place}/{ip_address(place).max_prefixlen}"
+def with_private(facts: Facts, networks: Sequence[str], addresses: Iterable[str]) -> list[str]:
+    """The networks, and the private address of each of those machines that they include."""
+    given = [ip_network(net) for net in networks]
+    included = (one for one in addresses if any(ip_address(one) in net for net in given))
+    private = dict.fromkeys(filter(None, map(facts.private_address, included)))
+    return [*networks, *lacking_networks(facts, networks, private)] if private else [*networks]
 
 
 _KEYWORDS = ("all", "replication", "samegroup", "samerole", "sameuser")

@@ -18,6 +18,7 @@ from pgstead.machine import Nic, Port
 from pgstead.modules.parts.cloud import CloudServer
 from pgstead.modules.parts.model import (
     Address,
+    AnyAddress,
     Blank,
     Line,
     Mac,
@@ -100,7 +101,7 @@ class Interfaces(CloudServer):
     port. On the platform local, only `ip` has an effect.
     """
 
-    ip: MaybeAddress = Field(
+    ip: Annotated[AnyAddress | None, Blank] = Field(
         default=None, description="Address of the machine; by default pgstead finds a free one."
     )
     mac: Mac = Field(default=None, description="MAC address; by default pgstead makes one.")

@@ -23,6 +23,7 @@ from pgstead.spec import (
 
 __all__ = [
     "Address",
+    "AnyAddress",
     "Blank",
     "HostName",
     "Hours",
@@ -64,6 +65,13 @@ def _address(text: str) -> str:
         raise ValueError("must be an IPv4 address such as 192.168.1.10") from None
 
 
+def _any_address(text: str) -> str:
+    try:
+        return str(ipaddress.ip_address(text))
+    except ValueError:
+        raise ValueError("must be an IPv4 address such as 192.168.1.10, or one of IPv6") from None
+
+
 def _host_name(text: str) -> str:
     if not re.fullmatch(r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)", text):
         raise ValueError("must be a host name: letters, digits and inner hyphens, at most 63")
@@ -86,6 +94,9 @@ def _mac(text: str) -> str:
 
 Address = Annotated[str, AfterValidator(_address)]
 """An IPv4 address."""
+
+AnyAddress = Annotated[str, AfterValidator(_any_address)]
+"""An IPv4 or IPv6 address."""
 
 Blank = BeforeValidator(_blank)
 """Turns an empty text into None."""

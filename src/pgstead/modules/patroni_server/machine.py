@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead import agent
+from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
 from pgstead.machine import (
     Command,
@@ -41,7 +42,7 @@ from pgstead.modules.parts.common import common_software
 from pgstead.modules.parts.databases import database_creators
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions
 from pgstead.modules.parts.guest import guest, without_effect
-from pgstead.modules.parts.hba import hba_lines
+from pgstead.modules.parts.hba import hba_lines, with_private
 from pgstead.modules.parts.locales import (
     Locale,
     chosen_locale,
@@ -135,7 +136,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         monitoring_software(
             context,
             _server(variables),
-            address,
+            context.facts.peer_address(address),
             serve=variables.metrics,
             clients=tls.clients,
             install=variables.install_dependencies,
@@ -172,6 +173,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         locale=locale.name,
         release=_release(variables, context),
         refused=major.refused or locale.refused,
+        private_address=context.facts.private_address(address),
     )
 
 
@@ -264,7 +266,7 @@ def _slot_command(context: Context, address: str, tls: Credentials) -> tuple[str
     """The command that notes which subscribers' slots a promotion loses."""
     program = (python(context.facts), "-IS", path(SLOT_CHECK))
     client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
-    return (*program, path(DATA), f"https://{address}:{API_PORT}", *client)
+    return (*program, path(DATA), f"https://{host_port(address, API_PORT)}", *client)
 
 
 def _directories(context: Context) -> tuple[Directory, ...]:
@@ -316,10 +318,14 @@ def _file(
 def _local_values(
     variables: PatroniServer, context: Context, address: str, tls: Credentials
 ) -> dict[str, object]:
-    patroni = variables.patroni
+    patroni, listen = variables.patroni, context.facts.listen_addresses(address)
+    peer = context.facts.peer_address(address)
     return {
-        "api": f"{address}:{API_PORT}",
-        "server": f"{address}:{PORT}",
+        "api": host_port(peer, API_PORT),
+        "api_listen": host_port(_one_for_all(listen), API_PORT),
+        "server": host_port(peer, PORT),
+        "server_listen": f"{','.join(map(bracketed, listen))}:{PORT}",
+        "etcd_endpoints": etcd_endpoints(variables, context),
         "tls": tls.paths,
         "etcd": variables.etcd,
         "etcd_password": reveal(variables.etcd.password),
@@ -333,7 +339,7 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "pre_promote": (
-            shlex.join(_slot_command(context, address, tls))
+            shlex.join(_slot_command(context, peer, tls))
             if is_logical(variables.postgres)
             else None
         ),
@@ -343,6 +349,19 @@ def _local_values(
         "watchdog_mode": patroni.watchdog_mode,
         "safety_margin": patroni.watchdog_safety_margin,
     }
+
+
+def _one_for_all(addresses: Sequence[str]) -> str:
+    """Patroni's API listens on one address, so for two it takes that for all of the host's."""
+    if len(addresses) == 1:
+        return addresses[0]
+    return "::" if any(":" in one for one in addresses) else "0.0.0.0"  # noqa: S104 - with mutual TLS
+
+
+def etcd_endpoints(variables: PatroniServer, context: Context) -> tuple[str, ...]:
+    """Where this member reaches etcd."""
+    places = map(split_host_port, variables.etcd.endpoints)
+    return tuple(host_port(context.facts.peer_address(host), port) for host, port in places)
 
 
 def _initdb(variables: PatroniServer, locale: Locale) -> list[object]:
@@ -362,16 +381,18 @@ def _basebackup(variables: PatroniServer) -> list[object]:
 
 
 def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
-    postgres, patroni = variables.postgres, variables.patroni
+    postgres, patroni, facts = variables.postgres, variables.patroni, context.facts
+    members = context.patroni_members.get((patroni.namespace, patroni.scope), (address,))
+    networks, hosts = postgres.allowed_networks, (*members, *context.balancer_addresses)
     return hba_lines(
-        context.facts,
-        postgres.allowed_networks,
+        facts,
+        None if networks is None else with_private(facts, networks, hosts),
         replication="replicator",
         rewind=None if postgres.rewind_password is None else "rewind",
-        members=context.patroni_members.get((patroni.namespace, patroni.scope), (address,)),
+        members=[facts.peer_address(one) for one in members],
         own=postgres.pg_hba,
         rules=postgres.access,
-        balancers=postgres.balancers,
+        balancers=[facts.peer_address(one) for one in postgres.balancers],
         pooled=postgres.pooler_password is not None,
         logical=is_logical(postgres),
         creators=database_creators(postgres.roles),

@@ -14,7 +14,7 @@ from pgstead.modules.logs.fluentbit import PatroniFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
 from pgstead.modules.parts.model import (
-    Address,
+    AnyAddress,
     Line,
     Locale,
     Many,
@@ -196,7 +196,7 @@ class Postgres(Model):
             " Patroni, the standbys and pgstead itself need."
         ),
     )
-    balancers: Many[Address] = Field(
+    balancers: Many[AnyAddress] = Field(
         default=(),
         description="Addresses of the load balancers, whose clients `access` lets in as well.",
     )
@@ -241,8 +241,8 @@ class Postgres(Model):
 class Etcd(Model):
     """The etcd cluster that holds Patroni's state."""
 
-    endpoints: Many[Annotated[str, Field(pattern=r"^[^\s:,]+:\d{1,5}$")]] = Field(
-        min_length=1, description='Members, as "address:port".'
+    endpoints: Many[Annotated[str, Field(pattern=r"^([^\s:,]+|\[[0-9A-Fa-f:]+\]):\d{1,5}$")]] = (
+        Field(min_length=1, description='Members, as "address:port" or "[IPv6 address]:port".')
     )
     ca_cert: str | None = Field(
         default=None, description="Certificate of the authority of etcd's members, in PEM."

@@ -8,6 +8,7 @@ from hashlib import sha256
 
 from pgstead.certificates import KeyPair
 from pgstead.certificates.types import LIFETIME_HOURS
+from pgstead.connection import as_network, bracketed, host_port
 from pgstead.machine import (
     Directory,
     File,
@@ -269,6 +270,8 @@ def _configuration(
         "haproxy.cfg.j2",
         address=address,
         addresses=addresses,
+        bracketed=bracketed,
+        peer=lambda member: bracketed(context.facts.peer_address(member)),
         log_format="iso" if context.facts.shares_kernel else "raw",  # a journal adds the time
         haproxy=haproxy,
         admin_socket=path(ADMIN_SOCKET),
@@ -285,22 +288,25 @@ def _configuration(
         check_server=f"check check-ssl port {API_PORT} {verified}",
         ask_server=f"ssl {verified}",
         ask_etcd=f"ssl verify required ca-file {haproxy_word(internal)} crt {client}",
-        pages=tuple(_pages(haproxy)),
+        pages=[
+            (page, host_port(context.facts.peer_address(ip), port))
+            for page, ip, port in _pages(haproxy)
+        ],
         known=_digest(haproxy.metrics) if haproxy.metrics else "",
         replica_path=f"/replica?lag={lag.replace(' ', '')}" if lag else "/replica",
         tls={"server": path(f"{TLS}/server.pem"), "ca": internal},
     )
 
 
-def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str]]:
+def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str, int]]:
     """The paths of all pages with metrics but HAProxy's own, and the servers that have them."""
     if haproxy.metrics is None:
         return
     for member in haproxy.members:
-        yield f"patroni/{member.name}", f"{member.ip}:{API_PORT}"
-        yield f"postgres/{member.name}", f"{member.ip}:{NUMBERS_PORT}"
+        yield f"patroni/{member.name}", member.ip, API_PORT
+        yield f"postgres/{member.name}", member.ip, NUMBERS_PORT
     for member in haproxy.metrics.etcd:
-        yield f"etcd/{member.name}", f"{member.ip}:{ETCD_PORT}"
+        yield f"etcd/{member.name}", member.ip, ETCD_PORT
 
 
 def _digest(metrics: MetricsWithPassword) -> str:
@@ -349,7 +355,7 @@ def _membership(variables: PostgresLoadBalancer, address: str, tls: TlsClient) -
         api_port=haproxy.api.port if haproxy.api.enabled else None,
         statistics_port=haproxy.statistics.port if haproxy.statistics.enabled else None,
         metrics_port=haproxy.metrics.port if haproxy.metrics else None,
-        metrics_pages=tuple(page for page, _ in _pages(haproxy)),
+        metrics_pages=tuple(page for page, _, _ in _pages(haproxy)),
         virtual_ip=variables.virtual_address,
         pooler_port=None if variables.pooler is None else variables.pooler.port,
         pooler_password=reveal(variables.pooler.password) if variables.pooler else "",
@@ -370,7 +376,7 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
         listen=address if virtual is None else "*",  # which another machine may have at the moment
         password=reveal(pooler.password),
         allow_from=variables.haproxy.allow_from,
-        console_from=(f"{address}/32", *variables.haproxy.allow_from),
+        console_from=(as_network(address), *variables.haproxy.allow_from),
         user="haproxy",
         install=variables.install_dependencies,
         context=context,
@@ -412,7 +418,7 @@ def _image(variables: PostgresLoadBalancer, context: Context) -> Iterator[str]:
 def _primary(source: Source) -> OutputValue:
     """The endpoint that leads to the primary."""
     haproxy = source.get("haproxy") or {}
-    return OutputValue(f"{source.address}:{haproxy.get('port', POSTGRES_PORT)}")
+    return OutputValue(host_port(source.address, haproxy.get("port", POSTGRES_PORT)))
 
 
 def _read_only(source: Source) -> OutputValue:
@@ -420,7 +426,7 @@ def _read_only(source: Source) -> OutputValue:
     read_only = (source.get("haproxy") or {}).get("read_only") or {}
     if not read_only.get("enabled", False):
         return OutputValue(None)
-    return OutputValue(f"{source.address}:{read_only.get('port', READ_ONLY_PORT)}")
+    return OutputValue(host_port(source.address, read_only.get("port", READ_ONLY_PORT)))
 
 
 def _virtual_ip(source: Source) -> OutputValue:

@@ -13,6 +13,7 @@ from pgstead.modules.parts.containers import ContainerRegistry, Image, Runtime, 
 from pgstead.modules.parts.guest import MachineVariables
 from pgstead.modules.parts.model import (
     Address,
+    AnyAddress,
     Blank,
     HostName,
     Hours,
@@ -56,7 +57,7 @@ class Member(Model):
     """A member of the Patroni cluster."""
 
     name: HostName = Field(description="Name of the member.")
-    ip: Address = Field(description="Address of the member.")
+    ip: AnyAddress = Field(description="Address of the member.")
 
 
 class PatroniClient(Model):
@@ -253,7 +254,7 @@ class PostgresLoadBalancer(MachineVariables):
     virtual_ip: VirtualIp | None = Field(
         default=None,
         description=(
-            "A free IPv4 address, e.g. 10.0.0.100, that one of the load balancers with the same"
+            "A free address, e.g. 10.0.0.100, that one of the load balancers with the same"
             " `virtual_ip` holds, and another takes over if that fails. It may have a prefix"
             " length. Not on the platforms local and openstack."
         ),

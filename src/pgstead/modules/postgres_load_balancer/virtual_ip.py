@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
+
+from pgstead.connection import bracketed
 from pgstead.errors import SpecError
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.base import Context
@@ -54,12 +57,17 @@ def virtual_ip_software(
     if not others:
         words = "needs another load balancer with the same virtual_ip that can take it over"
         raise SpecError(context.problem(("virtual_ip",), words))
+    six = ":" in virtual
+    if six != (":" in address):
+        words = f"must be of the same version of IP as the load balancer's address, {address}"
+        raise SpecError(context.problem(("virtual_ip",), words))
     text = render(
         "pgstead.modules.postgres_load_balancer",
         "keepalived.conf.j2",
         address=address,
         others=others,
         virtual_ip=variables.virtual_ip,
+        six=six,
         router=_router(virtual),
         priority=max(FIRST - STEP * context.virtual_ips[virtual].index(address), 1),
         interface=path(f"{RUN}/interface.conf"),
@@ -73,11 +81,12 @@ def virtual_ip_software(
         "load_balancer/virtual_ip.lua.j2",
         verdict=path(VERDICT),
         virtual=virtual,
+        hexadecimal=ip_address(virtual).packed.hex() if six else "",
         port=variables.haproxy.port,
         others=others,
         patience=_patience(variables.haproxy.checks),
     )
-    serves = call(SCRIPT, "serves", address, str(port or variables.haproxy.port))
+    serves = call(SCRIPT, "serves", bracketed(address), str(port or variables.haproxy.port))
     return Software(
         packages=(Package("keepalived"),) if variables.install_dependencies else (),
         directories=(
@@ -91,6 +100,7 @@ def virtual_ip_software(
                 "load_balancer/keepalived.sh.j2",
                 service="keepalived",
                 configuration=path(CONFIGURATION),
+                version=ip_address(virtual).version,
                 run=path(RUN),
             ),
             script(
@@ -98,6 +108,8 @@ def virtual_ip_software(
                 run=path(RUN),
                 serves=" ".join(map(word, serves)),
                 virtual=virtual,
+                version=ip_address(virtual).version,
+                preferred="0 nodad" if six else LIFETIME,
                 lifetime=LIFETIME,
             ),
             File(
@@ -119,4 +131,4 @@ def _router(virtual: str) -> int:
 
     By the address, it differs from those of other stacks in the same network.
     """
-    return int(virtual.rpartition(".")[2]) or 255
+    return ip_address(virtual).packed[-1] or 255

@@ -142,7 +142,7 @@ class Checks(Members):
         least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
         if len(self.everyone) < least:
             return [f"needs {least} members, since one of them has to copy the data again"], []
-        way = WayBack(note.old, note.new, note.leader, leader.address, note.standbys[-1])
+        way = WayBack(note.old, note.new, note.leader, leader.peer_address, note.standbys[-1])
         self.note = replace(note, way=way)
         found, rooms = self._call(way.source, "survey"), self._call_all("room")
         found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]

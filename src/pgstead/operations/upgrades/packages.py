@@ -26,6 +26,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import look
+from pgstead.platforms.base import HasHosts
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import wait
@@ -154,9 +155,8 @@ class _Upgrade:
 
     def _system(self, machine: str) -> str:
         """The name of the system that the machine's packages are on."""
-        settings, address = self.session.stack.platform, self.machines[machine].address
-        hosts = settings.hosts if isinstance(settings, HostsPlatform) else {}
-        return next((name for name, one in hosts.items() if one.address == address), machine)
+        platform, address = self.session.platform, self.machines[machine].address
+        return platform.host_at(address) if isinstance(platform, HasHosts) else machine
 
     def programs(self) -> dict[str, tuple[Program, ...]]:
         """The programs of all machines. Raises `NotReady` if one does not tell."""

@@ -86,7 +86,7 @@ class RunningMachine:
         return 1.0
 
     def _wait_port(self, service: Service, port: int, seconds: float) -> None:
-        words = ["python3", "-c", _PORT, self.machine.address, str(port)]
+        words = ["python3", "-c", _PORT, self.machine.peer_address, str(port)]
         wait(
             lambda: self._tried(words),
             deadline=seconds,

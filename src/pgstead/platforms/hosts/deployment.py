@@ -14,6 +14,7 @@ from pgstead.platforms.guests.attributes import KIND
 from pgstead.platforms.guests.installation import OFFLINE
 from pgstead.platforms.guests.records import record_of
 from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.hosts.network import Network, Survey, is_at, survey
 from pgstead.platforms.hosts.places import Places, recorded_places, wheels_folder
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import GuestReach
@@ -43,12 +44,26 @@ class Deployment:
     guard: threading.RLock = field(default_factory=threading.RLock)
     _connections: dict[HostLogin, HostConnection] = field(default_factory=dict)
 
+    def __post_init__(self) -> None:
+        """The hosts' addresses are worked out when they are first needed."""
+        self.network = Network(
+            self.settings.hosts,
+            lambda: (one.place for one in self.recorded().values()),
+            self._survey,
+        )
+
+    def _survey(self, names: Sequence[str]) -> Survey:
+        return survey(names, {host: self.on_host(self.login(host)) for host in self.settings.hosts})
+
+    def address_of(self, host: str) -> str:
+        """The IP address of a host's machines. Raises `PgsteadError` if its name leads to none."""
+        return self.network.of(host).address
+
     def host_at(self, address: str) -> str:
         """The name of the host with that address. Raises `PlatformError` for another address."""
-        for name, host in self.settings.hosts.items():
-            if host.address == address:
-                return name
-        names = ", ".join(f"{name}: {one.address}" for name, one in self.settings.hosts.items())
+        if (host := self.network.host_at(address)) is not None:
+            return host
+        names = ", ".join(f"{name}: {self.address_of(name)}" for name in self.settings.hosts)
         raise PlatformError(
             f"no host of platform.hosts has the address {address}", hint=f"there are {names}"
         ).about("ip", value=address)
@@ -60,7 +75,7 @@ class Deployment:
     def place(self, machine: Machine) -> dict[str, Any]:
         """What is recorded of a machine, to find it again and to log in to its host."""
         host = self.host_at(machine.address)
-        login = self.login(host)
+        login, known = self.login(host), self.network.of(host)
         return {
             "machine": machine.name,
             "host": host,
@@ -69,6 +84,8 @@ class Deployment:
             "data": [one.path for one in machine.software.directories if one.data],
             **({"postgresql": machine.postgresql} if machine.postgresql else {}),
             **({"ssh": login.ssh} if login.ssh else {}),
+            **({"name": known.name} if known.name else {}),
+            **({"private_address": known.private_address} if known.private_address else {}),
         }
 
     def login(self, host: str) -> HostLogin:
@@ -82,17 +99,19 @@ class Deployment:
     def login_of(self, place: Mapping[str, Any]) -> HostLogin:
         """How to log in to the host of a recorded machine, also one that the file has no more."""
         host, address = str(place["host"]), str(place["address"])
-        known = self.settings.hosts.get(host)
-        if known is not None and known.address == address:
+        if self.is_wanted(place):
             return self.login(host)
-        settings, ssh = self.settings, place.get("ssh")
+        settings, ssh, name = self.settings, place.get("ssh"), place.get("name")
+        # known_hosts has it by its name, which is good unless its successor has taken that over.
+        if name and all(one.address != name for one in settings.hosts.values()):
+            address = str(name)
         login = HostLogin(host, address, None, settings.user, settings.ssh_key, settings.ssh_config)
         return replace(login, ssh=str(ssh)) if ssh else login
 
     def is_wanted(self, place: Mapping[str, Any]) -> bool:
         """Whether the stack file still has the host of a recorded machine."""
         known = self.settings.hosts.get(str(place.get("host")))
-        return known is not None and known.address == place.get("address")
+        return known is not None and is_at(known, place)
 
     def is_there(self, machine: Machine) -> bool:
         """Whether a machine was made on the host on which it is to be."""

@@ -50,21 +50,26 @@ class HostsPlatform:
         self.systems = systems.Systems(self.deployment)
         self.host_power: HostPower | None = None
         if settings.power is not None:
-            self.host_power = HostPower(settings, settings.power, self._host, self.power)
+            self.host_power = HostPower(
+                settings, settings.power, self._host, self.power, self.deployment.address_of
+            )
 
     def resolve(self) -> Facts:
         """The version of PostgreSQL that the hosts' packages have; they are asked if need be."""
-        known = self.systems
+        known, network = self.systems, self.deployment.network
         return Facts(
             self.kind,
             known.versions,
             has_watchdog=False,
             lacks_locale=known.lacks_locale,
+            private_address=lambda address: network.at(address).private_address,
+            dns_name=lambda address: network.at(address).name,
+            private_network=network.recorded_pairs,
         )
 
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
         """For each machine the address of a host that has none of its kind."""
-        addresses = (one.address for one in self.deployment.settings.hosts.values())
+        addresses = self.deployment.network
         return placement.place(machines, taken, addresses, self.kinds)
 
     def occupied(self, given: Mapping[str, str]) -> Mapping[str, str]:
@@ -172,6 +177,15 @@ class HostsPlatform:
     def hosts(self) -> Collection[str]:
         """The names of the hosts in the stack file."""
         return self.deployment.settings.hosts
+
+    @property
+    def addresses(self) -> Collection[str]:
+        """The hosts' IP addresses; names are resolved only as far as a question needs it."""
+        return self.deployment.network
+
+    def host_at(self, address: str) -> str:
+        """The name of the host with that address."""
+        return self.deployment.host_at(address)
 
     def machines_on(self, host: str) -> tuple[str, ...]:
         """The machines that were made on that host."""

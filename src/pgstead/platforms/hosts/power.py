@@ -84,13 +84,15 @@ class _Question:
 class HostPower:
     """Sees and switches machines' power. Its methods may be used from several threads.
 
-    `host_of` gives the name of a machine's host, and `ask` asks that host by ssh.
+    `host_of` gives the name of a machine's host, and `ask` asks that host by ssh. `address_of` gives
+    the IP address of a host that the stack file has by its DNS name.
     """
 
     settings: HostsPlatform
     commands: PowerCommands
     host_of: Callable[[str], str]
     ask: Callable[[str], Power]
+    address_of: Callable[[str], str] | None = None
     _questions: dict[str, _Question] = field(default_factory=dict, init=False)
     _had_power: dict[str, float] = field(default_factory=dict, init=False)
     _here: set[str] = field(default_factory=set, init=False)
@@ -180,7 +182,8 @@ class HostPower:
             return "there is no platform.power.off"
         if not self.commands.may_stop_everything:
             return "platform.power.may_stop_everything is not true"
-        if host in self._here or self.settings.hosts[host].address in _addresses_of_this():
+        address = self.address_of(host) if self.address_of else self.settings.hosts[host].address
+        if host in self._here or address in _addresses_of_this():
             return "this sentinel runs on it"
         return ""
 

@@ -1,6 +1,6 @@
 """Check the hosts before anything starts there: conflicts, and hosts that cannot reach others.
 
-Only machines that are not there yet are looked at.
+Apart from the hosts' addresses, only machines that are not there yet are looked at.
 """
 
 from __future__ import annotations
@@ -8,11 +8,20 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
+from pgstead.membership import (
+    API_PORT,
+    ETCD_PEER_PORT,
+    ETCD_PORT,
+    NUMBERS_PORT,
+    POSTGRES_PORT,
+    EtcdMember,
+    PatroniMember,
+)
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.systems import ANYWHERE, Systems
@@ -23,6 +32,11 @@ MEETING_SECONDS = 4
 
 DOWNLOADS = ("postgresql-packages", "pgbouncer-from-", "download-", "pull")
 """How the names of setup commands begin that download something which is no package."""
+
+BETWEEN_SERVERS = (ETCD_PORT, ETCD_PEER_PORT, POSTGRES_PORT, API_PORT, NUMBERS_PORT)
+"""The ports that hosts use in their private network, if they have one."""
+
+SOURCE_HINT = "write that address in platform.hosts, or give the host's route a `src`"
 
 PROGRAMS = {
     "python3": "python3",
@@ -38,18 +52,25 @@ class HostReport:
     """A host's answer: the programs it lacks, and who listens on ports that are wanted.
 
     `unreachable` are the ports of other hosts that it could not connect to, by their addresses.
+    `absent` are its own addresses that no interface has. `sources` are those that it has for
+    other servers and does not send from, each with the one that its kernel chooses instead.
     """
 
     lacking: tuple[str, ...]
     listeners: Mapping[int, str]
     unreachable: Mapping[str, Sequence[int]]
     has_address: bool = True
+    absent: tuple[str, ...] = ()
+    sources: Mapping[str, str] = field(default_factory=dict)
 
 
 def refusals(
     deployment: Deployment, known: Systems, machines: Sequence[Machine]
 ) -> Mapping[str, tuple[str, ...]]:
-    """Why new machines cannot be made, by their names: what is wrong, and what to do."""
+    """Why machines cannot be made or kept, by their names: what is wrong, and what to do."""
+    moved = {host: tuple(deployment.network.refusals(host)) for host in deployment.settings.hosts}
+    if any(moved.values()):
+        return {one.name: moved[deployment.host_at(one.address)] for one in machines}
     new = [one for one in machines if not deployment.is_there(one)]
     if not new:
         return {}
@@ -105,11 +126,14 @@ def _reasons(
     own = sorted({port for port, _, _ in served(machine)} & set(wanted[host]))
     for name in looks[host].lacking:
         yield f"host {host} has no {name}: apt-get install {PROGRAMS[name]}"
-    if not looks[host].has_address:
+    for address in looks[host].absent:
         yield (
-            f"host {host} has no interface with the address {machine.address}: give its own one in"
+            f"host {host} has no interface with the address {address}: give its own one in"
             " platform.hosts"
         )
+    if isinstance(machine.membership, EtcdMember | PatroniMember):
+        for address, source in looks[host].sources.items():
+            yield f"host {host} {sends_from(address, source)}: {SOURCE_HINT}"
     neighbours = [
         one
         for one in deployment.machines.values()
@@ -124,14 +148,20 @@ def _reasons(
                 f"port {port} of host {host} is used by {looks[host].listeners[port]}: stop it, or"
                 " choose another port or host"
             )
+    known = deployment.network.of(host)
     for name, seen in looks.items():
-        closed = sorted(set(seen.unreachable.get(machine.address, ())) & set(own))
-        if closed:
-            ports = ", ".join(map(str, closed))
-            yield (
-                f"host {name} cannot reach port {ports} of host {host} ({machine.address}): open"
-                " it in the firewall between them"
-            )
+        for address in filter(None, (known.address, known.private_address)):
+            if closed := sorted(set(seen.unreachable.get(address, ())) & set(own)):
+                ports = ", ".join(map(str, closed))
+                yield (
+                    f"host {name} cannot reach port {ports} of host {host} ({address}): open it"
+                    " in the firewall between them"
+                )
+
+
+def sends_from(address: str, source: str) -> str:
+    """That a host's packets do not come from its address, in words."""
+    return f"sends to the other hosts from {source}, but etcd and the agents know it as {address}"
 
 
 def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:
@@ -145,18 +175,24 @@ def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, l
 
 def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str, HostReport]:
     """The answers of the hosts, each of which tries the others' ports. Raises `PlatformError`."""
-    addresses = {host: deployment.settings.hosts[host].address for host in ports}
+    addresses = {host: deployment.network.of(host) for host in ports}
+
+    def places(host: str) -> dict[str, list[int]]:
+        """The ports that other hosts use, by the address at which they do."""
+        public, private = addresses[host].address, addresses[host].private_address
+        found: dict[str, list[int]] = {one: [] for one in (public, private) if one}
+        for port in ports[host]:
+            found[private if private and port in BETWEEN_SERVERS else public].append(port)
+        return found
 
     def ask(host: str) -> HostReport:
         way = deployment.on_host(deployment.login(host))
         there = way.run(["sh", "-c", _PROGRAMS, "look", *PROGRAMS], timeout=SECONDS).stdout.split()
         if there:
             return HostReport(tuple(there), {}, {})
-        others = {addresses[one]: list(ports[one]) for one in ports if one != host}
         asked = {
-            "address": addresses[host],
-            "ports": list(ports[host]),
-            "others": others,
+            "own": places(host),
+            "others": [places(one) for one in ports if one != host],
             "seconds": MEETING_SECONDS,
             "mark": f"/pgstead_{deployment.stack}_",
         }
@@ -165,7 +201,12 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
             raise PlatformError(f"host {host} cannot be checked: {done.stderr.strip()}")
         told = json.loads(done.stdout)
         listeners = {int(port): str(who) for port, who in told["listeners"].items()}
-        return HostReport((), listeners, told["unreachable"], has_address=told["has_address"])
+        own, absent = addresses[host], tuple(told["absent"])
+        peer = own.private_address or own.address
+        # Stacks on secondary IPv4 addresses have always been let through.
+        checked = own.private_address or ":" in peer
+        sources = {peer: told["sources"][peer]} if checked and peer in told["sources"] else {}
+        return HostReport((), listeners, told["unreachable"], not absent, absent, sources)
 
     with ThreadPoolExecutor(len(ports), thread_name_prefix="look") as pool:
         return dict(zip(ports, pool.map(ask, ports), strict=True))

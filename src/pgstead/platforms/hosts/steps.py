@@ -61,7 +61,17 @@ def resource_place(resource: Resource) -> Mapping[str, object]:
     return {key: one for key, one in resource.place.items() if key in _PLACE}
 
 
-_PLACE = ("machine", HOST, "address", "base", "data", "postgresql", "ssh")
+_PLACE = (
+    "machine",
+    HOST,
+    "address",
+    "base",
+    "data",
+    "postgresql",
+    "ssh",
+    "name",
+    "private_address",
+)
 
 
 def _has(guest: RunningMachine, path: str) -> bool:
