@@ -70,7 +70,8 @@ def warnings(machines: Iterable[Machine]) -> Iterator[str]:
             lost += ["the connection pooler is neither checked nor paused"] * bool(one.pooler_port)
             yield (
                 f"allow_from does not include this computer ({own}): `psql` and drills cannot"
-                f" connect through the load balancer, {', '.join(lost)}; add {as_network(own)} to it"
+                f" connect through the load balancer, {', '.join(lost)};"
+                f" add {as_network(own)} to it"
             )
             return
 

@@ -59,6 +59,7 @@ def main() -> int:
     run.add_argument("--sudo-password", action="store_true", help="sudo asks for a password")
     run.add_argument("--root-login", action="store_true", help="root may log in as well")
     run.add_argument("--proxied", action="store_true", help="apt and pip there know the proxy")
+    run.add_argument("--more-networks", action="store_true", help="IPv6, and a private network")
     run.add_argument("--on-disk", action="store_true", help="their files are not in memory")
     run.add_argument("command", nargs=argparse.REMAINDER, help="default: a shell")
     for name, (_, meaning) in ACTIONS.items():
@@ -86,6 +87,7 @@ def start(given: argparse.Namespace) -> int:
         sudo_password=given.sudo_password,
         root_login=given.root_login,
         proxy=PROXY if given.proxied else None,
+        more_networks=given.more_networks,
     )
     systems = dict.fromkeys(given.names.split(","), given.suite)
     with running(systems, options, on_disk=given.on_disk) as lab:

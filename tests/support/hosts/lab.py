@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache, partial
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from tempfile import mkdtemp
 from unittest.mock import patch
@@ -37,6 +37,12 @@ NETWORK = IPv4Network("10.99.0.0/24")
 GATEWAY = str(NETWORK[1])
 FIRST = 11
 """The last part of the first host's address."""
+
+NETWORK_6 = IPv6Network("fd99::/64")
+PRIVATE, PRIVATE_6 = IPv4Network("10.98.0.0/24"), IPv6Network("fd98::/64")
+"""With `Options.more_networks`: IPv6 beside `NETWORK`, and a network of the hosts alone."""
+
+DOMAIN = "example.test"
 
 PROXY = f"http://{GATEWAY}:{PORT}"
 """For programs on the hosts and beside them."""
@@ -76,6 +82,8 @@ ip link set lo up
 ip link add bridge type bridge
 ip address add "$2" dev bridge
 ip link set bridge up
+ip link add private type bridge
+ip link set private up
 ip route add unreachable default
 echo 1 >/proc/sys/net/ipv4/ip_forward
 touch "$1/ready"
@@ -88,10 +96,22 @@ wait $!
 # it asks for a reboot (SIGHUP), or to be switched off (SIGINT); see reboot(2).
 _POWER = r"""
 name=$1 folder=$2 image=$3 cgroup=$4 address=$5 gateway=$6 card=$7 boot=$8
+shift 8  # what is left are pairs of an interface and a further address
 unplug() {
     ip link delete "$name"
+    ip link delete "$name-2"
     ip netns delete "$name"
 } 2>/dev/null
+further() {
+    ip link add "$name-2" type veth peer name eth1 netns "$name"
+    ip link set "$name-2" master private up
+    ip -n "$name" link set eth1 up
+    while [ $# != 0 ]; do
+        case $2 in *:*) at_once=nodad ;; *) at_once= ;; esac
+        ip -n "$name" address add "$2" dev "$1" $at_once
+        shift 2
+    done
+}
 code=129
 while [ $code = 129 ]; do
     unplug
@@ -104,6 +124,7 @@ while [ $code = 129 ]; do
     ip -n "$name" address add "$address" dev eth0
     ip -n "$name" link set eth0 up
     ip -n "$name" route add default via "$gateway"
+    [ $# = 0 ] || further "$@"
     (
         echo 0 >"$cgroup/cgroup.procs"
         exec nsenter --net="/run/netns/$name" \
@@ -195,8 +216,21 @@ class Lab:
 
     def trust(self) -> None:
         """Write known_hosts, with the keys that the hosts have now."""
-        lines = [f"{one.name},{one.address} {one.host_key}" for one in self.hosts.values()]
+        lines = [
+            f"{one.name},{one.dns_name},{one.address},{one.address_in(NETWORK_6)} {one.host_key}"
+            for one in self.hosts.values()
+        ]
         (self.ssh / "known_hosts").write_text("\n".join((*lines, "")))
+
+    def publish(self, records: Mapping[str, str]) -> None:
+        """Have all hosts resolve these names to these addresses, and no others.
+
+        As Debian's installer leaves it, each one's own name is 127.0.1.1 there.
+        """
+        for host in self.hosts.values():
+            lines = ["127.0.0.1 localhost", f"127.0.1.1 {host.dns_name} {host.name}"]
+            lines += [f"{one} {name}" for name, one in records.items() if name != host.dns_name]
+            host.run("tee", "/etc/hosts", given="\n".join((*lines, "")))
 
 
 @dataclass(frozen=True)
@@ -206,6 +240,15 @@ class Host:
     lab: Lab
     name: str
     address: str
+
+    @property
+    def dns_name(self) -> str:
+        """The user's ssh knows it; the hosts do after `Lab.publish`."""
+        return f"{self.name}.{DOMAIN}"
+
+    def address_in(self, network: IPv4Network | IPv6Network) -> str:
+        """Its address in one of the further networks."""
+        return str(network[int(self.address.rpartition(".")[2])])
 
     @property
     def folder(self) -> Path:
@@ -253,7 +296,11 @@ class Host:
         image, address = self.lab.images[self.name], f"{self.address}/{NETWORK.prefixlen}"
         words = (self.name, self.folder, image, self._cgroup, address, GATEWAY, card, _BOOT)
         start = 'flock -o "$0/power" sh -c "$@" >>"$0/log" 2>&1 &'
-        self._beside(start, _POWER, "power", *map(str, words))
+        further: list[str] = []
+        if self.lab.options.more_networks:
+            for interface, network in (("eth0", NETWORK_6), ("eth1", PRIVATE), ("eth1", PRIVATE_6)):
+                further += [interface, f"{self.address_in(network)}/{network.prefixlen}"]
+        self._beside(start, _POWER, "power", *map(str, words), *further)
 
     def wait_until_up(self) -> None:
         """Wait until users can log in."""
@@ -296,11 +343,15 @@ class Host:
 
     def unplug(self) -> None:
         """Cut it off from the network."""
-        self._beside('ip link set "$1" down', self.name)
+        self._set_links("down")
 
     def plug_in(self) -> None:
         """Connect it again."""
-        self._beside('ip link set "$1" up', self.name)
+        self._set_links("up")
+
+    def _set_links(self, state: str) -> None:
+        for link in (self.name, f"{self.name}-2")[: 1 + self.lab.options.more_networks]:
+            self._beside('ip link set "$1" "$2"', link, state)
 
     def snapshot(self) -> dict[str, str]:
         """Its files and units, but for those of Debian's packages (`support.hosts.snapshot`)."""
@@ -366,6 +417,10 @@ def running(
         with proxy(GATEWAY, packages.places(), network) as leading_out:
             lab = Lab(folder, first, images, options, leading_out)
             _settle(lab)
+            if options.more_networks:
+                own = f"{NETWORK_6[1]}/{NETWORK_6.prefixlen}"
+                words = ["ip", "address", "add", own, "dev", "bridge", "nodad"]
+                subprocess.run([*enter(first), *words], check=True)
             for host in lab.hosts.values():
                 host.power_on()
             for host in lab.hosts.values():
@@ -396,7 +451,10 @@ def _settle(lab: Lab) -> None:
     """Write the user's side of SSH, and what the hosts are installed with."""
     lab.ssh.mkdir(mode=0o700)
     _make_key(lab.ssh / "id_ed25519")
-    named = (f"Host {one.name}\n    HostName {one.address}\n" for one in lab.hosts.values())
+    named = (
+        f"Host {one.name} {one.dns_name}\n    HostName {one.address}\n"
+        for one in lab.hosts.values()
+    )
     (lab.ssh / "config").write_text("".join(named) + _FOR_ALL.format(folder=lab.ssh, user=USER))
     for host in lab.hosts.values():
         host.folder.mkdir()

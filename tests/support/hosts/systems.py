@@ -51,12 +51,14 @@ class Options:
     """How hosts are installed.
 
     `proxy` is the URL that their own settings of apt and pip name. Without one, whoever installs
-    packages there has to name it.
+    packages there has to name it. With `more_networks` they also have IPv6, and a second interface
+    in a network that only they reach.
     """
 
     sudo_password: bool = False
     root_login: bool = False
     proxy: str | None = None
+    more_networks: bool = False
 
 
 def fresh_system(suite: str) -> Path:

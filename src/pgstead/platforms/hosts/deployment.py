@@ -84,7 +84,7 @@ class Deployment:
             "data": [one.path for one in machine.software.directories if one.data],
             **({"postgresql": machine.postgresql} if machine.postgresql else {}),
             **({"ssh": login.ssh} if login.ssh else {}),
-            **({"name": known.name} if known.name else {}),
+            **({"dns_name": known.name} if known.name else {}),
             **({"private_address": known.private_address} if known.private_address else {}),
         }
 
@@ -101,7 +101,7 @@ class Deployment:
         host, address = str(place["host"]), str(place["address"])
         if self.is_wanted(place):
             return self.login(host)
-        settings, ssh, name = self.settings, place.get("ssh"), place.get("name")
+        settings, ssh, name = self.settings, place.get("ssh"), place.get("dns_name")
         # known_hosts has it by its name, which is good unless its successor has taken that over.
         if name and all(one.address != name for one in settings.hosts.values()):
             address = str(name)

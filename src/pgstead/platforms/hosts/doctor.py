@@ -131,11 +131,11 @@ def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iter
         return
     known = {host: deployment.network.of(host) for host in looks}
     addresses = {one.address: host for host, one in known.items()}
+    private = ((one.private_address, host) for host, one in known.items())
+    addresses |= {address: f"{host} at {address}" for address, host in private if address}
     for host, one in known.items():
         if one.name:
             yield Finding(f"{host}: address", True, f"{one.name} is {one.address}")
-        if one.private_address:
-            addresses[one.private_address] = f"{host} at {one.private_address}"
     for host, seen in looks.items():
         for program in seen.lacking:
             package = preflight.PROGRAMS[program]
@@ -144,12 +144,8 @@ def _between(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> Iter
         for port, who in seen.listeners.items():
             hint = "stop it, or have pgstead use another port or host"
             yield Finding(f"{host}: port {port}", False, f"used by {who}", hint=hint)
-        for address, source in seen.sources.items():
-            words = preflight.sends_from(address, source)
-            yield Finding(f"{host}: address", False, words, hint=preflight.SOURCE_HINT)
-        for address in seen.absent:
-            hint = "give the host's own address in platform.hosts"
-            yield Finding(f"{host}: address", False, f"no interface has {address}", hint=hint)
+        for words, hint in seen.address_problems():
+            yield Finding(f"{host}: address", False, words, hint=hint)
         for address, closed in seen.unreachable.items():
             words = f"cannot reach {addresses[address]}: {', '.join(map(str, closed))}"
             hint = "open these ports in the firewall between them"

@@ -189,7 +189,7 @@ class Network:
             name = getattr(given, key)
             if name is None or is_address(name):
                 continue
-            is_new = key == "address" and name != place.get("name")
+            is_new = key == "address" and name != place.get("dns_name")
             if reason := self._misleads(host, name, str(place[key]), is_new=is_new):
                 yield (
                     f"the machines of host {host} are at {place[key]}, but {reason}. Correct the"

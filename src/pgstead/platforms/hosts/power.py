@@ -84,8 +84,8 @@ class _Question:
 class HostPower:
     """Sees and switches machines' power. Its methods may be used from several threads.
 
-    `host_of` gives the name of a machine's host, and `ask` asks that host by ssh. `address_of` gives
-    the IP address of a host that the stack file has by its DNS name.
+    `host_of` gives the name of a machine's host, and `ask` asks that host by ssh. `address_of`
+    gives the IP address of a host that the stack file has by its DNS name.
     """
 
     settings: HostsPlatform

@@ -19,8 +19,6 @@ from pgstead.membership import (
     ETCD_PORT,
     NUMBERS_PORT,
     POSTGRES_PORT,
-    EtcdMember,
-    PatroniMember,
 )
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
@@ -36,7 +34,6 @@ DOWNLOADS = ("postgresql-packages", "pgbouncer-from-", "download-", "pull")
 BETWEEN_SERVERS = (ETCD_PORT, ETCD_PEER_PORT, POSTGRES_PORT, API_PORT, NUMBERS_PORT)
 """The ports that hosts use in their private network, if they have one."""
 
-SOURCE_HINT = "write that address in platform.hosts, or give the host's route a `src`"
 
 PROGRAMS = {
     "python3": "python3",
@@ -62,6 +59,19 @@ class HostReport:
     has_address: bool = True
     absent: tuple[str, ...] = ()
     sources: Mapping[str, str] = field(default_factory=dict)
+
+    def address_problems(self) -> Iterator[tuple[str, str]]:
+        """What is wrong with the host's addresses, each with what to do."""
+        for address in self.absent:
+            yield (
+                f"has no interface with the address {address}",
+                "give its own one in platform.hosts",
+            )
+        for address, source in self.sources.items():
+            yield (
+                f"sends to other hosts from {source}, but etcd and the agents know it as {address}",
+                "write that address in platform.hosts, or give the host's route a `src`",
+            )
 
 
 def refusals(
@@ -126,14 +136,8 @@ def _reasons(
     own = sorted({port for port, _, _ in served(machine)} & set(wanted[host]))
     for name in looks[host].lacking:
         yield f"host {host} has no {name}: apt-get install {PROGRAMS[name]}"
-    for address in looks[host].absent:
-        yield (
-            f"host {host} has no interface with the address {address}: give its own one in"
-            " platform.hosts"
-        )
-    if isinstance(machine.membership, EtcdMember | PatroniMember):
-        for address, source in looks[host].sources.items():
-            yield f"host {host} {sends_from(address, source)}: {SOURCE_HINT}"
+    for words, hint in looks[host].address_problems():
+        yield f"host {host} {words}: {hint}"
     neighbours = [
         one
         for one in deployment.machines.values()
@@ -157,11 +161,6 @@ def _reasons(
                     f"host {name} cannot reach port {ports} of host {host} ({address}): open it"
                     " in the firewall between them"
                 )
-
-
-def sends_from(address: str, source: str) -> str:
-    """That a host's packets do not come from its address, in words."""
-    return f"sends to the other hosts from {source}, but etcd and the agents know it as {address}"
 
 
 def ports_of(deployment: Deployment, machines: Sequence[Machine]) -> dict[str, list[int]]:

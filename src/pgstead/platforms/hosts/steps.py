@@ -69,7 +69,7 @@ _PLACE = (
     "data",
     "postgresql",
     "ssh",
-    "name",
+    "dns_name",
     "private_address",
 )
 

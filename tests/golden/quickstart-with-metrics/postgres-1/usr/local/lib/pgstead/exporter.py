@@ -16,6 +16,7 @@ import json
 import os
 import re
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -465,6 +466,7 @@ def main(arguments: Sequence[str]) -> int:
     command = settings["command"]
     # Whatever has changed is read by beginning anew.
     signal.signal(signal.SIGHUP, lambda *_: os.execv(command[0], command))  # noqa: S606 - ours
+    Server.address_family = socket.AF_INET6 if ":" in settings["address"] else socket.AF_INET
     with Server((settings["address"], settings["port"]), Handler) as server:
         server.settings = settings
         server.serve_forever()
