@@ -36,6 +36,8 @@ class Target(StrEnum):
     PRIMARY = "primary"
     REPLICA = "replica"
     POOLED = "pooled"
+    REPORTS = "reports"
+    """The standbys that never lead."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,7 +189,8 @@ class PatroniMember:
     `postgresql: {parameters: ...}`); all members of a scope carry the same. `sync_path` is
     a data folder, by the machine's own path, that was filled without waiting for the disk:
     its file system is to be synced once before the member counts as ready. `client` are
-    libpq's parameters, with their values, that its clients are given along.
+    libpq's parameters, with their values, that its clients are given along. One that `never_leads`
+    is never chosen to confirm writes either.
     """
 
     scope: str
@@ -205,6 +206,7 @@ class PatroniMember:
     numbers_port: int | None = None
     sync_path: str | None = None
     client: tuple[tuple[str, str], ...] = ()
+    never_leads: bool = False
 
     @property
     def prefix(self) -> str:

@@ -32,6 +32,9 @@ DATABASE = Annotated[
 REPLICA = Annotated[bool, typer.Option("--read-only", help="Connect to a standby.")]
 
 
+REPORTS = Annotated[bool, typer.Option("--reports", help="Connect to a standby that never leads.")]
+
+
 POOLED = Annotated[bool, typer.Option("--pooled", help="Connect through the connection pooler.")]
 
 
@@ -42,19 +45,23 @@ FOR = "The driver that reads the string; `dump` is for pg_dump, pg_restore and b
 
 
 def _chosen(
-    role: str, *, read_only: bool, pooled: bool, driver: Driver | None = None
+    role: str, *, read_only: bool, pooled: bool, reports: bool, driver: Driver | None = None
 ) -> tuple[Target, str | None]:
     """The endpoint, and the role if one is named."""
     if pooled and driver is Driver.DUMP:
         words = "cannot be --for dump: a restore's settings would reach the pooler's other clients"
         raise typer.BadParameter(words, param_hint="--pooled")
-    if read_only and pooled:
-        words = "leads to the primary, so that it cannot be --read-only"
+    if (read_only or reports) and pooled:
+        words = (
+            f"leads to the primary, so that it cannot be --{'reports' if reports else 'read-only'}"
+        )
         raise typer.BadParameter(words, param_hint="--pooled")
     endpoint = next((one for one in (Target.PRIMARY, Target.REPLICA) if one.value == role), None)
     name = None if endpoint else role
     if pooled:
         return Target.POOLED, name
+    if reports:
+        return Target.REPORTS, name
     return Target.REPLICA if read_only else endpoint or Target.PRIMARY, name
 
 
@@ -64,6 +71,7 @@ def dsn(
     role: ROLE = Target.PRIMARY.value,
     database: DATABASE = None,
     read_only: REPLICA = False,
+    reports: REPORTS = False,
     pooled: POOLED = False,
     admin: ADMIN = False,
     with_password: Annotated[
@@ -80,7 +88,7 @@ def dsn(
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect import dsn_with_advice  # noqa: PLC0415 - start-up time
 
-    target, name = _chosen(role, read_only=read_only, pooled=pooled, driver=driver)
+    target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
     with telling():
         found = dsn_with_advice(
             file,
@@ -116,6 +124,7 @@ def env(
     role: ROLE = Target.PRIMARY.value,
     database: DATABASE = None,
     read_only: REPLICA = False,
+    reports: REPORTS = False,
     pooled: POOLED = False,
     admin: ADMIN = False,
     form: Output = Format.TEXT,
@@ -128,7 +137,7 @@ def env(
         raise typer.BadParameter("is empty; name a folder", param_hint="--to")
     if at is not None and not at.is_absolute():
         raise typer.BadParameter(f"must begin with /, given {at}", param_hint="--at")
-    target, name = _chosen(role, read_only=read_only, pooled=pooled, driver=driver)
+    target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
     with telling():
         done = write_client_files(
             file,
@@ -163,6 +172,7 @@ def psql(
     role: ROLE = Target.PRIMARY.value,
     database: DATABASE = None,
     read_only: REPLICA = False,
+    reports: REPORTS = False,
     pooled: POOLED = False,
     admin: ADMIN = False,
 ) -> None:
@@ -174,7 +184,7 @@ def psql(
     from pgstead.operations.connect import psql as run  # noqa: PLC0415 - start-up time
 
     file, arguments = split_file(words)
-    target, name = _chosen(role, read_only=read_only, pooled=pooled)
+    target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports)
     run(file, target, arguments, admin=admin, role=name, database=database, watching=telling)
 
 

@@ -33,7 +33,7 @@ def plan(
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.status_view import show_versions  # noqa: PLC0415
     from pgstead.operations.agents import obstacles  # noqa: PLC0415
-    from pgstead.operations.plan import footprint, make, requests, save  # noqa: PLC0415
+    from pgstead.operations.plan import footprint, host_losses, make, requests, save  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import older_versions  # noqa: PLC0415
 
@@ -46,11 +46,12 @@ def plan(
         sent = requests(session)
         versions = older_versions(session)
         slow = obstacles(session)
+        losses = host_losses(session)
     if form is Format.JSON:
         more = {"versions": list(versions), "fast_failover": list(slow)}
-        print_json({**plan_view.as_json(made, sent, uses), **more})
+        print_json({**plan_view.as_json(made, sent, uses, losses), **more})
     else:
-        plan_view.show(made, out(), uses)
+        plan_view.show(made, out(), uses, losses)
         show_versions(versions, out())
         for sentence in slow:
             out().print(sentence, style="yellow", markup=False, highlight=False)

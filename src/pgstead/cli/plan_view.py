@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
 from rich.text import Text
 
+from pgstead.clusters.losses import Loss, Writes
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Action, Change, Difference, Plan
 from pgstead.engine.resource import Unknown
@@ -25,9 +26,18 @@ SIGNS = {
     Action.REFUSE: ("!", "bold red"),
 }
 
+WRITES = {
+    Writes.CONTINUE: "writes go on",
+    Writes.FAILOVER: "writes go on, after a failover if the leader was there",
+    Writes.WAIT: "commits wait",
+    Writes.STOP: "writes stop",
+}
 
-def show(plan: Plan, console: Console, uses: Footprint | None = None) -> None:
-    """Print every change with its reasons, what a new stack will use, and a summary."""
+
+def show(
+    plan: Plan, console: Console, uses: Footprint | None = None, losses: Sequence[Loss] = ()
+) -> None:
+    """Print every change with its reasons, what the stack will use and survive, and a summary."""
     for change in plan.changes:
         if change.action is not Action.NONE:
             _change(change, console)
@@ -37,7 +47,50 @@ def show(plan: Plan, console: Console, uses: Footprint | None = None) -> None:
         console.print("The stack will use:")
         for label, words in _footprint(uses):
             console.print(Text.assemble((f"  {label:<12}", "dim"), words), soft_wrap=True)
+    for line in _losses(losses, detailed=bool(plan.pending)):
+        console.print(line, soft_wrap=True)
     console.print(Text(plan.summary, style="bold"))
+
+
+def _losses(losses: Sequence[Loss], *, detailed: bool) -> Iterator[Text]:
+    """A sentence for each cluster; if `detailed`, also a line for each outcome."""
+    clusters = dict.fromkeys(one.cluster for one in losses)
+    for name in clusters:
+        singles, pairs = (
+            [one for one in losses if one.cluster == name and len(one.hosts) == size]
+            for size in (1, 2)
+        )
+        layout = "The layout" if len(clusters) == 1 else f"The layout of {name}"
+        if fatal := [one for one in singles if not one.survived]:
+            yield Text(f"{layout} does not survive the loss of {_hosts(fatal)}.", style="yellow")
+        else:
+            most = "two hosts" if pairs and all(one.survived for one in pairs) else "one host"
+            yield Text(f"{layout} survives the loss of any {most}.")
+        if detailed:
+            yield from _outcomes(singles, "any one host", "any other host")
+            yield from _outcomes(pairs, "any two hosts", "any other two")
+
+
+def _outcomes(losses: Sequence[Loss], everything: str, rest: str) -> Iterator[Text]:
+    """Losses with the same outcome share a line; a long list of the most common is left out."""
+    alike: dict[str, list[Loss]] = {}
+    for one in losses:
+        alike.setdefault("; ".join(filter(None, (WRITES[one.writes], one.reason))), []).append(one)
+    ordered = sorted(alike.items(), key=lambda item: len(item[1]))
+    for words, some in ordered:
+        which = _hosts(some)
+        if len(alike) == 1:
+            which = everything
+        elif some is ordered[-1][1] and len(some) > _LISTED:
+            which = rest
+        yield Text.assemble((f"  without {which}: ", "dim"), words)
+
+
+_LISTED = 3
+
+
+def _hosts(losses: Sequence[Loss]) -> str:
+    return " or ".join("+".join(one.hosts) for one in losses)
 
 
 def _footprint(uses: Footprint) -> Iterator[tuple[str, str]]:
@@ -71,7 +124,10 @@ def _host(change: Change) -> str:
 
 
 def as_json(
-    plan: Plan, requests: int | None = None, uses: Footprint | None = None
+    plan: Plan,
+    requests: int | None = None,
+    uses: Footprint | None = None,
+    losses: Sequence[Loss] = (),
 ) -> dict[str, Any]:
     """The plan as one document: `{"changes": [...], "summary": ...}`.
 
@@ -82,6 +138,7 @@ def as_json(
         "summary": plan.summary,
         "pending": len(plan.pending),
         "uses": asdict(uses) if uses else None,
+        "losses": [{**asdict(one), "survived": one.survived} for one in losses],
         "notes": [
             f"{change.address} {reason}"
             for change in plan.changes

@@ -83,6 +83,7 @@ def _versions(sentences: Sequence[str]) -> Iterator[Text]:
 
 def _row(member: MemberStatus) -> list[Text]:
     state = member.state + (" (restart pending)" if member.pending_restart else "")
+    state += ", never leads" if member.never_leads else ""
     return [
         Text(member.machine, style="bold"),
         Text(member.role, style="green" if member.role == "leader" else ""),
@@ -134,6 +135,7 @@ def _json(member: MemberStatus) -> dict[str, Any]:
         "lag": member.lag,
         "timeline": member.timeline,
         "pending_restart": member.pending_restart,
+        "never_leads": member.never_leads,
         "certificate_expires": expires.isoformat() if expires else None,
         "agent": asdict(member.agent) if member.agent else None,
         **_condition(member.condition or Condition()),

@@ -132,6 +132,11 @@ class PatroniScope:
         """The prefix of its keys in etcd, with a slash at its end."""
         return self.first.prefix
 
+    @property
+    def may_lead(self) -> tuple[str, ...]:
+        """The machines of the members that may lead."""
+        return tuple(machine for machine, one in self.members.items() if not one.never_leads)
+
     def without(self, machine: str) -> PatroniScope:
         """The scope without one of its members."""
         return replace(self, members={k: m for k, m in self.members.items() if k != machine})

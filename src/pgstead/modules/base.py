@@ -26,6 +26,7 @@ class Facts:
     exist or has no address. For a machine's address, `private_address` gives the one of its host in
     a network for the servers alone, and `dns_name` the name that clients get; None if it has none.
     `private_network` gives the address that belongs to each private one of a recorded machine.
+    `host_address` gives the address of a shared host by its key; None if there is no such host.
     """
 
     platform: str
@@ -43,6 +44,7 @@ class Facts:
     private_address: Callable[[str], str | None] = field(default=lambda _one: None, compare=False)
     dns_name: Callable[[str], str | None] = field(default=lambda _one: None, compare=False)
     private_network: Callable[[], Mapping[str, str]] = field(default=dict, compare=False)
+    host_address: Callable[[str], str | None] = field(default=lambda _host: None, compare=False)
 
     def peer_address(self, address: str) -> str:
         """The address at which other servers reach the machine that has this one."""

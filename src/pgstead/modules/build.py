@@ -144,8 +144,8 @@ def _reserve(
     check_names(stack, names)
     for module, _ in names:
         get = module.variables.get
-        if existing_port(get) is not None or ":" in str(get("ip")):
-            resolver.address(module)  # a port has one already; few platforms take one of IPv6
+        if existing_port(get) is not None or get("host") or ":" in str(get("ip")):
+            resolver.address(module)  # a port or host has one; few platforms take one of IPv6
     virtual = (resolver.variable(module, "virtual_ip") for module in modules)
     context.materials.reserve(
         (name for module, name in names if wanted_address(module.variables.get) is None),

@@ -90,12 +90,24 @@ class Resolver:
         wanted = wanted_address(get)
         if wanted is None and (port := existing_port(get)) is not None:
             wanted = self._port_address(port)
+        if host := get("host"):
+            wanted = self._on_host(module, str(host), wanted)
         is_six = isinstance(wanted, str) and ":" in wanted and is_address(wanted)
         if is_six and self._context.facts.shares_host:
             wanted = str(ip_address(wanted))
         elif is_six or not isinstance(wanted, str | None):
             raise self._stack.source.error((*module.path, "ip"), "must be an IPv4 address")
         return self._materials.address(self.name(module), wanted)
+
+    def _on_host(self, module: ModuleSource, host: str, wanted: object) -> str:
+        """The address of the host that a module names."""
+        found = self._context.facts.host_address(host)
+        if found is None or wanted not in (None, found):
+            words = (
+                f"has the address {found}, not {wanted}" if found else "is not in platform.hosts"
+            )
+            raise self._stack.source.error((*module.path, "host"), f"{host} {words}")
+        return found
 
     def name(self, module: ModuleSource) -> str:
         """The name of a module's machine."""

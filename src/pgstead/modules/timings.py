@@ -47,11 +47,13 @@ def _of_scope(scope: str, members: Sequence[Built], built: Sequence[Built]) -> C
     assert isinstance(first.variables, PatroniServer)  # noqa: S101 - a PatroniMember's is
     variables, key = first.variables, first.module.key
     has_room = not any("failover" in one.left_out for one in members)
+    given = (one.machine.membership for one in members)
+    never_leading = sum(isinstance(one, PatroniMember) and one.never_leads for one in given)
     found = ClusterTimings(
         scope,
         Settings(
             patroni=variables.patroni.timings,
-            replication=variables.patroni.replication(len(members)),
+            replication=variables.patroni.replication(len(members), never_leading),
             server=server_timings(variables.postgres),
             client=Client(**reads("client", variables.postgres.client, module=True)),
             agent=replace(variables.agent_timings, has_room=has_room),

@@ -144,7 +144,15 @@ def _postgres(
 def _endpoints(
     members: Sequence[PatroniMember], balancers: Sequence[LoadBalancer]
 ) -> dict[Target, Endpoint]:
-    direct = [(member.address, member.port) for member in members]
+    apart = [(member.address, member.port) for member in members if member.never_leads]
+    reports = {Target.REPORTS: Endpoint(apart, options=members[0].client)} if apart else {}
+    return _usual_endpoints(members, balancers) | reports
+
+
+def _usual_endpoints(
+    members: Sequence[PatroniMember], balancers: Sequence[LoadBalancer]
+) -> dict[Target, Endpoint]:
+    direct = [(member.address, member.port) for member in members if not member.never_leads]
     options = members[0].client
     if not balancers:
         return {
@@ -307,6 +315,11 @@ def chosen(
     session.must_be_at_home()
     session.use_running()
     found = connections(session, admin=admin, role=role, database=database)
+    if target is Target.REPORTS and target not in found:
+        raise SpecError(
+            f"{session.stack.name} has no standby that never leads",
+            hint="add `never_leads: true` to a host; --read-only leads to the other standbys",
+        )
     if target not in found:
         what, key = _MISSING[target]
         words = f"{session.stack.name} has no {what}"

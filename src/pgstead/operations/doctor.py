@@ -94,11 +94,13 @@ def _hosts(stack: Stack) -> Sequence[Finding]:
     from pgstead.platforms.hosts.doctor import doctor as look  # noqa: PLC0415
     from pgstead.spec.expansion import ports_per_host  # noqa: PLC0415
     from pgstead.spec.hosts import HostsPlatform  # noqa: PLC0415
+    from pgstead.spec.layout import PARTS  # noqa: PLC0415
 
     settings = stack.platform
     assert isinstance(settings, HostsPlatform)  # noqa: S101 - `kind` says so
-    ports = ports_per_host(stack.cluster)
-    return look(settings, stack.name, dict.fromkeys(settings.hosts, ports))
+    hosts = settings.hosts.items()
+    ports = {name: ports_per_host(stack.cluster, one.runs or PARTS) for name, one in hosts}
+    return look(settings, stack.name, ports)
 
 
 def _libvirt(stack: Stack | None = None) -> Sequence[Finding]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Phase, Plan
@@ -158,6 +159,16 @@ def footprint(session: Session) -> Footprint | None:
         {role: tuple(sorted(used)) for role, used in ports.items()},
         tuple(_folders(session)),
     )
+
+
+def host_losses(session: Session) -> tuple[Loss, ...]:
+    """What the loss of hosts would mean once the plan is applied, on platforms that have hosts."""
+    hosts = {
+        one.address.removeprefix(f"{MACHINE}."): str(one.place["host"])
+        for one in session.desired
+        if one.kind == MACHINE and one.place.get("host")
+    }
+    return losses(session.machines, hosts)
 
 
 def major_of(session: Session, machine: Machine) -> str | None:

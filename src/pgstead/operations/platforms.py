@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from pgstead.spec.hosts import HostsPlatform as HostsSettings
+from pgstead.spec.loader import placed
 
 if TYPE_CHECKING:
     from pgstead import spec
@@ -116,3 +119,21 @@ def fake(platform: Platform) -> Mapping[str, Provider] | None:
     return dict.fromkeys(
         ("machine", "etcd", "patroni", "postgres", "extensions", "pooler"), platform.provider
     )
+
+
+def with_members_placed(
+    stack: spec.Stack, recorded: Callable[[], Mapping[str, Recorded]]
+) -> spec.Stack:
+    """The stack whose members have the names that they got on their hosts."""
+    settings = stack.platform
+    if not isinstance(settings, HostsSettings):
+        return stack
+    places = [one.place for one in recorded().values() if {"machine", "host"} <= one.place.keys()]
+    renamed = {one.address: name for name, one in settings.hosts.items()}
+
+    def host(place: Mapping[str, Any]) -> str:
+        name = str(place["host"])
+        return name if name in settings.hosts else renamed.get(str(place.get("address")), name)
+
+    hosts = {str(one["machine"]): host(one) for one in places}
+    return placed(stack, hosts) if hosts else stack

@@ -35,6 +35,7 @@ class MemberStatus:
     condition: Condition | None = None
     primaries: int = 0
     agent: AgentStatus | None = None
+    never_leads: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,6 +105,9 @@ class Session:
     lacking: MissingSoftware | None = None
     """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
 
+    def __post_init__(self) -> None:
+        self.stack = platforms.with_members_placed(self.stack, self.state.recorded)
+
     @cached_property
     def platform(self) -> Platform:
         """Where the machines are: this computer, libvirt hosts or a cloud."""

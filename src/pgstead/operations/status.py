@@ -43,7 +43,7 @@ from pgstead.membership import (
 from pgstead.operations import agents, sentinel_events
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session
-from pgstead.operations.switchover import view_of
+from pgstead.operations.switchover import NEVER, view_of
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import latest, wait
@@ -481,6 +481,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
         timeline=seen.timeline if seen else None,
         pending_restart=bool(seen and seen.pending_restart),
         healthy=bool(seen and seen.serves),
+        never_leads=bool(listed.tags.get(NEVER)) if listed else member.never_leads,
     )
 
 

@@ -97,16 +97,21 @@ def view_of(members: Sequence[PatroniMember]) -> ClusterView:
 
 def _candidates(view: ClusterView) -> tuple[str, ...]:
     """The standbys that Patroni can choose from, in order of their lag. Raises `NotReady`."""
-    able = [m for m in view.members if not m.is_leader and m.serves and not m.tags.get(NEVER)]
+    able = _able(view)
     if not able:
+        may_lead = " and may lead" if any(m.tags.get(NEVER) for m in view.members) else ""
         raise NotReady(
-            "there is no standby that replicates, so none can take over",
+            f"there is no standby that replicates{may_lead}, so none can take over",
             hint="see `pgstead status`",
         )
     chosen = [m for m in able if m.is_synchronous] or able
     if not _may_choose(view):
         chosen = [min(chosen, key=_worth)]
     return tuple(m.name for m in sorted(chosen, key=_worth))
+
+
+def _able(view: ClusterView) -> list[ClusterMember]:
+    return [m for m in view.members if not m.is_leader and m.serves and not m.tags.get(NEVER)]
 
 
 def _worth(member: ClusterMember) -> tuple[int, str]:
@@ -120,12 +125,14 @@ def _may_choose(view: ClusterView) -> bool:
 
 def _check(view: ClusterView, candidate: str) -> None:
     member = view.member(candidate)
-    names = ", ".join(m.name for m in view.members if not m.is_leader and m.serves)
+    names = ", ".join(m.name for m in _able(view))
     hint = f"standbys that can take over: {names or 'none'}"
     if member is None:
         raise SpecError(f"there is no member {candidate}", hint=hint)
     if member.is_leader:
         raise SpecError(f"{candidate} is the leader already", hint=hint)
+    if member.tags.get(NEVER):
+        raise SpecError(f"{candidate} never leads: the stack file says never_leads", hint=hint)
     if not member.serves:
         raise SpecError(f"{candidate} is {member.state} and cannot take over", hint=hint)
 

@@ -60,7 +60,8 @@ class Synchronous(Model):
         True,
         description=(
             "Whether writes wait while no standby can confirm them. Otherwise they"
-            " continue, and a failover may lose them."
+            " continue, and a failover may lose them. By default false where the hosts' `runs`"
+            " leave two servers that may lead."
         ),
     )
     node_count: int = Field(
@@ -520,11 +521,11 @@ def refusals(cluster: Cluster) -> Iterator[Finding]:
         yield ("postgres", "application", "role"), f"{POOLER} is the connection pooler's own role"
 
 
-def risks(cluster: Cluster) -> Iterator[Finding]:
-    """What works, but is worth a warning."""
+def risks(cluster: Cluster, never_leading: int = 0) -> Iterator[Finding]:
+    """What works, but is worth a warning; so many of its servers are `never_leading`."""
     yield from _under("etcd", _few_etcd(cluster.etcd.members))
     yield from _under("etcd", _small_disk(cluster.etcd))
-    yield from _under("postgres", _few_postgres(cluster.postgres))
+    yield from _under("postgres", _few_postgres(cluster.postgres, never_leading))
     yield from _under("postgres", _few_senders(cluster.postgres))
     if str(cluster.postgres.parameters.get("fsync")).lower() in _OFF:
         words = "without fsync, a crash of the machine can destroy its data"
@@ -758,16 +759,15 @@ def _few_senders(postgres: Postgres) -> Iterator[Finding]:
             )
 
 
-def _few_postgres(postgres: Postgres) -> Iterator[Finding]:
+def _few_postgres(postgres: Postgres, never_leading: int) -> Iterator[Finding]:
     if postgres.members == 1:
         yield ("members",), "1 PostgreSQL member: no other can take over, and its data has no copy"
         return
-    synchronous = postgres.replication
-    if synchronous and synchronous.strict and synchronous.node_count == postgres.members - 1:
+    synchronous, standbys = postgres.replication, postgres.members - never_leading - 1
+    if standbys == 0:
+        yield ("members",), "1 PostgreSQL member may lead: no other takes over"
+    if synchronous and synchronous.strict and synchronous.node_count == standbys:
         yield (
             ("synchronous", "node_count"),
-            (
-                f"all {postgres.members - 1} standbys must confirm a write: if one of them fails,"
-                " writes wait"
-            ),
+            (f"all {standbys} standbys must confirm a write: if one of them fails, writes wait"),
         )

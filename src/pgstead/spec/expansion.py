@@ -1,27 +1,31 @@
 """Expand a cluster to the modules, passwords and certificate authority that it stands for.
 
 Pure and deterministic. Members are numbered from 1, so that growing and shrinking leave the names
-of the others as they are.
+of the others as they are; on hosts, `layout` chooses the numbers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from functools import partial
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from types import MappingProxyType
 
 from pydantic import BaseModel, SecretStr
 
 from pgstead.membership import API_PORT, ETCD_PORT, NUMBERS_PORT, POSTGRES_PORT, READ_ONLY_PORT
+from pgstead.spec import layout
 from pgstead.spec.cluster import (
     DEFAULT_CONNECTIONS,
     Cluster,
     Finding,
     LoadBalancer,
+    Synchronous,
     given_connections,
 )
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.spec.interpolation import strings
+from pgstead.spec.layout import PARTS, Hosts, Layout, Member, Part
 from pgstead.spec.libvirt import LibvirtPlatform
 from pgstead.spec.machines import EtcdMachine, PostgresMachine, Sizes, data_size, os_size
 from pgstead.spec.models import Setting
@@ -49,8 +53,11 @@ _SERVERS = {
 }
 """The ports of the servers that may share a load balancer's host."""
 
-MOST_BALANCERS = 9
+MOST_BALANCERS = layout.MOST["load_balancer"]
 """The limit of `load_balancer.members`."""
+
+NOWHERE: Mapping[str, str] = MappingProxyType({})
+"""The hosts of a new stack's machines."""
 
 SESSIONS = 1000
 SPARE_SESSIONS = 100
@@ -62,8 +69,73 @@ def is_watched(cluster: Cluster, sentinel: Sentinel) -> bool:
     return sentinel.enabled and cluster.postgres.members > 1
 
 
+def hosts_of(platform: Platform) -> Hosts:
+    """The hosts that the machines share; none on other platforms."""
+    return platform.hosts if isinstance(platform, HostsPlatform) else {}
+
+
+def counted(written: Tree, platform: Platform) -> Tree:
+    """The tree below `cluster`, with the numbers of members that follow from the hosts."""
+    hosts = hosts_of(platform)
+    if not layout.is_given(hosts) or not isinstance(written, Mapping):
+        return written
+    found = dict(written)
+    for part in PARTS:
+        if isinstance(own := found.get(part) or {}, Mapping):
+            found[part] = {"members": len(layout.running(hosts, part)), **own}
+    return found
+
+
+def contradictions(cluster: Cluster, platform: Platform) -> Iterator[Finding]:
+    """What the cluster says against the hosts' `runs` and `never_leads`."""
+    hosts, postgres = hosts_of(platform), cluster.postgres
+    if not layout.is_given(hosts):
+        return
+    for part in PARTS:
+        found, members = layout.running(hosts, part), getattr(cluster, part).members
+        if members != len(found):
+            where = f"on {len(found)}: {', '.join(found)}" if found else "on none"
+            words = f"is {members}, but platform.hosts has {part} {where}"
+            yield (part, "members"), f"{words}; leave `members` out, or change the hosts' `runs`"
+    confirming = postgres.members - never_leading(platform) - 1
+    if postgres.replication is None or not never_leading(platform):
+        return
+    if confirming == 0:
+        words = (
+            "no standby could confirm a write, since all have never_leads; let one of them lead,"
+            " or accept that the leader's loss may lose writes: synchronous: false"
+        )
+        yield ("postgres", "synchronous"), words
+    elif postgres.replication.node_count > confirming > 0:
+        words = (
+            f"{postgres.replication.node_count} standbys cannot confirm a write: without those that"
+            f" have never_leads, there are only {confirming}"
+        )
+        yield ("postgres", "synchronous", "node_count"), words
+
+
+def never_leading(platform: Platform) -> int:
+    """How many PostgreSQL servers never lead."""
+    return sum(one.never_leads for one in hosts_of(platform).values())
+
+
+def _of_a_pair(cluster: Cluster, platform: Platform) -> Cluster:
+    """Of two servers that may lead, each goes on alone: strict, the loss of either stops writes."""
+    postgres = cluster.postgres
+    given = postgres.replication
+    is_pair = postgres.members - never_leading(platform) == 2  # noqa: PLR2004 - one and another
+    if not is_pair or given is None or "strict" in given.model_fields_set:
+        return cluster
+    lenient = Synchronous(**given.model_dump() | {"strict": False})
+    return cluster.model_copy(
+        update={"postgres": postgres.model_copy(update={"synchronous": lenient})}
+    )
+
+
 def fitted(cluster: Cluster, platform: Platform) -> Cluster:
     """The cluster with the defaults that depend on the platform: a load balancer on each host."""
+    if layout.is_given(hosts_of(platform)):
+        return _of_a_pair(cluster, platform)
     balancer = cluster.load_balancer
     if not isinstance(platform, HostsPlatform) or "members" in balancer.model_fields_set:
         return cluster
@@ -74,7 +146,7 @@ def fitted(cluster: Cluster, platform: Platform) -> Cluster:
 
 def crowded(cluster: Cluster, platform: Platform) -> Iterator[tuple[TreePath, str]]:
     """Which members, by their path below `cluster`, have no host of their own, in words."""
-    if not isinstance(platform, HostsPlatform):
+    if not isinstance(platform, HostsPlatform) or layout.is_given(platform.hosts):
         return
     hosts = len(platform.hosts)
     there = "there is 1" if hosts == 1 else f"there are {hosts}"
@@ -95,31 +167,42 @@ def crowded(cluster: Cluster, platform: Platform) -> Iterator[tuple[TreePath, st
 
 
 def modules_of(
-    cluster: Cluster, stack: str, platform: Platform, *, watched: bool
+    cluster: Cluster,
+    stack: str,
+    platform: Platform,
+    *,
+    watched: bool,
+    placed: Mapping[str, str] = NOWHERE,
 ) -> dict[str, dict[str, Tree]]:
-    """The modules of a cluster in the stack of that name, by key, in the order of their start."""
-    guests = Guests(cluster, platform)
+    """The modules of a cluster in the stack of that name, by key, in the order of their start.
+
+    `placed` is the host of each machine that exists.
+    """
+    guests = Guests(cluster, platform, placed)
     etcd = partial(_etcd, cluster, stack, guests, watched=watched)
     return {
-        **{name: etcd(name) for name in etcd_names(cluster)},
-        **{name: _patroni(cluster, stack, name, guests) for name in postgres_names(cluster)},
-        **{name: _balancer(cluster, stack, name, guests) for name in balancer_names(cluster)},
+        **{name: etcd(name) for name in guests.names("etcd")},
+        **{name: _patroni(cluster, stack, name, guests) for name in guests.names("postgres")},
+        **{name: _balancer(cluster, stack, name, guests) for name in guests.names("load_balancer")},
     }
 
 
-def aliases_of(cluster: Cluster) -> dict[TreePath, TreePath]:
+def layout_of(cluster: Cluster, hosts: Hosts, placed: Mapping[str, str] = NOWHERE) -> Layout:
+    """The members of each kind; `placed` is the host of each machine that exists."""
+    return {
+        part: layout.members(part, getattr(cluster, part).members, hosts, placed) for part in PARTS
+    }
+
+
+def aliases_of(cluster: Cluster, members: Layout | None = None) -> dict[TreePath, TreePath]:
     """For each module's path, the path of the cluster's part that it comes from."""
-    parts = {
-        "etcd": etcd_names(cluster),
-        "postgres": postgres_names(cluster),
-        "load_balancer": balancer_names(cluster),
-    }
+    parts = {part: layout.names(some) for part, some in (members or layout_of(cluster, {})).items()}
     aliases: dict[TreePath, TreePath] = {("modules",): ("cluster",)}
     for part, names in parts.items():
         for name in names:
             aliases["modules", name] = ("cluster", part)
             aliases["modules", name, part] = ("cluster", part)
-    for name in postgres_names(cluster):
+    for name in parts["postgres"]:
         aliases["modules", name, "postgres", "params"] = ("cluster", "postgres", "parameters")
     return aliases
 
@@ -181,7 +264,7 @@ def _etcd(
     cluster: Cluster, stack: str, guests: Guests, name: str, *, watched: bool
 ) -> dict[str, Tree]:
     etcd, timings = cluster.etcd, cluster.timings.etcd
-    names = etcd_names(cluster)
+    names = guests.names("etcd")
     return {
         "source": "etcd-server",
         "name": name,
@@ -232,22 +315,27 @@ def _sentinel(stack: str) -> dict[str, Tree]:
 
 
 def _patroni(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[str, Tree]:
-    balancers = [_output(one, "ip") for one in balancer_names(cluster)]
+    names = guests.names("load_balancer")
+    balancers = [_output(one, "ip") for one in names]
     if cluster.load_balancer.virtual_ip is not None:
-        balancers.append(_output(balancer_names(cluster)[0], "virtual_ip"))
+        balancers.append(_output(names[0], "virtual_ip"))
     return {
         "source": "patroni-server",
         "name": name,
         "ca": stack,
         **guests.postgres(name),
         "certificate_names": [*balancers, *_host_names(cluster)],
-        "postgres": _postgres(cluster),
+        "postgres": _postgres(cluster, names),
         "etcd": {
-            "endpoints": [_output(one, "endpoint") for one in etcd_names(cluster)],
+            "endpoints": [_output(one, "endpoint") for one in guests.names("etcd")],
             "username": ETCD_USER,
             "password": _password("etcd-patroni"),
         },
-        "patroni": {**_patroni_settings(cluster, stack, name), **guests.patroni()},
+        "patroni": {
+            **_patroni_settings(cluster, stack, name),
+            **guests.patroni(),
+            **({"never_leads": True} if guests.member(name).never_leads else {}),
+        },
         **_agent(cluster),
         **({"metrics": True} if cluster.load_balancer.metrics else {}),
     }
@@ -260,7 +348,7 @@ def _agent(cluster: Cluster) -> dict[str, Tree]:
     return {"agent": found} if found else {}
 
 
-def _postgres(cluster: Cluster) -> dict[str, Tree]:
+def _postgres(cluster: Cluster, balancers: list[str]) -> dict[str, Tree]:
     postgres = cluster.postgres
     settings: dict[str, Setting] = {**parameters_of(cluster), **postgres.parameters}
     tree: dict[str, Tree] = {"version": postgres.version} if postgres.version else {}
@@ -287,7 +375,7 @@ def _postgres(cluster: Cluster) -> dict[str, Tree]:
             tree[key] = list(lines)
     if postgres.access:
         tree["access"] = [rule.model_dump(exclude_unset=True) for rule in postgres.access]
-        tree["balancers"] = [_output(one, "ip") for one in balancer_names(cluster)]
+        tree["balancers"] = [_output(one, "ip") for one in balancers]
     if postgres.extensions:
         tree["extensions"] = list(postgres.extensions)
     for key in ("roles", "databases", "slots"):
@@ -392,20 +480,20 @@ def _balancer(cluster: Cluster, stack: str, name: str, guests: Guests) -> dict[s
         **({"virtual_ip": virtual_ip} if virtual_ip is not None else {}),
         **_pooler(cluster),
         "haproxy": {
-            "members": _addresses(postgres_names(cluster)),
+            "members": _addresses(guests.names("postgres")),
             **_times(cluster),
             "max_connections": _sessions(cluster),
             **_endpoints(cluster.load_balancer, shares_host=guests.platform.kind in SHARING),
-            **_metrics(cluster),
+            **_metrics(cluster, guests.names("etcd")),
         },
     }
 
 
-def _metrics(cluster: Cluster) -> dict[str, Tree]:
+def _metrics(cluster: Cluster, etcd: list[str]) -> dict[str, Tree]:
     metrics = cluster.load_balancer.metrics
     if metrics is None:
         return {}
-    members = _addresses(etcd_names(cluster))
+    members = _addresses(etcd)
     password = _password(METRICS_PASSWORD)
     return {"metrics": {**metrics.model_dump(), "password": password, "etcd": members}}
 
@@ -493,20 +581,23 @@ def port_conflicts(balancer: LoadBalancer, *, shares_host: bool) -> Iterator[Fin
         taken.setdefault(port, "the primary's" if path == ("port",) else f"{path[0]}'s")
 
 
-def ports_per_host(cluster: Cluster | None) -> list[int]:
-    """The ports that a host serves which has one of each kind of machine."""
+def ports_per_host(cluster: Cluster | None, runs: tuple[Part, ...] = PARTS) -> list[int]:
+    """The ports that a host serves which has one of each of those kinds of machine."""
     if cluster is None:
         return list(_SERVERS)
     found = _endpoints(cluster.load_balancer, shares_host=True)
     parts = (found[key] for key in ("read_only", "api", "statistics"))
     pooler, metrics = cluster.load_balancer.pooler, cluster.load_balancer.metrics
-    return [
-        *_SERVERS,
-        found["port"],
-        *(one["port"] for one in parts if one["enabled"]),
-        *([] if pooler is None else [pooler.port]),
-        *([] if metrics is None else [metrics.port, NUMBERS_PORT]),
-    ]
+    ports = {
+        "etcd": [ETCD_PORT, 2380],
+        "postgres": [POSTGRES_PORT, API_PORT, *([] if metrics is None else [NUMBERS_PORT])],
+        "load_balancer": [
+            found["port"],
+            *(one["port"] for one in parts if one["enabled"]),
+            *(one.port for one in (pooler, metrics) if one is not None),
+        ],
+    }
+    return [port for part in PARTS if part in runs for port in ports[part]]
 
 
 def with_passwords(
@@ -548,6 +639,21 @@ class Guests:
 
     cluster: Cluster
     platform: Platform
+    placed: Mapping[str, str] = field(default_factory=dict)
+    """The host of each machine that exists."""
+
+    @cached_property
+    def _layout(self) -> Layout:
+        return layout_of(self.cluster, hosts_of(self.platform), self.placed)
+
+    def names(self, part: Part) -> list[str]:
+        """The names of the members of a kind."""
+        return layout.names(self._layout[part])
+
+    def member(self, name: str) -> Member:
+        """The member of that name."""
+        found = (one for some in self._layout.values() for one in some if one.name == name)
+        return next(found, Member(name))
 
     def etcd(self, name: str) -> dict[str, Tree]:
         """Of an etcd member. Its disk has room for two copies of the data, for defragmenting."""
@@ -589,6 +695,8 @@ class Guests:
     def _sizes(self, name: str, given: Sizes, data: int = 0) -> dict[str, Tree]:
         found = self._written(given, *(type(given).model_fields.keys() - {_ZONES}))
         found |= _zone(name, given.availability_zones)
+        if (host := self.member(name).host) is not None:
+            found["host"] = host
         platform = self.platform
         if isinstance(platform, LibvirtPlatform):
             found["os_size"] = os_size(given, platform.os_size)

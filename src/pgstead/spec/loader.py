@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, SecretStr
 
 from pgstead.errors import SpecError
-from pgstead.spec import expansion, scalars
-from pgstead.spec.backup import Backup
+from pgstead.spec import expansion, layout, scalars
 from pgstead.spec.cluster import Cluster, risks, unshared_virtual_ip
 from pgstead.spec.interpolation import NotHere, Reference, gather, interpolate, references
 from pgstead.spec.nearest import suggestion
@@ -128,7 +127,7 @@ def _stack(tree: dict[str, Tree], source: SourceMap, environ: Mapping[str, str] 
         passwords=MappingProxyType(content.passwords),
         modules=MappingProxyType(content.modules),
         cluster=content.cluster,
-        warnings=tuple(_warnings(content.cluster, settings.backup, source)),
+        warnings=tuple(_warnings(content.cluster, settings, source)),
         source=content.source,
         written=MappingProxyType(tree),
     )
@@ -150,7 +149,7 @@ def _checked(
     # Beside an unknown key, a name that is missing may just be misspelt.
     misspelt = "name" not in tree and found.any
     settings = None if misspelt else found.attempt(lambda: _settings(tree, full))
-    cluster = found.attempt(lambda: _cluster(tree, full))
+    cluster = found.attempt(lambda: _cluster(tree, settings, full))
     if settings is not None and cluster is not None:
         found.attempt(lambda: _check_hosts(cluster, settings.platform, full))
     found.tell()
@@ -229,8 +228,8 @@ def _check_hosts(cluster: Cluster, platform: Platform, source: SourceMap) -> Non
         *unshared_virtual_ip(expansion.fitted(cluster, platform).load_balancer),
     )
     lines = [source.line((*_AT, "load_balancer", *path), words) for path, words in found]
-    crowded = expansion.crowded(cluster, platform)
-    lines += [source.line((*_AT, *path), words) for path, words in crowded]
+    misfits = (*expansion.crowded(cluster, platform), *expansion.contradictions(cluster, platform))
+    lines += [source.line((*_AT, *path), words) for path, words in misfits]
     if lines:
         raise SpecError("\n".join(lines))
 
@@ -243,10 +242,18 @@ class _Content(NamedTuple):
     source: SourceMap
 
 
-def _cluster(tree: dict[str, Tree], source: SourceMap) -> Cluster | None:
+def _cluster(
+    tree: dict[str, Tree], settings: StackSettings | None, source: SourceMap
+) -> Cluster | None:
     if "cluster" not in tree:
         return None
-    return parse(Cluster, {} if tree["cluster"] is None else tree["cluster"], source, _AT)
+    written = {} if tree["cluster"] is None else tree["cluster"]
+    if settings is not None:
+        found = layout.problems(expansion.hosts_of(settings.platform))
+        if lines := [source.line((*_HOSTS, *path), words) for path, words in found]:
+            raise SpecError("\n".join(lines))
+        written = expansion.counted(written, settings.platform)
+    return parse(Cluster, written, source, _AT)
 
 
 def _content(
@@ -258,8 +265,7 @@ def _content(
         return _Content(None, modules, passwords, authorities, source)
     cluster = expansion.fitted(cluster, settings.platform)
     watched = expansion.is_watched(cluster, settings.sentinel)
-    trees = expansion.modules_of(cluster, settings.name, settings.platform, watched=watched)
-    modules = _modules(trees, source)
+    modules, source = _expanded(tree, cluster, settings, source, expansion.NOWHERE)
     return _Content(
         cluster,
         modules,
@@ -271,11 +277,35 @@ def _content(
             monitored=cluster.load_balancer.metrics is not None,
         ),
         expansion.with_authority(authorities, settings.name),
-        replace(source, aliases=expansion.aliases_of(cluster) | expansion.origins(tree, trees)),
+        source,
     )
 
 
+def _expanded(
+    tree: Mapping[str, Tree],
+    cluster: Cluster,
+    settings: StackSettings | Stack,
+    source: SourceMap,
+    hosts: Mapping[str, str],
+) -> tuple[dict[str, ModuleSource], SourceMap]:
+    """A cluster's modules, and the source with the places that their values come from."""
+    platform, watched = settings.platform, expansion.is_watched(cluster, settings.sentinel)
+    trees = expansion.modules_of(cluster, settings.name, platform, watched=watched, placed=hosts)
+    members = expansion.layout_of(cluster, expansion.hosts_of(platform), hosts)
+    aliases = expansion.aliases_of(cluster, members) | expansion.origins(tree, trees)
+    return _modules(trees, source), replace(source, aliases=aliases)
+
+
+def placed(stack: Stack, hosts: Mapping[str, str]) -> Stack:
+    """The stack in which members keep their names; `hosts` has that of each existing machine."""
+    if stack.cluster is None:
+        return stack
+    modules, source = _expanded(stack.written, stack.cluster, stack, stack.source, hosts)
+    return replace(stack, modules=MappingProxyType(modules), source=source)
+
+
 _AT: TreePath = ("cluster",)
+_HOSTS: TreePath = ("platform", "hosts")
 
 
 def _modules(tree: Tree, source: SourceMap) -> dict[str, ModuleSource]:
@@ -317,9 +347,13 @@ def _check_references(stack: Stack) -> None:
         raise SpecError("\n".join(dict.fromkeys(lines)))
 
 
-def _warnings(cluster: Cluster | None, backup: Backup | None, source: SourceMap) -> Iterator[str]:
+def _warnings(cluster: Cluster | None, settings: StackSettings, source: SourceMap) -> Iterator[str]:
+    backup, platform = settings.backup, settings.platform
     for keys, words in backup.cautions() if backup else ():
         yield source.line(("backup", *keys), words)
     if cluster is not None:
-        for path, words in risks(cluster):
+        for path, words in risks(cluster, expansion.never_leading(platform)):
             yield source.line((*_AT, *path), words)
+    elif layout.is_given(expansion.hosts_of(platform)):
+        words = "runs and never_leads are for `cluster`; modules have host and patroni.never_leads"
+        yield source.line(_HOSTS, words)

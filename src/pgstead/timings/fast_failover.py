@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from pgstead.timings.settings import Client, Settings
-from pgstead.timings.table import AGENT, LIBPQ
+from pgstead.timings.table import AGENT, LIBPQ, PATRONI
 from pgstead.timings.worst_case import (
     ASSUMED,
     KERNEL_GIVES_UP,
@@ -43,8 +43,8 @@ def obstacle(settings: Settings) -> str:  # noqa: PLR0911 - one for each reason
     agent, replication = settings.agent, settings.replication
     if agent is None or replication is None or not agent.failover:
         return "it is switched off (agent.failover)"
-    if replication.members == 1:
-        return "there is no standby"
+    if replication.leading == 1:
+        return "no standby may lead" if replication.never_leading else "there is no standby"
     if not replication.synchronous:
         return "replication is asynchronous"
     if not replication.strict:
@@ -96,6 +96,9 @@ def _failover(settings: Settings, fault: str) -> Iterator[Term]:
     if fault.startswith("bulk-load"):
         yield from replay()
     yield from promotion()
+    replication, patroni = settings.replication, settings.patroni
+    if replication and patroni and replication.leading - 2 < replication.node_count:
+        yield Term(2 * patroni.loop_wait, "Patroni asks other standbys", PATRONI)
     yield from seen_up(settings.balancer)
 
 

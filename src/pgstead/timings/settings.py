@@ -36,6 +36,12 @@ class Replication:
     strict: bool
     node_count: int
     quorum: bool
+    never_leading: int = 0
+
+    @property
+    def leading(self) -> int:
+        """How many of the members may lead, and may be chosen to confirm writes."""
+        return self.members - self.never_leading
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -173,7 +173,7 @@ def worst_cases(settings: Settings) -> Mapping[str, Bound]:
     if settings.patroni is None:
         return {}
     patroni = settings.patroni
-    alone = settings.replication is not None and settings.replication.members == 1
+    alone = settings.replication is not None and settings.replication.leading == 1
     return {
         fault: ALONE if alone and fault in NEED_A_STANDBY else formula(settings, patroni)
         for fault, formula in FAULTS.items()
@@ -270,7 +270,7 @@ def _who_confirms_is_the_former_leader(replication: Replication | None) -> bool:
     return (
         replication is not None
         and replication.strict
-        and replication.members - 2 < replication.node_count
+        and replication.leading - 2 < replication.node_count
     )
 
 
@@ -286,10 +286,10 @@ def _standby_lost(settings: Settings, patroni: Patroni, *, synchronous: bool) ->
     replication = settings.replication
     if replication is None or not replication.synchronous:
         return no_outage("no standby has to confirm a write")
-    left = replication.members - 2
+    left = replication.leading - 2
     if left >= replication.node_count and (replication.quorum or not synchronous):
         return no_outage("enough other standbys confirm writes")
-    return _without_confirmation(settings, patroni, replication, left)
+    return _without_confirmation(settings, patroni, replication, replication.members - 2)
 
 
 def _without_confirmation(

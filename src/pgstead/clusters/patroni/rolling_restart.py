@@ -65,7 +65,8 @@ class View:
 
     `synchronous`: commits wait for `node_count` standbys; `strict`: they wait even when there
     is none; `changing`: parameters that need a restart were changed, and the former values are
-    kept until every member has been seen to run with the new ones.
+    kept until every member has been seen to run with the new ones. Members that are
+    `never_leading` are not chosen to confirm commits either.
     """
 
     nodes: tuple[Node, ...]
@@ -75,6 +76,7 @@ class View:
     strict: bool = False
     node_count: int = 1
     changing: bool = False
+    never_leading: frozenset[str] = frozenset()
 
     @property
     def leader(self) -> Node | None:
@@ -105,6 +107,7 @@ class View:
             node
             for node in self.nodes
             if node.name in among and node.serving and node.eligible and not node.leader
+            if node.name not in self.never_leading
         )
         fit = [node for node in able if node.synchronous or not self.synchronous]
         return tuple(sorted(fit, key=lambda node: (node.pending, node.name)))
@@ -191,14 +194,16 @@ def disturb(view: View | None, name: str, *, keeps_leading: bool = False) -> Nex
 def rest(view: View | None, name: str) -> Next:
     """Whether that member may be stopped for as long as it takes; `GO` if so.
 
-    The others have to serve, and confirm commits, without it.
+    The others have to serve without it, and in strict mode to confirm commits.
     """
     node = view.node(name) if view else None
     if view is None or node is None or not node.serving:
         return Next(Do.GO, "it does not serve, so this interrupts nothing")
-    if view.expected <= {name}:
-        return Next(Do.REFUSE, "there is no other member")
-    if view.synchronous and len(view.expected - {name}) == 1:
+    others = view.expected - view.never_leading - {name}
+    if not others:
+        may_lead = " that may lead" if view.never_leading else ""
+        return Next(Do.REFUSE, f"there is no other member{may_lead}")
+    if view.synchronous and view.strict and len(others) == 1 and name not in view.never_leading:
         return Next(Do.REFUSE, "no synchronous standby would be left")
     return disturb(view, name)
 
@@ -212,7 +217,7 @@ def remove(view: View | None, name: str) -> Next:
         return Next(Do.GO, "the cluster does not know it")
     if view.paused:
         return Next(Do.REFUSE, PAUSED)
-    return _remove(view, node, view.expected - {name})
+    return _remove(view, node, view.expected - view.never_leading - {name})
 
 
 def _remove(view: View, node: Node, rest: frozenset[str]) -> Next:
@@ -240,7 +245,7 @@ def _standby_goes(view: View, rest: frozenset[str]) -> Next:
 
 def _leader(view: View, leader: Node, among: Collection[str], *, alone: Do) -> Next:
     """Switch over to another member, or do `alone` where there is none."""
-    if not set(among) - {leader.name}:
+    if not set(among) - view.never_leading - {leader.name}:
         return Next(alone, "there is no other member to lead", leader.name)
     candidates = view.candidates(among)
     if not candidates:

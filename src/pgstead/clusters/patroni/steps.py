@@ -57,7 +57,7 @@ def ready(scope: PatroniScope) -> rolling_restart.Next:
     if trouble:
         return rolling_restart.Next(rolling_restart.Do.WAIT, trouble)
     named = any(node.synchronous and node.serving for node in view.nodes)
-    if view.synchronous and len(view.expected) > 1 and not named:
+    if view.synchronous and len(view.expected - view.never_leading) > 1 and not named:
         return rolling_restart.Next(rolling_restart.Do.WAIT, "no synchronous standby is named yet")
     return rolling_restart.Next(rolling_restart.Do.DONE)
 

@@ -85,6 +85,7 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
         strict=switch_text(dynamic.get("synchronous_mode_strict")) == "on",
         node_count=_count(dynamic),
         changing=any(map(may_need_restart, settings.former(dynamic))),
+        never_leading=frozenset(one.name for one in scope.members.values() if one.never_leads),
     )
 
 

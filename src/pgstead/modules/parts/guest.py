@@ -101,6 +101,13 @@ class MachineVariables(Interfaces, SystemVariables, Issuing):
     """
 
     name: HostName = Field(description="Name of the machine, and its host name.")
+    host: MaybeLine = Field(
+        default=None,
+        description=(
+            "On the platform hosts: the one of platform.hosts that it runs on. By default the first"
+            " without a machine of its kind."
+        ),
+    )
     vcpus: int = Field(default=2, ge=1, le=1024, description="Processors of the machine.")
     memory: int = Field(default=8192, ge=128, description="Memory of the machine, in MiB.")
     flavor: MaybeLine = Field(
@@ -220,7 +227,7 @@ def without_effect(variables: MachineVariables, context: Context, *others: str) 
 
 def _idle(facts: Facts, others: Collection[str]) -> tuple[set[str], str]:
     """The variables without effect on the platform, and why."""
-    used = {*Issuing.model_fields, *_NOT_OF_VIRTUAL_MACHINES}
+    used = {*Issuing.model_fields, *_NOT_OF_VIRTUAL_MACHINES, "host"}
     if facts.shares_kernel:
         idle = {*DataMachineVariables.model_fields, *others} - used
         return idle, "machines of this platform share one kernel"

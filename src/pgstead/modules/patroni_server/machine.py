@@ -125,6 +125,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _slot_check(variables),
+        _never_leading(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
             context,
@@ -262,6 +263,17 @@ def _slot_check(variables: PatroniServer) -> Software:
     return Software(directories=folders(), files=(file,))
 
 
+def _never_leading(variables: PatroniServer) -> Software:
+    """A leader that only reloads its tags goes on leading. Before a restart it hands over."""
+    if not variables.patroni.never_leads:
+        return Software()
+    text = "This member never leads: see `tags` in patroni.yml.\n"
+    file = File(
+        f"{FOLDER}/never-leads", text, mode=0o644, on_change=OnChange.RESTART, service="patroni"
+    )
+    return Software(files=(file,))
+
+
 def _slot_command(context: Context, address: str, tls: Credentials) -> tuple[str, ...]:
     """The command that notes which subscribers' slots a promotion loses."""
     program = (python(context.facts), "-IS", path(SLOT_CHECK))
@@ -345,6 +357,7 @@ def _local_values(
         ),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
+        "never_leads": patroni.never_leads,
         "watchdog": _has_watchdog(variables, context),
         "watchdog_mode": patroni.watchdog_mode,
         "safety_margin": patroni.watchdog_safety_margin,
@@ -459,6 +472,7 @@ def _membership(
         client=variables.postgres.client.options,
         numbers_port=NUMBERS_PORT if variables.metrics else None,
         sync_path=DATA if variables.patroni.bootstrap_without_sync else None,
+        never_leads=variables.patroni.never_leads,
     )
 
 

@@ -96,6 +96,7 @@ def shared(variables: PatroniServer) -> tuple[str, dict[str, object]]:
         for key, value in patroni.model_dump(
             exclude={
                 "name",
+                "never_leads",
                 "client_certificate",
                 "client_key",
                 "watchdog_mode",

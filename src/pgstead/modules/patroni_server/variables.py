@@ -283,7 +283,7 @@ class Asynchronous(Model):
 
 
 class Patroni(Model):
-    """Patroni; the same on every member of a scope, but for the name and the certificate."""
+    """Patroni; the same on every member of a scope, but for name, never_leads, certificate."""
 
     scope: Line = Field(pattern=r"^[^/\s]+$", description="Name of the cluster.")
     namespace: Line = Field(
@@ -293,6 +293,13 @@ class Patroni(Model):
         default=None,
         pattern=r"^[^/\s]+$",
         description="Name of the member; by default the module's `name`.",
+    )
+    never_leads: bool = Field(
+        default=False,
+        description=(
+            "Whether this member stays a standby that never leads, is never chosen to confirm"
+            " writes, and gets no sessions from load balancers."
+        ),
     )
     ttl: int = Field(default=60, ge=20, description=meaning("patroni.ttl"))
     loop_wait: int = Field(default=5, ge=1, description=meaning("patroni.loop_wait"))
@@ -353,7 +360,7 @@ class Patroni(Model):
         found = reads("patroni", self, module=True)
         return plain.Patroni(**found | ({"watchdog_mode": "off"} if self.watchdog == "off" else {}))
 
-    def replication(self, members: int) -> plain.Replication:
+    def replication(self, members: int, never_leading: int = 0) -> plain.Replication:
         """Who confirms a write in a cluster of so many members."""
         settings, synchronous = self.synchronous_settings, self.is_synchronous
         return plain.Replication(
@@ -362,6 +369,7 @@ class Patroni(Model):
             strict=synchronous and settings.strict,
             node_count=settings.synchronous_node_count if synchronous else 0,
             quorum=synchronous and settings.mode == "quorum",
+            never_leading=never_leading,
         )
 
 

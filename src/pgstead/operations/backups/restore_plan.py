@@ -271,7 +271,7 @@ def source(target: Servers) -> str:
     try:
         return leading(target)
     except NotReady:
-        return target.machines[0]
+        return (target.scope.may_lead if target.scope else target.machines)[0]
 
 
 def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> None:

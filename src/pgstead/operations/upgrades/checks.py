@@ -140,9 +140,11 @@ class Checks(Members):
         if not slots.possible(self.scope.first.settings):
             return ["needs wal_level: logical"], []
         least = 2 + self.scope.first.settings.get("synchronous_node_count", 0)
-        if len(self.everyone) < least:
-            return [f"needs {least} members, since one of them has to copy the data again"], []
-        way = WayBack(note.old, note.new, note.leader, leader.peer_address, note.standbys[-1])
+        able = [one for one in note.standbys if one in self.scope.may_lead]
+        if 1 + len(able) < least:
+            which = "members" if len(able) == len(note.standbys) else "members that may lead"
+            return [f"needs {least} {which}, since one of them has to copy the data again"], []
+        way = WayBack(note.old, note.new, note.leader, leader.peer_address, able[-1])
         self.note = replace(note, way=way)
         found, rooms = self._call(way.source, "survey"), self._call_all("room")
         found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]

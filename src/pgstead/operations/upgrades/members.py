@@ -126,7 +126,9 @@ class Members:
                 f"{scope.name} keeps its leader key in an etcd that is not the stack's",
                 hint="dump the databases (pg_dumpall) and restore them into a new cluster",
             )
-        standbys = tuple(one for one in scope.members if one != leader)
+        # The first ones are started with the leader, to confirm its writes.
+        ordered = dict.fromkeys((*scope.may_lead, *scope.members))
+        standbys = tuple(one for one in ordered if one != leader)
         self.note = replace(self.note, leader=leader, standbys=standbys)
 
     def _built(self, major: str) -> dict[str, Resource]:

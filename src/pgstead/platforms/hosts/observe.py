@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any
 
+from pgstead.engine.lost import CLUSTER
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, Unreachable
 from pgstead.platforms.base import Digest, Found
@@ -88,8 +89,12 @@ def _machine(
     deployment: Deployment, look: _Look, seen: Seen | PgsteadError, digest: Digest
 ) -> Observed:
     if isinstance(seen, Unreachable):
-        # A host that was taken out of the stack file is given up, with what is on it.
-        return Unknown(seen.message, down=True) if deployment.is_wanted(look.place) else None
+        if deployment.is_wanted(look.place):
+            return Unknown(seen.message, down=True)
+        # A host that was taken out of the stack file is given up, with what is on it. A member
+        # that nothing replaces still has to leave its cluster: etcd would go on counting it.
+        leaves = isinstance(look.there, Recorded) and CLUSTER in look.place
+        return Present({HOST: look.place[HOST]}) if leaves else None
     if isinstance(seen, PgsteadError):
         return Unknown(seen.message)
     text = seen.text(look.places.card)

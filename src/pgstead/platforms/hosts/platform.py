@@ -65,7 +65,11 @@ class HostsPlatform:
             private_address=lambda address: network.at(address).private_address,
             dns_name=lambda address: network.at(address).name,
             private_network=network.recorded_pairs,
+            host_address=self._address_of,
         )
+
+    def _address_of(self, host: str) -> str | None:
+        return self.deployment.address_of(host) if host in self.hosts else None
 
     def allocate(self, machines: Iterable[str], taken: Mapping[str, str]) -> Mapping[str, str]:
         """For each machine the address of a host that has none of its kind."""
