@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import chain, count, islice
 from typing import Annotated, Literal, Protocol, get_args
 
-from pydantic import Field
+from pydantic import AfterValidator
 
 from pgstead.spec.source import TreePath
 
@@ -16,7 +16,14 @@ Part = Literal["etcd", "postgres", "load_balancer"]
 
 PARTS: tuple[Part, ...] = get_args(Part)
 
-Runs = Annotated[tuple[Part, ...], Field(min_length=1)]
+
+def _something(parts: tuple[Part, ...]) -> tuple[Part, ...]:
+    if not parts:
+        raise ValueError("must name at least one of etcd, postgres and load_balancer")
+    return parts
+
+
+Runs = Annotated[tuple[Part, ...], AfterValidator(_something)]
 
 MOST: Mapping[Part, int] = {"etcd": 7, "postgres": 9, "load_balancer": 9}
 """The limits of `members`."""

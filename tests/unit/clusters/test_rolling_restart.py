@@ -145,6 +145,32 @@ class TestRest:
         assert rolling_restart.rest(None, "b").do is Do.GO
 
 
+class TestStandbyThatNeverLeads:
+    FAR = standby("far", synchronous=False, eligible=False)
+
+    def seen(self, *nodes: Node, **changes: Any) -> View:
+        return view(*nodes, self.FAR, never_leading=frozenset({"far"}), **changes)
+
+    def test_is_no_substitute_for_the_last_synchronous_standby(self) -> None:
+        seen = self.seen(LEADER, standby("b"))
+        for decide in (rolling_restart.rest, rolling_restart.remove):
+            assert [decide(seen, name).do for name in ("b", "far")] == [Do.REFUSE, Do.GO]
+
+    def test_without_strict_mode_one_of_a_pair_may_rest(self) -> None:
+        seen = self.seen(LEADER, standby("b"), strict=False)
+        assert rolling_restart.rest(seen, "b").do is Do.GO
+
+    def test_the_only_one_that_may_lead_restarts_in_place_and_stays(self) -> None:
+        seen = self.seen(replace(LEADER, pending=True), synchronous=False)
+        assert rolling_restart.roll(seen).do is Do.RESTART
+        assert rolling_restart.rest(seen, "a").do is Do.REFUSE
+        assert rolling_restart.remove(seen, "a").do is Do.REFUSE
+
+    def test_one_that_is_about_to_be_marked_does_not_take_over(self) -> None:
+        seen = view(LEADER, standby("b"), standby("c"), never_leading=frozenset("ab"))
+        assert rolling_restart.disturb(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
+
+
 class TestRemove:
     def test_standby_of_three(self) -> None:
         assert rolling_restart.remove(view(LEADER, standby("b"), standby("c")), "c").do is Do.GO
