@@ -42,7 +42,7 @@ def up(
 
     def accept(made: Plan) -> bool:
         if any(change.reasons or change.action is not Action.NONE for change in made.changes):
-            plan_view.show(made, err(), *first)
+            plan_view.show(made, err(), next(iter(first), None))
         return not made.pending or confirm("Apply this plan?", yes=yes)
 
     asking = Asking(accept, watching=lambda: progress(err()), warn=warn)

@@ -106,7 +106,8 @@ class Session:
     """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
 
     def __post_init__(self) -> None:
-        self.stack = platforms.with_members_placed(self.stack, self.state.recorded)
+        if isinstance(self.stack, spec.Stack) and self.stack.platform.kind == "hosts":
+            self.stack = platforms.with_members_placed(self.stack, self.state.recorded)
 
     @cached_property
     def platform(self) -> Platform:
