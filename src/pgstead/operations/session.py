@@ -106,7 +106,7 @@ class Session:
     """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
 
     def __post_init__(self) -> None:
-        if isinstance(self.stack, spec.Stack) and self.stack.platform.kind == "hosts":
+        if isinstance(self.stack, spec.Stack):
             self.stack = platforms.with_members_placed(self.stack, self.state.recorded)
 
     @cached_property
