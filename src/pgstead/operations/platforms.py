@@ -13,6 +13,7 @@ from pgstead.spec.loader import placed
 if TYPE_CHECKING:
     from pgstead import spec
     from pgstead.engine.resource import Provider, Recorded
+    from pgstead.engine.state.store import State
     from pgstead.platforms.base import Platform
 
 
@@ -121,19 +122,19 @@ def fake(platform: Platform) -> Mapping[str, Provider] | None:
     )
 
 
-def with_members_placed(
-    stack: spec.Stack, recorded: Callable[[], Mapping[str, Recorded]]
-) -> spec.Stack:
+def with_members_placed(stack: spec.Stack, state: State) -> spec.Stack:
     """The stack whose members have the names that they got on their hosts."""
     settings = stack.platform
     if not isinstance(settings, HostsSettings):
         return stack
-    places = [one.place for one in recorded().values() if {"machine", "host"} <= one.place.keys()]
+    records = state.recorded().values()
+    places = [one.place for one in records if {"machine", "host"} <= one.place.keys()]
     renamed = {one.address: name for name, one in settings.hosts.items()}
 
     def host(place: Mapping[str, Any]) -> str:
         name = str(place["host"])
-        return name if name in settings.hosts else renamed.get(str(place.get("address")), name)
+        written = str(place.get("name") or place.get("address"))
+        return name if name in settings.hosts else renamed.get(written, name)
 
     hosts = {str(one["machine"]): host(one) for one in places}
     return placed(stack, hosts) if hosts else stack

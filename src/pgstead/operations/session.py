@@ -107,7 +107,7 @@ class Session:
 
     def __post_init__(self) -> None:
         if isinstance(self.stack, spec.Stack):
-            self.stack = platforms.with_members_placed(self.stack, self.state.recorded)
+            self.stack = platforms.with_members_placed(self.stack, self.state)
 
     @cached_property
     def platform(self) -> Platform:

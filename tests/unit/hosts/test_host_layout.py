@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 from io import StringIO
 from pathlib import Path
@@ -17,6 +18,7 @@ from pgstead.cli import plan_view
 from pgstead.clusters.losses import Loss, losses
 from pgstead.engine.plan import Action, Change, Plan
 from pgstead.engine.resource import Recorded
+from pgstead.engine.state.store import draft
 from pgstead.errors import SpecError
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Context, Facts
@@ -44,11 +46,11 @@ def stack_on(hosts: Hosts, before: dict[str, str] | None = None, **cluster: Any)
     written = {name: {"address": ADDRESSES[name], **own} for name, own in hosts.items()}
     tree = {"name": "shop", "platform": {"kind": "hosts", "hosts": written}, "cluster": cluster}
     stack = loads(yaml.safe_dump(tree, sort_keys=False), folder=Path("/nowhere"), environ={})
-    records = {
-        name: Recorded(f"machine.{name}", "machine", {}, place={"machine": name, "host": host})
-        for name, host in (before or {}).items()
-    }
-    return with_members_placed(stack, lambda: records)
+    with closing(draft("shop")) as state:
+        for name, host in (before or {}).items():
+            place = {"machine": name, "host": host}
+            state.record(Recorded(f"machine.{name}", "machine", {}, place=place))
+        return with_members_placed(stack, state)
 
 
 def places(stack: Stack) -> dict[str, str]:
