@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from pgstead.connection import bracketed
+from pgstead.connection import as_network, bracketed
 from pgstead.errors import SpecError
 from pgstead.machine import Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.base import Context
@@ -66,13 +66,14 @@ def virtual_ip_software(
         "keepalived.conf.j2",
         address=address,
         others=others,
-        virtual_ip=variables.virtual_ip,
+        # With a prefix, the address's short lifetime would become that of the host's IPv6 route.
+        virtual_ip=as_network(virtual) if six else variables.virtual_ip,
         six=six,
         router=_router(virtual),
         priority=max(FIRST - STEP * context.virtual_ips[virtual].index(address), 1),
         interface=path(f"{RUN}/interface.conf"),
-        check=" ".join(call(CHECK, "check")),
-        note=" ".join(call(CHECK, "note")),
+        check=_for_keepalived("check"),
+        note=_for_keepalived("note"),
         verdict=path(VERDICT),
         lifetime=LIFETIME,
     )
@@ -118,6 +119,12 @@ def virtual_ip_software(
         ),
         services=(Service("keepalived", call(SCRIPT, "run", address), stop_seconds=10),),
     )
+
+
+def _for_keepalived(verb: str) -> str:
+    """Keepalived 2.3 disables a script whose path leads through a link to a folder, as /bin is."""
+    _, *words = call(CHECK, verb)
+    return " ".join(("/usr/bin/sh", *words))
 
 
 def _patience(checks: Checks) -> float:
