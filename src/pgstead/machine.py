@@ -81,6 +81,11 @@ def unit_of(service: str) -> str:
     return f"{service}.service"
 
 
+def unit_prefix(stack: str, machine: str) -> str:
+    """What the names of a machine's services begin with, on a host that it shares."""
+    return f"pgstead_{stack}_{machine}_"
+
+
 def replace_tokens(text: str, place: Callable[[str, str], str]) -> str:
     """`text` with each token replaced by `place(kind, name)`; kind is path, bin or dir."""
     return _TOKEN.sub(lambda found: place(found[1], found[2]), text)

@@ -107,7 +107,10 @@ def test_a_deleted_key_comes_back_and_users_log_in(stack: Stack) -> None:
     stack.becomes_whole()
     assert stack.plan() == {}
     assert {one["role"] for one in stack.status()["members"]} == {"etcd leader", "etcd follower"}
-    assert any("member.kept-" in one for one in stack.run("status", str(stack.file)).stdout.split())
+    shown = stack.run("status", str(stack.file)).stdout.split()
+    kept = [one for one in shown if "member.kept-" in one]
+    assert kept
+    assert all(one in said for one in kept)
 
 
 def test_passwords_of_now_hold_after_a_snapshot_from_before(stack: Stack) -> None:

@@ -13,6 +13,7 @@ import psycopg
 import pytest
 
 from pgstead.waiting import wait
+from support import on_call
 from support.applications import DRIVERS, applications
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Lab
@@ -81,6 +82,8 @@ def test_a_cluster_on_three_hosts_from_up_to_destroy(
     a_missing_package_is_named_before_anything_changes(lab, stack)
     three_hosts_become_a_cluster(lab, stack)
     needrestart_leaves_the_servers_alone(lab)
+    on_call.the_command_shows_the_cluster_and_runs_its_tools(lab, stack)
+    on_call.patroni_does_not_repeat_that_nothing_happens(lab)
     a_running_cluster_gets_extensions_and_a_locale(lab, stack)
     drift_is_repaired(lab, stack)
     a_host_that_is_down_is_left_out_and_comes_back(lab, stack)
@@ -165,6 +168,7 @@ def drift_is_repaired(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
     host.run("sh", "-c", f"echo '# mine' >> {stack_folder}/load-balancer-2/etc/haproxy/haproxy.cfg")
     host.run("systemctl", "stop", f"pgstead_{stack.name}_load-balancer-2_haproxy")
+    on_call.the_command_names_what_is_down(lab, stack)
     running = f"{stack_folder}/load-balancer-3/etc/haproxy/haproxy.cfg"
     lab.hosts["db3"].run("sh", "-c", f"echo '# mine' >> {running}")
     changes = stack.plan()

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.on_call.cards import PROGRAM_FILE
 from pgstead.machine import Guest, Machine, unmarked
 from pgstead.modules.agent.software import PROGRAM as AGENT
 from pgstead.modules.backups.pgbackrest import PROGRAM
@@ -36,7 +37,9 @@ def _rendered(case: Path) -> dict[str, str]:
         f"{machine.name}{file.path}": file.content
         for machine in blueprint.machines
         for file in machine.software.files
-        if file.path not in (PROGRAM, AGENT)  # no templates: files of agent/, joined
+        if not file.path.endswith(
+            (PROGRAM, AGENT, PROGRAM_FILE)
+        )  # no templates: files of agent/, joined
     }
     for machine in blueprint.machines:
         texts[f"{machine.name}/machine.json"] = _described(machine)

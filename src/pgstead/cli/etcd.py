@@ -127,11 +127,9 @@ def restore(
         out().print(words, markup=False)
         if not done.raised:
             out().print(WATCHERS, style="yellow")
-        machines = ", ".join(done.machines)
-        out().print(
-            f"Old data kept on {machines}: {done.kept}; delete it when you no longer need it",
-            markup=False,
-        )
+        for machine, place in done.places.items():
+            words = f"Old data kept on {machine}: {place}; delete it when you no longer need it"
+            out().print(words, markup=False)
 
 
 WATCHERS = (

@@ -147,6 +147,7 @@ class Context:
     `virtual_ips` are the addresses of the load balancers that share each virtual address, and
     `balancers` is how many load balancers there are, and `balancer_addresses` where.
     `with_internal` are the authorities that have an internal one (`modules.authorities`).
+    `unreachable` is whether pgstead has no way into the machines: a changed file replaces one.
     """
 
     facts: Facts
@@ -168,3 +169,4 @@ class Context:
     balancers: int = 1
     with_internal: frozenset[str] = frozenset()
     balancer_addresses: tuple[str, ...] = ()
+    unreachable: bool = False

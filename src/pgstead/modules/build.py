@@ -36,6 +36,7 @@ from pgstead.modules.checks import (
 )
 from pgstead.modules.etcd_server.backup import snapshot_software
 from pgstead.modules.etcd_server.variables import EtcdServer
+from pgstead.modules.on_call import on_call_software
 from pgstead.modules.outputs import OutputValue
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.interfaces import existing_port, wanted_address
@@ -80,7 +81,7 @@ def build(stack: Stack, context: Context) -> Blueprint:
 
 
 def _blueprint(stack: Stack, context: Context) -> Blueprint:
-    context = replace(context, authorities=_authorities(stack))
+    context = replace(context, authorities=_authorities(stack), unreachable=_unreachable(stack))
     context = replace(context, with_internal=with_internal(stack, context))
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
@@ -100,7 +101,7 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
     )
     made = [_built(stack, module, resolver, parsed, context) for module in modules]
     built = refuse_old_patroni(_with_snapshots(_with_etcd_clusters(made), context))
-    built = _with_agents(stack, built, context)
+    built = _with_command(stack, _with_agents(stack, built, context), context)
     check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)
@@ -121,6 +122,12 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
             for text in secrets_of(one)
         ),
     )
+
+
+def _unreachable(stack: Stack) -> bool:
+    platform = stack.platform
+    reach, delivery = getattr(platform, "reach", None), getattr(platform, "delivery", None)
+    return reach == "none" or delivery == "user_data"
 
 
 def _authorities(stack: Stack) -> Mapping[str, Authority | int]:
@@ -291,6 +298,18 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
             )
             machine = replace(machine, warnings=(*machine.warnings, warning))
         return replace(one, machine=replace(machine, software=software), left_out=tuple(without))
+
+    return [added(one) for one in built]
+
+
+def _with_command(stack: Stack, built: Sequence[Built], context: Context) -> Sequence[Built]:
+    """Add `pgstead-host` to each machine."""
+    machines = [one.machine for one in built]
+
+    def added(one: Built) -> Built:
+        extra = on_call_software(stack.name, one.machine, one.variables, machines, context)
+        software = combine(one.machine.software, extra)
+        return replace(one, machine=replace(one.machine, software=software))
 
     return [added(one) for one in built]
 

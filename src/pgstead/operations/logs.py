@@ -37,7 +37,7 @@ ROUTINE = re.compile(
     r"INFO: (no action\.|deleted a simple token) |WARN: (ignoring common name|invalid auth)"
     r"|\S+:\d+ \[\d\d/[A-Z][a-z]{2}/\d{4}:"
 )
-"""How lines begin that say nothing new: Patroni's of each second while nothing happens, etcd's of
+"""How lines begin that say nothing new: Patroni's while nothing happens, etcd's of
 each login by password, and HAProxy's of each connection."""
 
 TOKEN = re.compile(r"""(\btoken"?[=:]\s*"?)[^"\s]+""")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from pgstead.machine import File
@@ -42,6 +43,19 @@ class Reach(Protocol):
 
         Lines from before `since`, in seconds since 1970, may be left out, but need not be.
         """
+
+
+@runtime_checkable
+class MovesPaths(Protocol):
+    """A way into a machine whose files are not at its own paths, since it shares a system."""
+
+    def place(self, path: str) -> str | Path:
+        """Where a path of the machine really is."""
+
+
+def real_path(reach: Reach, path: str) -> str:
+    """A machine's path as somebody who logs in there finds it. Every message names it so."""
+    return str(reach.place(path)) if isinstance(reach, MovesPaths) else path
 
 
 @runtime_checkable

@@ -15,6 +15,8 @@ fi
 rmdir -- "/run/pgstead/$stack" /run/pgstead 2>/dev/null || true
 if [ -z "$(ls -A "$base" 2>/dev/null)" ]; then
     for file in "$no_main" "$left_alone"; do
+        # Another stack may be in another folder.
+        ! ls /etc/systemd/system/pgstead_*.service >/dev/null 2>&1 || break
         rm -f -- "$file"
         folder=$(dirname -- "$file")
         [ ! -d "$folder" ] || dpkg-query -S "$folder" >/dev/null 2>&1 ||

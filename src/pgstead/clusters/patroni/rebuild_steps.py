@@ -36,7 +36,7 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
-from pgstead.reach.base import Reach
+from pgstead.reach.base import Reach, real_path
 from pgstead.waiting import wait
 
 SILENCE = 600.0
@@ -150,7 +150,8 @@ class Data:
         """As Patroni's own configuration file says."""
         from pgstead.modules.patroni_server.machine import FOLDER  # noqa: PLC0415 - hardly ever
 
-        text = reach.read(f"{FOLDER}/patroni.yml")
+        file = f"{FOLDER}/patroni.yml"
+        text = reach.read(file)
         settings = (yaml.safe_load(text) if text else None) or {}
         try:
             return cls(
@@ -159,7 +160,7 @@ class Data:
                 settings["postgresql"].get("bin_dir") or "",
             )
         except (KeyError, TypeError):
-            raise PlatformError(f"{FOLDER}/patroni.yml names no data folder") from None
+            raise PlatformError(f"{real_path(reach, file)} names no data folder") from None
 
     def damage(self) -> str:
         """Why PostgreSQL cannot use the data, in its own words; empty if nothing shows that."""

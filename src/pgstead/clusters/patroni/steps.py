@@ -22,6 +22,7 @@ from pgstead.machine import path
 from pgstead.membership import PatroniMember
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import real_path
 from pgstead.waiting import wait
 
 BOOTSTRAP_SECONDS = 180.0
@@ -387,6 +388,8 @@ def flush(platform: Platform, members: Mapping[str, PatroniMember], title: str) 
 
 def _sync(platform: Platform, folders: Mapping[str, str]) -> None:
     for machine, folder in folders.items():
-        done = platform.reach(machine).run(["sync", "-f", path(folder)])
+        reach = platform.reach(machine)
+        done = reach.run(["sync", "-f", path(folder)])
         if done.code != 0:
-            raise NotReady(f"{machine}: `sync -f {folder}`: {done.stderr.strip()}")
+            there = real_path(reach, folder)
+            raise NotReady(f"{machine}: `sync -f {there}`: {done.stderr.strip()}")

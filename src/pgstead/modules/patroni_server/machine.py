@@ -309,6 +309,8 @@ def _files(
     return (
         _file("bootstrap.yml", OnChange.CREATE_ONLY, bootstrap),
         _file("identity.yml", OnChange.REFUSE, identity),
+        # A file of its own, so that no running machine is replaced for it.
+        _file("log.yml", OnChange.CREATE_ONLY if context.unreachable else OnChange.RELOAD, {}),
         _file("patroni.yml", OnChange.RELOAD, local, secret=True),
     )
 

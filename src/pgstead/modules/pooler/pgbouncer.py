@@ -105,6 +105,7 @@ def pooler_software(
         rules=path(RULES) if allow_from else "",
         tls=path(TLS),
         version=path(VERSION),
+        quiet=not (context and context.unreachable),  # not worth replacing a machine for
     )
     start = script(
         "pooler/pgbouncer.sh.j2",

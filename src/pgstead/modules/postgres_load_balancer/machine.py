@@ -268,6 +268,7 @@ def _configuration(
     return render(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
+        quiet=not context.unreachable,  # not worth replacing a machine for
         address=address,
         addresses=addresses,
         bracketed=bracketed,

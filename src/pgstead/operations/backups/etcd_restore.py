@@ -10,7 +10,7 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -31,6 +31,7 @@ from pgstead.operations.session import ETCD_RESTORE, Session, open_session
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT, stamp
+from pgstead.reach.base import real_path
 from pgstead.waiting import wait, waiting_for
 
 RAISE = 1_000_000_000
@@ -74,7 +75,10 @@ class Restoring:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was restored, where its former data is on each machine, and how many seconds it took."""
+    """What was restored, and how many seconds it took.
+
+    `places` say where the former data is, by machine; `kept` is the first of them.
+    """
 
     target: str
     taken: float
@@ -82,6 +86,7 @@ class Restored:
     machines: tuple[str, ...]
     kept: str
     seconds: float
+    places: dict[str, str] = field(default_factory=dict)
 
 
 def restore(
@@ -119,13 +124,16 @@ def restore(
             tell=tell,
         )
         await_serving(session, tuple(cluster.members))
+        kept = f"{DATA}/member{KEPT}{planned.stamp}"
+        places = {one: real_path(session.platform.reach(one), kept) for one in cluster.members}
         return Restored(
             cluster.name,
             planned.taken,
             planned.raises,
             tuple(cluster.members),
-            f"{DATA}/member{KEPT}{planned.stamp}",
+            next(iter(places.values())),
             time.monotonic() - began,
+            places,
         )
 
 

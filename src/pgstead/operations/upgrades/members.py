@@ -31,6 +31,7 @@ from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations.backups.restore import etcd_of
 from pgstead.operations.session import Session
 from pgstead.parallel import together
+from pgstead.reach.base import real_path
 
 PART = 2 << 20
 """Bytes in one answer of a machine: libvirt passes on 4 MiB of a guest agent's, as base64."""
@@ -225,5 +226,6 @@ class Members:
         words = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
         text = "".join(reach.run([*words, f"skip={n}"]).stdout for n in range(ceil(size / PART)))
         if len(text) != size:
-            raise NotReady(f"{leader}: could read only {len(text)} of {size} bytes of {file}")
+            there = real_path(reach, file)
+            raise NotReady(f"{leader}: could read only {len(text)} of {size} bytes of {there}")
         return text

@@ -273,7 +273,7 @@ class _Upgrade:
         platform, name = self.session.platform, machine.name
         done = platform.reach(name).run(("systemctl", "reload", service), timeout=60.0)
         if done.code != 0:
-            raise PlatformError(f"systemctl reload {service}: {done.stderr.strip()}")
+            raise PlatformError(f"cannot reload {service} of {name}: {done.stderr.strip()}")
 
         def is_new() -> bool:
             seen = versions.look(platform, [machine], {}, seconds=SECONDS).get(name, ())

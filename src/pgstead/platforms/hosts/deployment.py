@@ -180,6 +180,10 @@ class MachineReach:
     host: GuestReach
     places: Places
 
+    def place(self, path: str) -> str:
+        """Where a path of the machine is on its host."""
+        return self.places.of(path)
+
     def push(self, file: File) -> None:
         """Write the file whole or not at all, with its owner and mode."""
         content = self.places.text(file.content)

@@ -104,7 +104,8 @@ def _machine(
         return Unknown(foreign)
     values = inside.seen_values(seen, look.there, [*look.wanted, *look.gone], digest)
     here = {look.places.key_inside(key): one for key, one in values.items()}
-    return Present({**here, HOST: look.place[HOST]})
+    labels = {look.places.key_inside(key): key.replace(":", " ", 1) for key in look.gone}
+    return Present({**here, HOST: look.place[HOST]}, labels=labels)
 
 
 _SEEN = ("file", "mode", "directory", "service", "running", "package", "setup")

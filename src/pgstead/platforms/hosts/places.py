@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from pgstead.machine import Machine
+from pgstead.agent.on_call.cards import is_on_call
+from pgstead.machine import Machine, unit_prefix
 from pgstead.platforms.cloud_init import SetupFiles, conventional_text, located
 from pgstead.spec.hosts import FOLDER
 
@@ -69,7 +70,7 @@ class Places:
         """Where the files are that set the machine up."""
         return SetupFiles(
             script=f"{self.folder}/set-up.sh",
-            volatile=f"/etc/tmpfiles.d/{self._prefix}.conf",
+            volatile=f"/etc/tmpfiles.d/{self.units.removesuffix('_')}.conf",
             done=f"{self.folder}/{DONE}",
             proxy=proxy,
             wheels=wheels_folder(self.of_stack) if pushed else None,
@@ -77,7 +78,7 @@ class Places:
 
     def of(self, path: str) -> str:
         """The place on the host for a path of the machine; one on the host stays as it is."""
-        if path.startswith((f"{self.folder}/", f"{self.runtime}/")):
+        if path.startswith((f"{self.folder}/", f"{self.runtime}/")) or is_on_call(path):
             return path
         if path == RUN or path.startswith(f"{RUN}/"):
             return f"{self.runtime}{path.removeprefix(RUN)}"
@@ -99,11 +100,7 @@ class Places:
 
         Neither stacks nor machines have an underscore in their names, so that no other's begin so.
         """
-        return f"{self._prefix}_"
-
-    @property
-    def _prefix(self) -> str:
-        return f"pgstead_{self.stack}_{self.machine}"
+        return unit_prefix(self.stack, self.machine)
 
     def text(self, value: str) -> str:
         """A text with its tokens replaced."""

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from pgstead import agent
+from pgstead.agent.on_call.cards import CARDS, COMMAND
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import File, Machine, OnChange
@@ -148,6 +149,9 @@ def _remove(way: GuestReach, places: Places, folders: list[str], data: Data) -> 
     _run(
         way,
         agent.command("hosts/remove-units.sh", places.units, tmpfiles, places.runtime),
+    )
+    _run(
+        way, agent.command("hosts/remove-command.sh", CARDS, places.stack, places.machine, COMMAND)
     )
     words = [data.value, KEPT, places.folder, aside, *folders]
     _run(way, agent.command("hosts/remove_machine.py", *words), REMOVE_SECONDS)

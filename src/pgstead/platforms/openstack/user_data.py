@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from pgstead.agent.on_call.cards import CARDS, is_on_call
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine
 from pgstead.modules.backups.resident import bare
@@ -52,12 +53,24 @@ def text(
 def whole(
     machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
 ) -> str:
-    """User data with everything. If that is too large, pgstead's programs are packed tighter."""
+    """User data with everything, but without `pgstead-host` if there is no room for that."""
+    content = _tightest(machine, access, bindings, data_ids)
+    if len(packed(content)) <= LIMIT:
+        return content
+    files = tuple(one for one in machine.software.files if not is_on_call(one.path))
+    without = replace(machine, software=replace(machine.software, files=files))
+    return _tightest(without, access, bindings, data_ids)
+
+
+def _tightest(
+    machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
+) -> str:
+    """If the plain text is too large, pgstead's programs are packed tighter."""
     made = partial(whole_user_data, machine, access, bindings=bindings, data_ids=data_ids)
     plain = made()
     if len(packed(plain)) <= LIMIT:
         return plain
-    own = (one for one in machine.software.files if one.path.startswith(f"{FOLDER}/"))
+    own = (one for one in machine.software.files if one.path.startswith((f"{FOLDER}/", CARDS)))
     return made(archived=[_shortened(one) for one in own if not one.secret])
 
 

@@ -1,0 +1,304 @@
+"""The cluster as this host sees it. Each server is asked directly, so nothing needs a quorum."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from pgstead.agent.backups.server import TIMED_OUT, Failure, read_text, reason_of, run_program
+from pgstead.agent.daemon.member import Tls
+from pgstead.agent.daemon.web import web_request
+from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
+from pgstead.agent.on_call.probes import ASK_SECONDS, ask_all, etcd_state, haproxy_rows, why_not
+from pgstead.agent.on_call.tools import etcd_tls, psql_call
+
+BACKUP_SECONDS = 10.0
+STATUS_SECONDS = 15.0
+FULL_DISK = 0.9
+LATE_WAL_SECONDS = 300
+DAY_SECONDS = 86400
+
+
+@dataclass
+class Section:
+    """Rows of a table, and what is wrong."""
+
+    rows: list[Sequence[str]] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+
+
+def _bytes(count: float) -> str:
+    power = min((max(int(count), 1).bit_length() - 1) // 10, 4)
+    unit = ("B", "KiB", "MiB", "GiB", "TiB")[power]
+    return f"{count / 1024**power:.{1 if power else 0}f} {unit}"
+
+
+def _ago(moment: float) -> str:
+    seconds = max(0, int(time.time() - moment))
+    for size, unit in ((DAY_SECONDS, "days"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds // size} {unit} ago"
+    return f"{seconds} s ago"
+
+
+def _agent_member(card: Card) -> Any:
+    return json.loads(text_of(card.files["agent"]))["member"]
+
+
+def _members(card: Card) -> Section:
+    tls = Tls(**_agent_member(card)["tls"])
+
+    def ask(peer: Peer) -> dict[str, Any]:
+        status, said = web_request(f"https://{peer.place}/patroni", tls, timeout=ASK_SECONDS)
+        if not isinstance(said, dict):
+            raise Failure(f"HTTP status {status}")
+        return said
+
+    return members_section(card, ask_all(ask, card.members))
+
+
+def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]) -> Section:
+    """From what each member's Patroni says of itself."""
+    pairs = list(zip(card.members, answers))
+    told = {peer.name: one for peer, one in pairs if not isinstance(one, Exception)}
+    leaders = [
+        name
+        for name, one in told.items()
+        if one.get("role") == "primary" and one.get("state") == "running"
+    ]
+    leader = told[leaders[0]] if len(leaders) == 1 else {}
+    streams = {one["application_name"]: one for one in leader.get("replication", ())}
+    confirming = {name for name, one in streams.items() if one["sync_state"] in ("sync", "quorum")}
+    found = Section()
+    if len(leaders) != 1:
+        several = f"several members take writes: {', '.join(leaders)}"
+        found.problems.append(several if leaders else "no member that answers is the leader")
+    elif card.strict and not confirming:
+        found.problems.append("no standby confirms writes, so commits wait")
+    if any(one.get("pause") for one in told.values()):
+        found.problems.append("Patroni is paused, so there is no failover")
+    for peer, said in pairs:
+        if isinstance(said, Exception):
+            found.rows.append((peer.name, peer.address, "-", "no answer"))
+            found.problems.append(f"Patroni of {peer.name} does not answer: {why_not(said)}")
+            continue
+        leads = peer.name in leaders
+        role = "leader" if leads else "sync standby" if peer.name in confirming else "standby"
+        state = str(said.get("replication_state") or said.get("state"))
+        timeline = f"timeline {said['timeline']}" if "timeline" in said else ""
+        end = leader.get("xlog", {}).get("location")
+        replayed = said.get("xlog", {}).get("replayed_location")
+        lag = f"lag {_bytes(max(0, end - replayed))}" if end and replayed else ""
+        running = said.get("state") == "running"
+        found.rows.append((peer.name, peer.address, role if running else "-", state, timeline, lag))
+        if not running:
+            found.problems.append(f"PostgreSQL of {peer.name} does not run: {state}")
+        elif not leads and leader and peer.name not in streams:
+            found.problems.append(f"{peer.name} does not stream from the leader")
+    return found
+
+
+def _standalone(card: Card) -> Section:
+    call = psql_call(card, ["-XAtwc", "SHOW server_version"])
+    done = run_program(["runuser", "-u", call.user, "--", *call.words], None, 2 * ASK_SECONDS)
+    own = (card.own.name, card.own.address, "standalone")
+    if done.returncode != 0:
+        problem = f"PostgreSQL of {card.own.name} does not answer: {reason_of(done)}"
+        return Section([(*own, "no answer")], [problem])
+    return Section([(*own, "running", f"version {done.stdout.split()[0]}")])
+
+
+def _etcd(card: Card) -> Section:
+    """From an etcd member, or as Patroni reaches it: that may be an etcd of another stack."""
+    if card.own.kind == ETCD:
+        tls, places = etcd_tls(card), [one.place for one in card.members]
+    else:
+        login = _agent_member(card)["etcd"]
+        tls, places = Tls(**login["tls"]), login["endpoints"]
+    names = {one.place: (one.name, one.address) for one in card.peers}
+    found, serving = Section(), 0
+    for place, state in zip(places, ask_all(partial(etcd_state, tls=tls), places)):
+        name, address = names.get(place, (place, ""))
+        if isinstance(state, Exception):
+            found.rows.append((name, address, "no answer"))
+            found.problems.append(f"{name} does not answer: {why_not(state)}")
+            continue
+        serving += state.has_leader
+        role = "leader" if state.leads else "follower" if state.has_leader else "no leader"
+        found.rows.append((name, address, role, _bytes(state.size)))
+        if state.size > FULL_DISK * state.quota > 0:
+            found.problems.append(f"{name} uses {_bytes(state.size)} of {_bytes(state.quota)}")
+    if not serving:
+        found.problems.insert(0, "etcd has no quorum, so there is no failover")
+    return found
+
+
+def _balancers(cards: list[Card]) -> Section:
+    """This host's by its admin socket; of others only the port, which a firewall may hide."""
+    here = {card.own.name: card for card in cards}
+
+    def ask(peer: Peer) -> Section:
+        if peer.name in here:
+            return balancer_section(peer, haproxy_rows(here[peer.name].files["socket"]))
+        socket.create_connection((peer.address, peer.port), ASK_SECONDS).close()
+        return Section([(peer.name, peer.address, f"port {peer.port} is open")])
+
+    found, peers = Section(), [one for one in cards[0].peers if one.kind == BALANCER]
+    for peer, said in zip(peers, ask_all(ask, peers)):
+        if isinstance(said, Section):
+            found.rows += said.rows
+            found.problems += said.problems
+            continue
+        found.rows.append((peer.name, peer.address, f"no answer: {why_not(said)}"))
+        if peer.name in here or isinstance(said, ConnectionRefusedError):
+            found.problems.append(f"{peer.name} takes no connections")
+    return found
+
+
+def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
+    """Where HAProxy sends writes and reads."""
+    parts, problems = [], []
+    for proxy, what in (("primary", "writes"), ("read_only", "reads")):
+        own = {one["svname"]: one for one in rows if one["pxname"] == proxy}
+        if "BACKEND" in own:
+            sessions = own.pop("BACKEND")["scur"]
+            up = [name for name, one in own.items() if one["status"].startswith("UP")]
+            parts.append(f"{what} to {', '.join(up) or 'no server'} ({sessions} open)")
+            if proxy == "primary" and not up:
+                problems.append(f"{peer.name} has no server for writes")
+    return Section([(peer.name, peer.address, "; ".join(parts))], problems)
+
+
+def _backups(card: Card) -> Section:
+    words = [sys.executable, "-IS", card.files["backup program"], card.files["backups"], "state"]
+    done = run_program(words, None, BACKUP_SECONDS)
+    if done.returncode != 0:
+        slow = f"the repository did not answer within {BACKUP_SECONDS:g} s"
+        raise Failure(slow if done.returncode == TIMED_OUT else reason_of(done))
+    leads = not os.path.exists(f"{card.folders[0]}/standby.signal")
+    return backups_section(json.loads(done.stdout.splitlines()[-1])["answer"], leads=leads)
+
+
+def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
+    """From the backup program's `Survey`. A standby keeps WAL until the leader has archived it."""
+    found, stanza = Section(), survey["stanza"] or {}
+    if error := survey["error"] or stanza.get("unreadable"):
+        found.rows.append(("the repository is unavailable",))
+        found.problems.append(f"the backup repository is unavailable: {error}")
+    elif stanza["taken"]:
+        newest = stanza["taken"][-1]
+        made = f"the newest is {newest['label']}, {_ago(newest['end'])}"
+        found.rows.append((f"{len(stanza['taken'])} in the repository; {made}",))
+    else:
+        found.rows.append(("none yet",))
+        found.problems.append("there is no backup yet")
+    if leads and survey["waiting_seconds"] > LATE_WAL_SECONDS:
+        since = _ago(time.time() - survey["waiting_seconds"])
+        found.problems.append(f"{survey['waiting']} WAL files are not archived, the oldest {since}")
+    if any(one["end"] is None for one in survey["holes"]):
+        found.problems.append("the WAL archive has a gap after the newest backup")
+    if survey["failed"]:
+        found.problems.append(f"the last backup failed: {survey['failed']['said']}")
+    if survey["check"] and (not survey["check"]["ok"] or survey["check"].get("damaged")):
+        found.problems.append(f"the last check of a backup failed: {survey['check']['said']}")
+    return found
+
+
+def _services(cards: list[Card]) -> Section:
+    units = [pair for card in cards for pair in card.units.items()]
+    asked = "--property=ActiveState,SubState,ActiveEnterTimestampMonotonic,NRestarts"
+    done = run_program(["systemctl", "show", asked, *(one for _, one in units)], None, ASK_SECONDS)
+    if done.returncode != 0:
+        raise Failure(reason_of(done))
+    found = Section()
+    for (name, unit), text in zip(units, done.stdout.split("\n\n")):
+        said = dict(line.split("=", 1) for line in text.splitlines())
+        state = said["SubState"] if said["ActiveState"] != "inactive" else "stopped"
+        remarks = []
+        if state == "running":
+            age = time.monotonic() - int(said["ActiveEnterTimestampMonotonic"]) / 1e6
+            remarks.append(f"started {_ago(time.time() - age)}")
+        else:
+            found.problems.append(f"{unit} does not run; see `pgstead-host logs {name}`")
+        if said.get("NRestarts", "0") != "0":
+            remarks.append(f"restarts: {said['NRestarts']}")
+        found.rows.append((name, state, unit, ", ".join(remarks)))
+    return found
+
+
+def _disks(cards: list[Card]) -> Section:
+    folders = [*(one for card in cards for one in card.folders), "/"]
+    found = Section()
+    for folder, disk in zip(folders, ask_all(os.statvfs, folders, ASK_SECONDS)):
+        if isinstance(disk, Exception):
+            found.rows.append((folder, why_not(disk)))
+            found.problems.append(f"cannot read {folder}: {why_not(disk)}")
+            continue
+        used, free = disk.f_blocks - disk.f_bfree, disk.f_bavail
+        share = used / max(1, used + free)
+        found.rows.append((folder, f"{share:.0%} used", f"{_bytes(free * disk.f_frsize)} free"))
+        if share >= FULL_DISK:
+            found.problems.append(f"the disk of {folder} is {share:.0%} full")
+    return found
+
+
+def _events(card: Card) -> Section:
+    """What this host's agent saw and did in the last day."""
+    events = json.loads(read_text(card.files["events"]) or "[]")
+    recent = [one for one in events if time.time() - one["at"] < DAY_SECONDS]
+    return Section([(_ago(one["at"]), one["text"]) for one in recent[-5:]])
+
+
+def _away(cards: list[Card], kind: str) -> Section:
+    others = elsewhere(cards, kind)
+    return Section([(f"not on this host; run pgstead-host on {others}",)] if others else [])
+
+
+def _looks(cards: list[Card]) -> Iterator[tuple[str, Callable[[], Section]]]:
+    kinds = {card.own.kind: card for card in cards}
+    server = kinds.get(POSTGRES)
+    member = server if server and "patroni" in server.files else None
+    etcd = kinds.get(ETCD) or member
+    if server:
+        yield POSTGRES, partial(_members if member else _standalone, server)
+    else:
+        yield POSTGRES, partial(_away, cards, POSTGRES)
+    yield ETCD, partial(_etcd, etcd) if etcd else partial(_away, cards, ETCD)
+    yield "Load balancers", partial(_balancers, cards)
+    if server and "backups" in server.files:
+        yield "Backups", partial(_backups, server)
+    yield "Services on this host", partial(_services, cards)
+    yield "Disks on this host", partial(_disks, cards)
+    if server:
+        yield "Agent on this host", partial(_events, server)
+
+
+def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    for row in rows:
+        widths = (max(len(one[n]) for one in rows if n < len(one)) for n in range(len(row)))
+        yield "  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip()
+
+
+def show_status(cards: list[Card]) -> int:
+    """Print it. The exit code is 1 if there is a problem."""
+    looks, problems = list(_looks(cards)), []
+    print(f"Stack {cards[0].stack}, seen from {socket.gethostname()}", flush=True)
+    for (title, _), found in zip(looks, ask_all(lambda one: one[1](), looks, STATUS_SECONDS)):
+        if isinstance(found, Exception):
+            section = Section([("unknown",)], [f"{title}: {why_not(found)}"])
+        else:
+            section = found
+        if section.rows:
+            print("", title, *_table(section.rows), sep="\n")
+        problems += section.problems
+    print("\nProblems" if problems else "\nNo problem is seen from this host.")
+    for problem in problems:
+        print(f"  {problem}")
+    return 1 if problems else 0

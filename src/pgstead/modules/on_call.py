@@ -1,0 +1,155 @@
+"""The command `pgstead-host` on a machine: its program, and the card that describes the machine."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, replace
+
+from pgstead import agent
+from pgstead.agent.on_call.cards import (
+    BALANCER,
+    CARD_FILE,
+    CARDS,
+    COMMAND,
+    ETCD,
+    POSTGRES,
+    PROGRAM_FILE,
+    Card,
+    Peer,
+)
+from pgstead.connection import passfile_line
+from pgstead.machine import Directory, File, Machine, OnChange, Software, path, unit_of, unit_prefix
+from pgstead.membership import (
+    EtcdMember,
+    LoadBalancer,
+    PatroniMember,
+    StandaloneServer,
+    administrator,
+)
+from pgstead.modules.agent import software as agents
+from pgstead.modules.backups import pgbackrest
+from pgstead.modules.base import Context
+from pgstead.modules.etcd_server import machine as etcd
+from pgstead.modules.patroni_server import machine as patroni
+from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET
+from pgstead.modules.postgres_server import installation as standalone
+from pgstead.modules.postgres_server.variables import PostgresServer
+from pgstead.render import render
+
+__all__ = ["on_call_software"]
+
+_PLATFORMS = ("hosts", "libvirt", "openstack")
+"""Elsewhere, pgstead itself is at hand."""
+
+_ETCD_LOGIN = "/etc/etcd/on-call-login"
+_PASSFILE = f"{standalone.FOLDER}/on-call-pgpass"
+
+
+def on_call_software(
+    stack: str, machine: Machine, variables: object, machines: Sequence[Machine], context: Context
+) -> Software:
+    """No service reads any of it. A machine that pgstead cannot reach gets it only when created."""
+    own = _peer(machine)
+    if own is None or context.facts.platform not in _PLATFORMS:
+        return Software()
+    prefix = unit_prefix(stack, machine.name) if context.facts.shares_host else ""
+    secrets = tuple(_secrets(machine, machines))
+    card = Card(
+        stack,
+        own,
+        peers=[peer for one in machines if (peer := _peer(one))],
+        units={one.name: unit_of(f"{prefix}{one.name}") for one in machine.software.services},
+        folders=[path(one.path) for one in machine.software.directories if one.data],
+        programs=dict(_programs(machine, variables, context)),
+        files={name: path(one) for name, one in _files(machine, secrets)},
+        strict=isinstance(member := machine.membership, PatroniMember)
+        and bool(member.settings.get("synchronous_mode"))
+        and bool(member.settings.get("synchronous_mode_strict")),
+    )
+    folder = f"{CARDS}/{stack}/{machine.name}"
+    command = render(
+        "pgstead.agent", "on_call/pgstead-host.sh.j2", folder=CARDS, program=PROGRAM_FILE
+    )
+    files = (
+        *secrets,
+        File(f"{folder}/{CARD_FILE}", json.dumps(asdict(card), indent=1) + "\n", mode=0o644),
+        File(f"{folder}/{PROGRAM_FILE}", agent.source("on_call/main.py"), mode=0o644),
+        File(COMMAND, command, mode=0o755),
+    )
+    if context.unreachable:  # folders would be compared, and cloud-init makes them
+        return Software(files=tuple(replace(one, on_change=OnChange.CREATE_ONLY) for one in files))
+    return Software(
+        directories=tuple(Directory(one, 0o755) for one in (CARDS, f"{CARDS}/{stack}", folder)),
+        files=tuple(replace(one, on_change=OnChange.RELOAD) for one in files),
+    )
+
+
+def _peer(machine: Machine) -> Peer | None:
+    name, member, private = machine.name, machine.membership, machine.private_address
+    match member:
+        case PatroniMember():
+            port = member.api_port
+            return Peer(member.name, POSTGRES, member.prefix, member.address, port, private)
+        case StandaloneServer():
+            return Peer(name, POSTGRES, name, member.address, member.port)
+        case EtcdMember():
+            return Peer(name, ETCD, member.cluster, member.address, member.client_port, private)
+        case LoadBalancer():
+            return Peer(name, BALANCER, "", member.address, member.port)
+    return None
+
+
+def _secrets(machine: Machine, machines: Sequence[Machine]) -> Iterator[File]:
+    """The logins that the machine's servers do not need themselves."""
+    member = machine.membership
+    if isinstance(member, EtcdMember):
+        members = (one.membership for one in machines)
+        etcds = (one for one in members if isinstance(one, EtcdMember))
+        access = next((m.access for m in etcds if m.cluster == member.cluster and m.access), None)
+        if login := administrator(access):
+            yield File(_ETCD_LOGIN, f"{login[0]}:{login[1]}\n", mode=0o600, secret=True)
+    # The system user postgres needs no password for the role of its own name.
+    if (
+        isinstance(member, StandaloneServer)
+        and (role := member.access.superuser).name != "postgres"
+    ):
+        line = passfile_line(role.name, role.password)
+        yield File(_PASSFILE, line, mode=0o600, owner="postgres", secret=True)
+
+
+def _programs(
+    machine: Machine, variables: object, context: Context
+) -> Iterator[tuple[str, list[str]]]:
+    member = machine.membership
+    if isinstance(member, EtcdMember):
+        yield "etcdctl", [member.control]
+    if isinstance(member, PatroniMember):
+        service = next(one for one in machine.software.services if one.name == "patroni")
+        yield "patronictl", [f"{service.command[0]}ctl"]
+    if isinstance(member, PatroniMember | StandaloneServer):
+        role = member.access.superuser.name
+        settings = {"HOST": path(patroni.SOCKETS), "USER": role, "DATABASE": "postgres"}
+        settings |= {"PORT": str(member.port)}
+        settings |= {} if role == "postgres" else {"PASSFILE": path(_PASSFILE)}
+        yield "psql", ["env", *(f"PG{name}={one}" for name, one in settings.items()), "psql"]
+    if isinstance(variables, PostgresServer) and variables.postgres_image and context.facts.alone:
+        yield "container", [variables.container_runtime, standalone.CONTAINER]
+
+
+def _files(machine: Machine, secrets: Sequence[File]) -> Iterator[tuple[str, str]]:
+    member = machine.membership
+    if isinstance(member, LoadBalancer):
+        yield "socket", ADMIN_SOCKET
+    elif isinstance(member, EtcdMember):
+        tls = {"cacert": "ca.crt", "cert": "server.crt", "key": "server.key"}
+        yield from ((name, f"{etcd.TLS}/{file}") for name, file in tls.items())
+        yield from (("login", one.path) for one in secrets)
+    else:
+        yield "events", f"{agents.NOTES}/events"
+    if isinstance(member, PatroniMember):
+        yield "patroni", patroni.FOLDER
+        yield "agent", agents.SETTINGS
+    if any(one.path == pgbackrest.PROGRAM for one in machine.software.files):
+        yield "backups", pgbackrest.PROGRAM_SETTINGS
+        yield "backup program", pgbackrest.PROGRAM

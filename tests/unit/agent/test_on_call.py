@@ -1,0 +1,215 @@
+"""`pgstead-host`: what machines get of it, what it makes of answers, and how it calls tools."""
+
+from __future__ import annotations
+
+import threading
+import zlib
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pgstead.agent.backups.server import Failure
+from pgstead.agent.on_call import tools
+from pgstead.agent.on_call.cards import CARDS, COMMAND, Card, Peer, is_on_call, load_cards
+from pgstead.agent.on_call.main import parse, programs_here
+from pgstead.agent.on_call.probes import EtcdState, ask_all
+from pgstead.agent.on_call.status import backups_section, balancer_section, members_section
+from pgstead.machine import Machine, OnChange
+from pgstead.modules.base import Backups, Context, Facts
+from pgstead.modules.build import build
+from pgstead.modules.fake import FakeMaterials
+from pgstead.platforms.cloud_init import Access
+from pgstead.platforms.hosts.deployment import MachineReach
+from pgstead.platforms.hosts.places import Places
+from pgstead.platforms.openstack import resources, user_data
+from pgstead.reach.base import real_path
+from pgstead.spec import from_tree
+
+HOSTS = {"kind": "hosts", "hosts": {f"db{n}": f"10.0.0.{n}" for n in (1, 2, 3)}}
+CLOUD = {"kind": "openstack", "network": "n", "image": "i", "flavor": "f", "delivery": "user_data"}
+
+
+def stack_of(platform: dict[str, Any], **more: Any) -> Any:
+    tree = {"name": "shop", "platform": platform, "cluster": {}, **more}
+    return from_tree(tree, folder=Path("/nowhere"), environ={})
+
+
+def machines(stack: Any) -> dict[str, Machine]:
+    in_user_data = stack.platform.kind == "openstack"
+    backups = Backups(stack.backup, "/backups", in_user_data) if stack.backup else None
+    context = Context(Facts(stack.platform.kind), FakeMaterials(), backups=backups)
+    return {one.name: one for one in build(stack, context).machines}
+
+
+@pytest.fixture(scope="module")
+def on_hosts() -> dict[str, Machine]:
+    found = machines(stack_of(HOSTS)).items()
+    return {name: Places("shop", name, "/srv").machine_there(one) for name, one in found}
+
+
+@pytest.fixture
+def cards(on_hosts: dict[str, Machine], tmp_path: Path) -> dict[str, Card]:
+    for file in (file for one in on_hosts.values() for file in one.software.files):
+        if file.path.startswith(CARDS):
+            place = tmp_path / Path(file.path).relative_to(CARDS)
+            place.parent.mkdir(parents=True, exist_ok=True)
+            place.write_text(file.content)
+    assert list(programs_here(str(tmp_path))) == ["shop"]
+    return {one.own.name: one for one in load_cards("shop", str(tmp_path))}
+
+
+def test_a_card_names_paths_and_units_as_they_are_on_the_host(
+    on_hosts: dict[str, Machine], cards: dict[str, Card]
+) -> None:
+    for name, card in cards.items():
+        software = on_hosts[name].software
+        assert list(card.units.values()) == [f"{one.name}.service" for one in software.services]
+        known = {one.path for one in (*software.files, *software.directories)}
+        made_later = {"events", "socket"}
+        assert {one for key, one in card.files.items() if key not in made_later} <= known
+    assert cards["postgres-1"].folders == ["/srv/shop/postgres-1/var/lib/postgresql/data"]
+
+
+def test_messages_name_a_path_as_it_is_on_the_host() -> None:
+    way: Any = object()
+    on_a_host = MachineReach(way, Places("shop", "etcd-1", "/srv"))
+    assert real_path(on_a_host, "/var/lib/etcd") == "/srv/shop/etcd-1/var/lib/etcd"
+    assert real_path(way, "/var/lib/etcd") == "/var/lib/etcd"
+
+
+def test_what_everybody_can_read_has_no_secret_and_restarts_nothing(
+    on_hosts: dict[str, Machine],
+) -> None:
+    files = [f for one in on_hosts.values() for f in one.software.files if is_on_call(f.path)]
+    assert len(files) == 3 * len(on_hosts)
+    assert not [one.path for one in files if "<password" in one.content]
+    assert {(one.on_change, one.service) for one in files} == {(OnChange.RELOAD, None)}
+
+
+def test_the_shared_file_never_changes(on_hosts: dict[str, Machine]) -> None:
+    """Stacks of two releases on one host would each put their own back, again and again."""
+    (text,) = {f.content for m in on_hosts.values() for f in m.software.files if f.path == COMMAND}
+    assert zlib.crc32(text.encode()) == 2509330115
+
+
+@pytest.mark.parametrize("backup", [False, True])
+def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool) -> None:
+    stack = stack_of(CLOUD, **({"backup": {"repository": {"folder": "/b"}}} if backup else {}))
+    built = machines(stack)
+    for name in ("etcd-1", "postgres-1"):
+        software = built[name].software
+        new = [one for one in software.files if is_on_call(one.path) or "on-call" in one.path]
+        new += [one for one in software.files if one.path.endswith("/log.yml")]
+        assert {one.on_change for one in new} == {OnChange.CREATE_ONLY}
+        assert not [one for one in software.directories if is_on_call(one.path)]
+        machine = resources.complete(built[name], stack.platform)
+        text = user_data.whole(machine, Access(), {}, ("data",))
+        user_data.check_fits(machine, text)
+        assert COMMAND in text or name == "postgres-1"
+
+
+def leader(*standbys: tuple[str, str]) -> dict[str, Any]:
+    streams = [{"application_name": name, "sync_state": state} for name, state in standbys]
+    return {
+        "role": "primary",
+        "state": "running",
+        "xlog": {"location": 9000},
+        "replication": streams,
+    }
+
+
+STANDBY = {"role": "replica", "state": "running", "xlog": {"replayed_location": 6952}}
+BOTH = (("postgres-2", "quorum"), ("postgres-3", "async"))
+
+
+def test_members_show_their_roles_and_lag(cards: dict[str, Card]) -> None:
+    found = members_section(cards["postgres-2"], [leader(*BOTH), STANDBY, STANDBY])
+    assert [(row[2], row[5]) for row in found.rows] == [
+        ("leader", ""),
+        ("sync standby", "lag 2.0 KiB"),
+        ("standby", "lag 2.0 KiB"),
+    ]
+    assert found.problems == []
+
+
+@pytest.mark.parametrize(
+    ("answers", "problem"),
+    [
+        ([OSError("timed out"), STANDBY, STANDBY], "no member that answers is the leader"),
+        ([{"role": "primary", "state": "stopped"}, STANDBY, STANDBY], "postgres-1 does not run"),
+        ([leader(), leader(), STANDBY], "several members take writes: postgres-1, postgres-2"),
+        ([leader(BOTH[1]), STANDBY, STANDBY], "no standby confirms writes"),
+        ([leader(BOTH[0]), STANDBY, STANDBY], "postgres-3 does not stream"),
+        ([leader(*BOTH) | {"pause": True}, STANDBY, STANDBY], "Patroni is paused"),
+    ],
+)
+def test_problems_of_members(cards: dict[str, Card], answers: list[Any], problem: str) -> None:
+    assert problem in "\n".join(members_section(cards["postgres-1"], answers).problems)
+
+
+def test_a_load_balancer_without_a_leader_is_a_problem() -> None:
+    rows = [
+        {"pxname": "primary", "svname": name, "status": "DOWN", "scur": "0"}
+        for name in ("postgres-1", "BACKEND")
+    ]
+    found = balancer_section(Peer("lb", "load balancer", "", "fd00::1", 5000), rows)
+    assert found.problems == ["lb has no server for writes"]
+
+
+def test_only_the_leader_minds_wal_that_waits() -> None:
+    stanza = {"taken": [{"label": "F", "end": 0}]}
+    survey = {"stanza": stanza, "waiting": 7, "waiting_seconds": 900}
+    survey |= {"error": "", "holes": [], "failed": {}, "check": {}}
+    assert "7 WAL files are not archived" in backups_section(survey, leads=True).problems[0]
+    assert backups_section(survey, leads=False).problems == []
+
+
+def test_a_question_that_hangs_does_not_hold_up_the_others() -> None:
+    never = threading.Event()
+    late, answered = ask_all(lambda hangs: hangs and never.wait(), [True, False], 0.2)
+    never.set()
+    assert isinstance(late, TimeoutError)
+    assert answered is False
+
+
+@pytest.mark.parametrize("quorum", [True, False])
+def test_etcdctl_logs_in_by_a_variable_and_only_with_a_quorum(
+    cards: dict[str, Card], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, *, quorum: bool
+) -> None:
+    (tmp_path / "login").write_text("root:secret\n")
+    card = cards["etcd-2"]
+    card = replace(card, files=card.files | {"login": str(tmp_path / "login")})
+    monkeypatch.setattr(tools, "etcd_state", lambda *_: EtcdState(False, quorum, 0, 0))
+    call = tools.etcdctl([card], ["member", "list"])
+    assert call.words == ["etcdctl", "member", "list"]
+    assert call.environment.get("ETCDCTL_USER") == ("root:secret" if quorum else None)
+    assert call.environment["ETCDCTL_ENDPOINTS"].count("https://") == 3
+    own = tools.etcdctl([card], ["snapshot", "save", "x"]).environment["ETCDCTL_ENDPOINTS"]
+    assert own == f"https://{card.own.place}"
+    given = tools.etcdctl([card], ["--endpoints=x", "--user", "me"]).environment
+    assert not {"ETCDCTL_ENDPOINTS", "ETCDCTL_USER"} & given.keys()
+
+
+def test_a_host_without_postgresql_says_where_to_go(cards: dict[str, Card]) -> None:
+    with pytest.raises(Failure, match="this host has no PostgreSQL of shop") as raised:
+        tools.psql([cards["etcd-1"]], [])
+    assert f"postgres-2 ({cards['postgres-2'].own.address})" in str(raised.value.hint)
+
+
+def test_logs_are_of_the_named_services(cards: dict[str, Card]) -> None:
+    here = [cards["etcd-1"], cards["postgres-1"]]
+    words = tools.logs(here, ["postgres", "--since", "today"]).words
+    assert words[-3:] == ["--unit=pgstead_shop_postgres-1_patroni.service", "--since", "today"]
+    assert tools.logs(here, []).words[-1] == "--lines=100"
+    with pytest.raises(Failure, match="no service haproxy"):
+        tools.logs(here, ["haproxy"])
+
+
+def test_everything_after_the_command_is_the_tools() -> None:
+    assert parse([]) == (None, "status", [])
+    assert parse(["--stack=a", "psql", "--stack", "-h"]) == ("a", "psql", ["--stack", "-h"])
+    for words in (["--stack"], ["psq"], ["status", "--stack", "a"]):
+        with pytest.raises(Failure):
+            parse(words)
