@@ -24,7 +24,7 @@ from pgstead.operations.render import Rendered, render
 from pgstead.render import conf_string, yaml_scalar
 
 DOWN = "qemu+unix:///system?socket=/nowhere"
-CONSOLE, DATABASE, PULLING = "given-on-a-console", 'pöst"gres-\\given', "the-registry's-own"
+CONSOLE, DATABASE, PULLING = "unsaid-on-a-console", 'pöst"gres-\\unsaid', "the-registry's-own"
 
 
 def module(**values: Any) -> dict[str, Any]:
@@ -171,7 +171,7 @@ def test_no_secret_is_shown_unasked(folder: Path, kind: str) -> None:
     text = everything(folder / "out")
     user_data = (machine / "cloud-init/user-data").read_text()
     login = base64.b64encode(f"us:{PULLING}".encode()).decode()
-    kept = (CONSOLE, DATABASE, PULLING, login, "pöst", "given", "PRIVATE KEY-----\nM")
+    kept = (CONSOLE, DATABASE, PULLING, login, "pöst", "unsaid", "PRIVATE KEY-----\nM")
     assert not [one for one in kept if one in text]
     files = written(user_data)
     assert "POSTGRES_PASSWORD=***" in files["/etc/postgresql/container.env"]

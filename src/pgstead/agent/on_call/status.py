@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 import socket
@@ -246,6 +247,9 @@ def _disks(cards: list[Card]) -> Section:
         found.rows.append((folder, f"{share:.0%} used", f"{_bytes(free * disk.f_frsize)} free"))
         if share >= FULL_DISK:
             found.problems.append(f"the disk of {folder} is {share:.0%} full")
+        if folder != "/":
+            for old in (f"{glob.escape(folder)}.kept-*", f"{glob.escape(folder)}/*.kept-*"):
+                found.rows += [(one, "old data") for one in sorted(glob.glob(old))]
     return found
 
 
