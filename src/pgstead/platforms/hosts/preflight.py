@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pgstead import agent
@@ -81,6 +82,8 @@ def refusals(
     moved = {host: tuple(deployment.network.refusals(host)) for host in deployment.settings.hosts}
     if any(moved.values()):
         return {one.name: moved[deployment.host_at(one.address)] for one in machines}
+    if renumbered := {one.name: why for one in machines if (why := _renumbered(deployment, one))}:
+        return renumbered
     new = [one for one in machines if not deployment.is_there(one)]
     if not new:
         return {}
@@ -99,6 +102,24 @@ def refusals(
         if reasons:
             found[machine.name] = reasons
     return found
+
+
+def _renumbered(deployment: Deployment, machine: Machine) -> tuple[str, ...]:
+    """The refusal for a cluster's member whose host is the same, but has another address."""
+    known = deployment.known(machine.name)
+    before = known.place.get("address") if known and deployment.is_there(machine) else None
+    is_member = isinstance(machine.membership, EtcdMember | PatroniMember)
+    if not is_member or before in (None, machine.address):
+        return ()
+    host = deployment.host_at(machine.address)
+    with suppress(PlatformError):  # `observe` tells of a host that does not answer
+        if deployment.on_host(deployment.login(host)).read(deployment.places(machine).card):
+            words = (
+                f"it is on host {host} already, and cannot change its address from {before} to"
+                f" {machine.address}: the other members would lose it. Undo the change"
+            )
+            return (words,)
+    return ()
 
 
 def _sorting(
