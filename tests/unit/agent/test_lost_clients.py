@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import struct
 import sys
 
 from pgstead.agent.postgres.lost_clients import SilenceWatch, SilentClient, silent_clients
@@ -34,6 +35,17 @@ def test_only_unanswered_data_and_window_probes_of_that_port_count() -> None:
         SilentClient("2", "10.0.0.2:40000", 3),
     ]
     assert not list(silent_clients("\n".join(rows), "10.0.0.9", 5432))
+
+
+def test_the_table_of_ipv6_is_read_too() -> None:
+    def six(address: str, port: int) -> str:
+        words = struct.unpack("=4I", socket.inet_pton(socket.AF_INET6, address))
+        return "".join(f"{one:08X}" for one in words) + f":{port:04X}"
+
+    line = row(1, 1, 11, 0).replace(place("10.0.0.1", 5432), six("2001:db8::1", 5432))
+    line = line.replace(place("10.0.0.2", 40000), six("2001:db8::2", 40000))
+    found = list(silent_clients(f"sl\n{line}", "2001:db8::1", 5432))
+    assert found == [SilentClient("1", "[2001:db8::2]:40000", 11)]
 
 
 def lost_at(*tries: int) -> list[int]:

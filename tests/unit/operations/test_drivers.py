@@ -18,6 +18,7 @@ from pgstead.operations.client_files import _quoted
 ODD = ("app", "Kunden Daten", "a+b", "50%25", "ä/ö?x=1&y#2", 'it\'s "$so`"', "a@b:c,d", "\\x")
 ONE, THREE = [("10.0.0.1", 5000)], [(f"10.0.0.{n}", 5000) for n in (1, 2, 3)]
 MIXED = [("10.0.0.1", 5000), ("10.0.0.2", 6000)]
+SIX = [("2001:db8::11", 5000), ("db2.example.org", 5000), ("2001:db8::13", 5000)]
 
 Hosts = list[tuple[str, int]]
 
@@ -43,7 +44,7 @@ def for_libpq(made: Connection, driver: Driver) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("driver", [Driver.LIBPQ, Driver.SQLALCHEMY, Driver.DJANGO])
-@pytest.mark.parametrize("hosts", [ONE, THREE, MIXED])
+@pytest.mark.parametrize("hosts", [ONE, THREE, MIXED, SIX, SIX[:1]])
 def test_libpq_gets_every_part_and_the_timeouts(driver: Driver, hosts: Hosts) -> None:
     for odd in ODD:
         got = for_libpq(connection(hosts, odd), driver)
@@ -74,6 +75,14 @@ def test_no_password_unless_asked_for(driver: Driver) -> None:
     assert "sesame" not in str(said)
     needs_help = driver in (Driver.JDBC, Driver.NODE, Driver.ASYNCPG)
     assert ("--with-password" in str(said)) == needs_help
+
+
+def test_an_ipv6_address_has_brackets_in_urls_and_escaped_colons_in_a_passfile() -> None:
+    made = connection(SIX[:1])
+    for driver in (Driver.JDBC, Driver.NODE, Driver.ASYNCPG):
+        assert "[2001:db8::11]:5000/app" in connection_string(made, driver, with_password=False)
+    assert variables(made, Driver.LIBPQ)["PGHOST"] == "2001:db8::11"
+    assert made.passfile_lines() == "2001\\:db8\\:\\:11:5000:*:app:app\n"
 
 
 def test_node_gets_one_host_and_is_told_what_to_set_up() -> None:

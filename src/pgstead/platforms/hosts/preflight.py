@@ -20,6 +20,8 @@ from pgstead.membership import (
     ETCD_PORT,
     NUMBERS_PORT,
     POSTGRES_PORT,
+    EtcdMember,
+    PatroniMember,
 )
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
