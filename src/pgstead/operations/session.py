@@ -40,7 +40,7 @@ from pgstead.errors import (
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
 from pgstead.operations.journal import Entry, take_over
-from pgstead.platforms.base import HasHosts
+from pgstead.platforms.base import HasHosts, SharesAddresses
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
 from pgstead.waiting import waiting_for
@@ -142,7 +142,7 @@ class Session:
             if password.value is not None
         }
         vault = Vault(self.state, self.keys)
-        hosts = self.platform.addresses if isinstance(self.platform, HasHosts) else ()
+        hosts = self.platform.addresses if isinstance(self.platform, SharesAddresses) else ()
         return StoredMaterials(vault, allocate=self._allocate, passwords=given, hosts=hosts)
 
     @property

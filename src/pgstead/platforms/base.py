@@ -135,13 +135,6 @@ class HasHosts(Protocol):
     def hosts(self) -> Collection[str]:
         """Their names."""
 
-    @property
-    def addresses(self) -> Collection[str]:
-        """Their IP addresses, which their machines share."""
-
-    def host_at(self, address: str) -> str:
-        """The name of the host with that address."""
-
     def machines_on(self, host: str) -> tuple[str, ...]:
         """The machines that were made on that host."""
 
@@ -150,6 +143,18 @@ class HasHosts(Protocol):
 
     def reboot(self, host: str) -> None:
         """Have the host reboot; returns at once."""
+
+
+@runtime_checkable
+class SharesAddresses(Protocol):
+    """A platform whose machines have the IP addresses of their hosts."""
+
+    @property
+    def addresses(self) -> Collection[str]:
+        """Those of all hosts."""
+
+    def host_at(self, address: str) -> str:
+        """The name of the host with that address."""
 
 
 @runtime_checkable

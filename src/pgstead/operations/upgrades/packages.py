@@ -26,7 +26,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.status import look
-from pgstead.platforms.base import HasHosts
+from pgstead.platforms.base import SharesAddresses
 from pgstead.platforms.guests import packages
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.waiting import wait
@@ -156,7 +156,7 @@ class _Upgrade:
     def _system(self, machine: str) -> str:
         """The name of the system that the machine's packages are on."""
         platform, address = self.session.platform, self.machines[machine].address
-        return platform.host_at(address) if isinstance(platform, HasHosts) else machine
+        return platform.host_at(address) if isinstance(platform, SharesAddresses) else machine
 
     def programs(self) -> dict[str, tuple[Program, ...]]:
         """The programs of all machines. Raises `NotReady` if one does not tell."""
