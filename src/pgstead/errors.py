@@ -60,6 +60,10 @@ class StateError(PgsteadError):
     """The state or the materials cannot be read, written, locked or decrypted."""
 
 
+class NeedsPassphrase(StateError):
+    """A stack exists, but its state cannot be read without the passphrase; nothing was changed."""
+
+
 class Refused(PgsteadError):
     """Something that would lose data, quorum or the last synchronous standby."""
 

@@ -15,6 +15,7 @@ import pytest
 from pgstead.waiting import wait
 from support import on_call
 from support.applications import DRIVERS, applications
+from support.colleagues import a_colleague_needs_only_the_passphrase
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY, Lab
 from support.ledger import writing
@@ -81,6 +82,7 @@ def test_a_cluster_on_three_hosts_from_up_to_destroy(
     a_closed_firewall_is_named_before_anything_changes(lab, stack)
     a_missing_package_is_named_before_anything_changes(lab, stack)
     three_hosts_become_a_cluster(lab, stack)
+    a_colleague_needs_only_the_passphrase(stack)
     needrestart_leaves_the_servers_alone(lab)
     on_call.the_command_shows_the_cluster_and_runs_its_tools(lab, stack)
     on_call.patroni_does_not_repeat_that_nothing_happens(lab)

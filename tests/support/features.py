@@ -98,7 +98,7 @@ FEATURES = {
     "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
     "state": Feature(
         "the state: its formats, lock, export and adoption",
-        "adopt",
+        "adopt|colleague|team",
         "unit/engine_store/|_state|test_secret_extraction",
     ),
     "upgrades": Feature(

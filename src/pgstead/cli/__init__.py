@@ -9,8 +9,13 @@ import gc
 import io
 import os
 import sys
+from collections.abc import Callable
 
 ASK_BECOME_PASS = "--ask-become-pass"  # noqa: S105 - an option
+PASSPHRASE_FILE = "--passphrase-file"  # noqa: S105 - as above
+
+_WITH_OWN_FILE = ("adopt", "backups", "restore", "export", "import")
+"""Commands that have `PASSPHRASE_FILE` themselves."""
 
 YOUNG = 200_000
 """Allocations between two garbage collections: a command ends before many would pay off."""
@@ -27,9 +32,32 @@ def main() -> None:
     install()
     _escape_unprintable()
     words = _in_front(sys.argv[1:])
-    code = guarded(lambda: app_for(words)(args=words, standalone_mode=False))
+    code = guarded(
+        lambda: _with_passphrase(lambda: app_for(words)(args=words, standalone_mode=False))
+    )
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
     sys.exit(code)
+
+
+def _with_passphrase(command: Callable[[], object]) -> object:
+    """At a terminal, ask for a passphrase that the command lacks, and run it again."""
+    from pgstead.errors import NeedsPassphrase  # noqa: PLC0415 - keeps importing the package cheap
+
+    try:
+        return command()
+    except NeedsPassphrase as error:
+        if not sys.stdin.isatty() or not sys.stderr.isatty():
+            raise
+        import typer  # noqa: PLC0415 - as above
+
+        from pgstead.engine.state.export import PASSPHRASE  # noqa: PLC0415
+
+        typer.echo(error.message, err=True)
+        typed = typer.prompt("Passphrase", "", hide_input=True, show_default=False, err=True)
+        if not typed:
+            raise
+        os.environ[PASSPHRASE] = typed
+    return command()
 
 
 def _escape_unprintable() -> None:
@@ -41,5 +69,12 @@ def _escape_unprintable() -> None:
 def _in_front(words: list[str]) -> list[str]:
     """The arguments, with options of `pgstead` itself before the command, wherever they stand."""
     end = words.index("--") if "--" in words else len(words)
-    own = [word for word in words[:end] if word == ASK_BECOME_PASS]
-    return [*own[:1], *(word for word in words[:end] if word not in own), *words[end:]]
+    own = [word for word in words[:end] if word == ASK_BECOME_PASS][:1]
+    rest = [word for word in words[:end] if word != ASK_BECOME_PASS]
+    commands = [word for word in rest if not word.startswith("-")][:2]
+    for at, word in enumerate(rest if set(commands).isdisjoint(_WITH_OWN_FILE) else ()):
+        length = 2 if word == PASSPHRASE_FILE else int(word.startswith(f"{PASSPHRASE_FILE}="))
+        if length and at + length <= len(rest):
+            own, rest = [*own, *rest[at : at + length]], [*rest[:at], *rest[at + length :]]
+            break
+    return [*own, *rest, *words[end:]]

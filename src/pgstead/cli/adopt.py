@@ -38,6 +38,14 @@ def adopt(
             " the machines new keys.",
         ),
     ] = None,
+    without_passphrase: Annotated[
+        bool,
+        typer.Option(
+            "--without-passphrase",
+            help="If nobody has the passphrase of the stored states: read from the machines what"
+            " they have, and replace the rest, also the passwords of applications.",
+        ),
+    ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show what would be recorded, but write nothing.")
     ] = False,
@@ -46,9 +54,9 @@ def adopt(
 ) -> None:
     """Rebuild a lost state from the running machines.
 
-    Finds the stack's machines by the marks they carry, takes keys and passwords from a backup
-    or from the machines, shows the resulting state, and asks before it saves it. Changes nothing
-    on the machines, unless --ssh-user is given.
+    Finds the stack's machines by the marks they carry, takes the newest state that the machines,
+    the backup repository or an export have, shows the result, and asks before it saves it.
+    Changes no server.
     """
     from pgstead.operations.state.adopt import Source  # noqa: PLC0415 - start-up time
     from pgstead.operations.state.adopt import adopt as run  # noqa: PLC0415
@@ -66,7 +74,7 @@ def adopt(
         question = "Give all machines new SSH keys? Their host keys change, too."
         if not confirm(question, yes=yes):
             return
-    source = Source(export, passphrase_file, stack_id, ssh_user)
+    source = Source(export, passphrase_file, stack_id, ssh_user, without_passphrase)
     made = run(file, source, accept, dry_run=dry_run)
     if form is Format.JSON:
         print_json(_as_json(made))
@@ -88,7 +96,8 @@ def _show(made: Adoption, console: Console) -> None:
         table.add_column(title, overflow="fold")
     for one in made.resources:
         table.add_row(one.address, one.where, Text(redact(one.note), style="yellow"))
-    console.print(f"Stack {made.name}, id {made.stack_id}:")
+    origin = f", with the state from {made.taken_from}" if made.taken_from else ""
+    console.print(f"Stack {made.name}, id {made.stack_id}{origin}:")
     console.print(table)
     console.print(f"The next `pgstead up`: {made.summary}")
 
@@ -98,6 +107,7 @@ def _as_json(made: Adoption) -> dict[str, Any]:
         "stack": made.name,
         "id": made.stack_id,
         "written": made.written,
+        "taken_from": made.taken_from or None,
         "resources": [
             {"address": one.address, "where": one.where, "note": redact(one.note)}
             for one in made.resources

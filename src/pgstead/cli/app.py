@@ -43,6 +43,7 @@ from pgstead.cli import (
     up,
     upgrades,
 )
+from pgstead.cli.arguments import PassphraseFile
 from pgstead.cli.failure import DEBUG
 
 COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
@@ -185,6 +186,7 @@ def options(
             ASK_BECOME_PASS, help="Ask for the password that sudo wants on the hosts of a stack."
         ),
     ] = False,
+    passphrase_file: PassphraseFile = None,  # noqa: ARG001 - handled by its callback
     version: Annotated[  # noqa: ARG001 - handled by its callback
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version.")
     ] = False,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -81,10 +82,24 @@ OptionalStackFile = Annotated[
 """For commands that can work without a stack file: they call `find_file` when they need one."""
 Output = Annotated[Format, typer.Option("--format", help="How to print the result.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+
+
+def _offer_passphrase(context: typer.Context, file: Path | None) -> Path | None:
+    """Let it open the state on the machines, too, while the command runs."""
+    if file is not None:
+        from pgstead.engine.state.export import PASSPHRASE_FILE  # noqa: PLC0415 - start-up time
+
+        os.environ[PASSPHRASE_FILE] = str(file.absolute())
+        context.call_on_close(lambda: os.environ.pop(PASSPHRASE_FILE, None))
+    return file
+
+
 PassphraseFile = Annotated[
     Path | None,
     typer.Option(
-        "--passphrase-file", help="File that holds the passphrase, or PGSTEAD_PASSPHRASE."
+        "--passphrase-file",
+        help="File that holds the passphrase, or PGSTEAD_PASSPHRASE.",
+        callback=_offer_passphrase,
     ),
 ]
 Recreate = Annotated[

@@ -44,9 +44,10 @@ def restore(
 
 @commands.command()
 def passphrase(file: StackFile = DEFAULT_FILE) -> None:
-    """Print the passphrase of the state that is stored beside the backups.
+    """Print the passphrase of the state that is stored on the machines and beside the backups.
 
-    `pgstead restore --from` asks for it. Keep it where it survives the loss of all machines.
+    A colleague and `pgstead restore --from` need it. Keep it where it survives the loss of this
+    computer and of all machines.
     """
     from pgstead.operations.stored_state import passphrase as run  # noqa: PLC0415 - start-up time
 
@@ -65,7 +66,8 @@ def rekey(file: StackFile = DEFAULT_FILE) -> None:
 def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
     """Remove the lock of a command that hangs.
 
-    The lock of a command that ended or was killed is removed automatically.
+    The lock of a command that ended or was killed is removed automatically, on the machines
+    within a minute.
     """
     from pgstead.operations.state.transfer import unlock as run  # noqa: PLC0415 - start-up time
 

@@ -227,6 +227,8 @@ def _side_by_side(plan: Plan) -> Plan:
 def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ...]:
     """Remove what all machines shared; gives the folders in which data still is."""
     kept = session.platform.dispose(data=data)
+    if not kept and session.sharing is not None:  # with kept data, a colleague's `up` needs it
+        session.sharing.withdraw(for_good=False)
     if not kept and not keeps_backups:  # whose passphrase is among the materials
         session.state.wipe()
     elif not kept:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,6 +44,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 
     Raises `SpecError` for settings that PostgreSQL would not accept.
     """
+    session.must_have_state()
     desired = session.desired  # first: it settles the machines' addresses
     check_written(session)
     made = leave_out(
@@ -249,6 +251,7 @@ def write(plan: SavedPlan, target: Path) -> None:
     document = {
         "format": FORMAT,
         "file": str(plan.file),
+        "relative": os.path.relpath(plan.file, target.absolute().parent),
         "fingerprint": plan.fingerprint,
         "recreate": plan.recreate,
     }
@@ -267,9 +270,10 @@ def read(file: Path) -> SavedPlan | None:
         raise SpecError(
             f"{file} was made by another version of pgstead", hint="run `pgstead plan` again"
         )
-    return SavedPlan(
-        Path(document["file"]), document["fingerprint"], tuple(document.get("recreate", ()))
-    )
+    # A pipeline applies the plan in another checkout than the one that made it.
+    beside = Path(os.path.normpath(file.absolute().parent / document.get("relative", "")))
+    stack_file = beside if beside.is_file() else Path(document["file"])
+    return SavedPlan(stack_file, document["fingerprint"], tuple(document.get("recreate", ())))
 
 
 def check(session: Session, plan: Plan, saved: SavedPlan) -> None:

@@ -252,6 +252,7 @@ class Watcher:
         if before is not None:
             # A mistake may also be in another file that the stack file names.
             young = time.monotonic() - before.at < (AFTER_ERROR if before.mistake else OLDEST)
+            young = young and not (before.session.sharing and before.session.sharing.is_outdated)
             if young and before.made_from == (file, before.session.state.version()):
                 return before
         known = before.known if before else None

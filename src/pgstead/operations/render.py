@@ -12,6 +12,7 @@ from pgstead.errors import SpecError
 from pgstead.machine import replace_tokens
 from pgstead.operations.placeholders import StandIns
 from pgstead.operations.session import open_session
+from pgstead.operations.state.location import Machines
 from pgstead.platforms.base import ShowsTexts
 from pgstead.redaction import redact
 
@@ -47,7 +48,7 @@ def render(file: Path, folder: Path, *, show_secrets: bool) -> Rendered:
     `show_secrets`; then only the owner can read the files. No host has to answer: values that only
     a host knows are described in words. Raises `SpecError` if the folder contains anything else.
     """
-    with open_session(file) as session:
+    with open_session(file, machines=Machines.IF_KNOWN) as session:
         _prepare(folder)
         session.stand_ins = StandIns()
         texts = [*_files(session), *_beginnings(session, show_secrets=show_secrets)]

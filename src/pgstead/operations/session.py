@@ -25,9 +25,8 @@ from pgstead.engine.resource import Present, Unknown
 from pgstead.engine.secrets.materials import RECOVERY, StoredMaterials
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.home import Home, home_of, is_copy
-from pgstead.engine.state.lock import check_held, kind_of, lock
-from pgstead.engine.state.store import State, open_state
-from pgstead.engine.state.url import url_of
+from pgstead.engine.state.lock import check_held, is_free, lock
+from pgstead.engine.state.store import State
 from pgstead.errors import (
     ClientError,
     MissingSoftware,
@@ -40,7 +39,8 @@ from pgstead.errors import (
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
 from pgstead.operations.journal import Entry, take_over
-from pgstead.platforms.base import HasHosts, SharesAddresses
+from pgstead.operations.state.location import Machines, open_stack_state
+from pgstead.platforms.base import HasHosts, HasLabels, SharesAddresses
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
 from pgstead.waiting import waiting_for
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.keys import KeyPlace
     from pgstead.engine.state.lock import Lock
+    from pgstead.engine.state.sharing import Sharing
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember, TlsClient
     from pgstead.modules.build import Blueprint
@@ -104,6 +105,8 @@ class Session:
     """Placeholders for addresses that only a host or a cloud knows, for `render`."""
     lacking: MissingSoftware | None = None
     """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
+    sharing: Sharing | None = None
+    """What keeps the state with the cluster, if it is kept there."""
 
     def __post_init__(self) -> None:
         if isinstance(self.stack, spec.Stack):
@@ -143,7 +146,10 @@ class Session:
         }
         vault = Vault(self.state, self.keys)
         hosts = self.platform.addresses if isinstance(self.platform, SharesAddresses) else ()
-        return StoredMaterials(vault, allocate=self._allocate, passwords=given, hosts=hosts)
+        made = StoredMaterials(vault, allocate=self._allocate, passwords=given, hosts=hosts)
+        if self.sharing is not None:
+            made.password(RECOVERY, *self.sharing.given[:1])
+        return made
 
     @property
     def _allocate(self) -> Allocate:
@@ -271,6 +277,7 @@ class Session:
             *mended,
             *(unfinished if self.held is None else ()),
             *self.of_another,
+            *self._sharing_warnings(),
             *self._spared_warnings(),
             *former_names.warnings(self.stack, self.file, self.client_folder.parent),
             *self.stack.warnings,
@@ -282,12 +289,20 @@ class Session:
             *filter(None, self.tried.values()),
         )
 
+    def _sharing_warnings(self) -> Iterator[str]:
+        if self.sharing is None or not self.state.recorded():
+            return
+        if self.stack.state.shared is False:
+            yield "`up` removes the state from the machines: only this folder will have it"
+        elif not self.sharing.stores:
+            yield "`up` stores the state on the machines, encrypted, and locks it there"
+
     @cached_property
     def original(self) -> Home | None:
-        """Where the state was copied from; None if it is not a copy."""
+        """Where the state was copied from; None if it is no copy, or the machines have it too."""
         database = self.state.path
         known = self.state.home() if database else None
-        if known is None or database is None:
+        if known is None or database is None or (self.sharing and self.sharing.is_stored):
             return None
         return known if is_copy(known, home_of(database, self.file)) else None
 
@@ -317,17 +332,38 @@ class Session:
     @cached_property
     def unadopted(self) -> tuple[str, ...]:
         """A warning if the state is empty although there are machines: it may have been lost."""
-        if self.state.recorded():
+        if not (names := self._unrecorded):
             return ()
+        words = (
+            f"there are machines of a stack called {self.stack.name} that are not in this"
+            f" state: {names}; if the state was lost, `pgstead adopt` rebuilds it"
+        )
+        return (words,)
+
+    @cached_property
+    def _unrecorded(self) -> str:
+        """The names of the machines that exist although the state has none."""
+        if self.state.recorded():
+            return ""
         with suppress(PgsteadError):
-            if found := self.platform.found():
-                names = ", ".join(sorted({one.machine for one in found}))
-                words = (
-                    f"there are machines of a stack called {self.stack.name} that are not in this"
-                    f" state: {names}; if the state was lost, `pgstead adopt` rebuilds it"
-                )
-                return (words,)
-        return ()
+            platform = self.platform
+            found = platform.labelled() if isinstance(platform, HasLabels) else platform.found()
+            return ", ".join(sorted({one.machine for one in found}))
+        return ""
+
+    def must_have_state(self) -> None:
+        """Raise `StateError` if the stack exists without this state: it must not be made again.
+
+        On this computer, stacks of one name do not get in each other's way.
+        """
+        if self.stack.platform.kind not in ("local", "memory") and self._unrecorded:
+            raise StateError(
+                f"the stack {self.stack.name} exists ({self._unrecorded}), but its state is not"
+                " here",
+                hint="whoever has the state can share it: `state: {shared: true}` in the stack"
+                " file, then `pgstead up`. If the state was lost, `pgstead adopt` rebuilds it. For"
+                " another stack, choose another `name`",
+            )
 
     @cached_property
     def desired(self) -> tuple[Resource, ...]:
@@ -467,7 +503,7 @@ class Session:
     @property
     def is_idle(self) -> bool:
         """Whether no command works on the stack: what one left undone stays so."""
-        return self.held is None and kind_of(self.state.database, self.state.stack).is_free()
+        return self.held is None and is_free(self.state)
 
     @property
     def left_broken(self) -> bool:
@@ -504,6 +540,7 @@ class Session:
     def must_exist(self) -> None:
         """Raise `StateError` if the stack never came up."""
         if not self.state.recorded():
+            self.must_have_state()
             hint = f"start it with `pgstead up {self.file}`"
             if self.stack.backup is not None:
                 hint += (
@@ -690,25 +727,30 @@ def open_session(
     command: str | None = None,
     name: str | None = None,
     check: Callable[[spec.Stack], None] = lambda _: None,
+    machines: Machines = Machines.NEEDED,
+    passphrases: tuple[str, ...] = (),
 ) -> Iterator[Session]:
     """Open the stack of a file; with a `command`, create its state if needed, and lock it.
 
     `check` may raise an error before anything is touched. `name` selects the state of a former
-    name. What a killed drill left broken is repaired first. Raises `SpecError` for a wrong file,
-    `StateError` if the state cannot be used, is a copy, or is locked, `Refused` while a restore is
-    unfinished (except for the commands that end it), and `PlatformError` if something broken cannot
-    be repaired.
+    name. A state that is kept with the cluster comes from the `machines`, and is opened with the
+    user's passphrase or those `passphrases`. What a killed drill left broken is repaired first.
+
+    Raises `SpecError` for a wrong file, `StateError` if the state cannot be used, is a copy, or is
+    locked, `Refused` while a restore is unfinished (except for the commands that end it), and
+    `PlatformError` if something broken cannot be repaired.
     """
     stack = spec.load(file)
     if name is not None:
         stack = replace(stack, name=name)
     check(stack)
     with stack.located(), ExitStack() as closing:
-        url = url_of(stack.state.url, file, stack.name)
-        state = open_state(url, stack.name, create=command is not None)
+        state, sharing = open_stack_state(
+            stack, file, command=command, machines=machines, passphrases=passphrases
+        )
         closing.callback(state.close)
         held = closing.enter_context(lock(state, command)) if command else None
-        session = Session(file, stack, state, held)
+        session = Session(file, stack, state, held, sharing=sharing)
         closing.enter_context(session.closing)
         if command and command not in ANYWHERE:
             session.must_be_at_home()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 import json
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -50,9 +50,28 @@ def store(session: Session) -> tuple[str, ...]:
     except PgsteadError as error:
         words = f"The state was not stored beside the backups: {error.message}."
         return (f"{words} The next `up` tries again.",)
-    if before is not None or RECOVERY in session.stack.passwords:
+    if before is not None or RECOVERY in session.stack.passwords or session.sharing:
         return ()
     return (f"{TOLD}: `pgstead state passphrase {session.file}`",)
+
+
+def about_sharing(session: Session) -> tuple[str, ...]:
+    """After `up`: say once what to keep, or end the sharing if the stack file says so."""
+    sharing, told = session.sharing, session.journal("told-passphrase")
+    if sharing is not None and session.stack.state.shared is False:
+        told.clear()
+        sharing.withdraw(for_good=True)
+        return (f"The state is now only in {session.state.database.where}.",)
+    if sharing is None or told.exists():
+        return ()
+    told.write(content=True)
+    words = (
+        "The state is kept with the cluster. Keep the stack file and the passphrase somewhere safe:"
+        " with them and a login, anybody can manage the stack from any computer"
+    )
+    if session.stack.backup is not None:
+        words += ", or restore it after the loss of all machines"
+    return (f"{words}. To see the passphrase: `pgstead state passphrase {session.file}`",)
 
 
 def system_of(session: Session, target: Servers) -> str:
@@ -109,16 +128,22 @@ def keys_in(content: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(filter(None, (own, *(one.key for one in places_in(content)))))
 
 
+def latest(contents: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Of stored states of one stack, that with the latest command; the first of equal ones."""
+    return max(contents, key=lambda one: [each["started"] for each in one["applies"][-1:]])
+
+
 def _material(content: Mapping[str, Any], name: str) -> Mapping[str, str]:
     return dict(json.loads(base64.b64decode(content["materials"].get(name, "")) or "{}"))
 
 
 def passphrase(file: Path) -> str:
-    """What the stored state is encrypted with. Raises `StateError` if none was stored yet."""
+    """What the copies of the state are encrypted with. Raises `StateError` without any."""
     with open_session(file) as session:
         if not session.state.materials():  # after `destroy` they are still there
             session.must_exist()
-        if session.stack.backup is None and session.materials.recall(BACKUP_PLACES) is None:
+        has_backups = session.stack.backup or session.materials.recall(BACKUP_PLACES) is not None
+        if not has_backups and session.sharing is None:
             raise SpecError(
                 f"the stack {session.stack.name} has no backups, and so no passphrase for them",
                 hint="`pgstead state export` takes a passphrase of yours",

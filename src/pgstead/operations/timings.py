@@ -12,6 +12,7 @@ from pgstead.drivers import TIMEOUTS
 from pgstead.errors import SpecError
 from pgstead.operations import agents
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.state.location import Machines
 from pgstead.spec import Stack, Tree, TreePath
 from pgstead.spec.hosts import HostsPlatform
 from pgstead.timings.fast_failover import with_agents
@@ -69,7 +70,7 @@ def timings(file: Path) -> tuple[tuple[Report, ...], tuple[str, ...]]:
 
     Raises `SpecError` for the file, and where it has no Patroni cluster.
     """
-    with open_session(file) as session:
+    with open_session(file, machines=Machines.IF_KNOWN) as session:
         found = session.blueprint.timings
         if not found:
             raise SpecError(

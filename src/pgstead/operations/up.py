@@ -31,7 +31,7 @@ from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Footprint, Up
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
-from pgstead.operations.stored_state import store
+from pgstead.operations.stored_state import about_sharing, store
 from pgstead.waiting import wait
 
 ROUNDS = 3
@@ -92,6 +92,7 @@ def up(
 
             review(session)
         told = _about_backups(session, made, asking) if has_backups else ()
+        told = (*told, *about_sharing(session))
         return replace(done, left_to_do=(*done.left_to_do, *told), uses=uses)
 
 
@@ -140,6 +141,8 @@ def _claim_addresses(session: Session) -> bool:
 def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> Up:
     """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
     session.materials.save()
+    if session.sharing is not None:
+        session.sharing.begin()
     if not made.pending and not made.unknown:
         refresh(made, session.state.record)
         _settled(session, made)

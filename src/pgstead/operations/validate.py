@@ -8,11 +8,12 @@ from pathlib import Path
 from pgstead.operations.preflight import check_written
 from pgstead.operations.results import Checked
 from pgstead.operations.session import open_session
+from pgstead.operations.state.location import Machines
 
 
 def validate(file: Path) -> Checked:
     """The machines of the file. Raises `SpecError` with all errors at once."""
-    with open_session(file) as session:
+    with open_session(file, machines=Machines.UNASKED) as session:
         if (
             session.platform.kind == "hosts"
         ):  # they are asked by `plan`: a file is right without them

@@ -60,6 +60,7 @@ class Found:
     `stack_id` is the id of that stack; empty on a platform that marks machines with the stack's
     name only. `address` is empty where it is not known. `place` is what the state would have
     recorded of it (`engine.resource.Resource.place`), and `where` says in words where it is.
+    `label` is what `HasLabels.set_label` wrote.
     """
 
     machine: str
@@ -68,6 +69,18 @@ class Found:
     place: Mapping[str, Any] = field(default_factory=dict)
     holds_data: bool = False
     where: str = ""
+    label: str = ""
+
+
+@runtime_checkable
+class HasLabels(Protocol):
+    """A platform that keeps a line of text for each machine, which can be read while it is off."""
+
+    def labelled(self) -> tuple[Found, ...]:
+        """As `found`, but only machines with this stack's names, and on hosts that answer."""
+
+    def set_label(self, machine: str, text: str) -> None:
+        """Replace a machine's label by at most 255 characters of ASCII."""
 
 
 @runtime_checkable

@@ -129,8 +129,16 @@ class State(Model):
         None,
         repr=False,
         description=(
-            "sqlite:///PATH, or postgresql://... for a team. By default an SQLite file"
-            " beside the stack file, whose folder relative paths start from."
+            "sqlite:///PATH or postgresql://..., to keep the state there and nowhere else."
+            " Relative paths start from the stack file's folder."
+        ),
+    )
+    shared: bool | None = Field(
+        None,
+        description=(
+            "Whether the state is kept with the cluster, encrypted, so that everybody with the"
+            " stack file, a login and the passphrase can use it. By default new stacks on hosts,"
+            " libvirt and OpenStack are shared, and a state beside the stack file stays there."
         ),
     )
 
@@ -239,3 +247,22 @@ class StackSettings(Model):
             Password, BeforeValidator(_empty_for_none, json_schema_input_type=Password | None)
         ],
     ] = Field({}, description="Passwords by name; {} for one that pgstead makes.")
+
+    @model_validator(mode="after")
+    def _can_share(self) -> StackSettings:
+        if self.state.shared and (why := why_unshared(self.platform, self.state)):
+            raise Problems([(("state", "shared"), f"cannot be true: {why}")])
+        return self
+
+
+def why_unshared(platform: Platform, state: State) -> str:
+    """Why the machines cannot keep the state; empty if they can."""
+    if state.url is not None:
+        return "state.url names another place; remove one of the two"
+    if isinstance(platform, LocalPlatform | MemoryPlatform):
+        return f"the platform {platform.kind} has no other computers; use state.url"
+    if (isinstance(platform, LibvirtPlatform) and platform.reach == "none") or (
+        isinstance(platform, OpenStackPlatform) and platform.delivery == "user_data"
+    ):
+        return "pgstead has no access to the machines; use state.url"
+    return ""

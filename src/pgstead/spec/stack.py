@@ -21,6 +21,7 @@ from pgstead.spec.settings import (
     Password,
     Sentinel,
     State,
+    why_unshared,
 )
 from pgstead.spec.source import SourceMap, Tree, TreePath, walk
 
@@ -64,6 +65,16 @@ class Stack:
     warnings: tuple[str, ...]
     source: SourceMap = field(compare=False, repr=False)
     written: Mapping[str, Tree] = field(compare=False, repr=False)
+
+    @property
+    def can_share_state(self) -> bool:
+        """Whether its machines can keep its state."""
+        return not why_unshared(self.platform, self.state)
+
+    def password(self, name: str) -> str | None:
+        """The value that the file gives a password, if any."""
+        found = self.passwords.get(name)
+        return found.value.get_secret_value() if found and found.value else None
 
     @contextmanager
     def located(self) -> Iterator[None]:

@@ -23,7 +23,7 @@ PASSWORD_BYTES = 24
 """24 random bytes are 32 characters of URL-safe base64."""
 
 BACKUP_KEY, RECOVERY = "backup", "recovery"
-"""The passwords that encrypt the backups, and the state that is stored beside them."""
+"""The passwords that encrypt the backups, and the copies of the state."""
 
 BACKUP_PLACES = "backup-places"
 """What is remembered of repositories (`operations.backups.places`)."""
@@ -72,13 +72,13 @@ class StoredMaterials:
             self._rows.keep(f"address/{machine}", {"address": found})
             return found
 
-    def password(self, name: str) -> str:
-        """The password from the stack file, or a generated one."""
+    def password(self, name: str, first: str | None = None) -> str:
+        """The password from the stack file, the stored one, or else `first` or a generated one."""
         with self._guard:
             if name in self._passwords:
                 self._rows.ask(f"password/{name}")
                 return self._passwords[name]
-            row = self._rows.get(f"password/{name}", self._new_password)
+            row = self._rows.get(f"password/{name}", lambda: self._new_password(first))
             return str(row["password"])
 
     def authority(self, name: str, source: Authority | int = 1) -> Authority:
@@ -279,8 +279,8 @@ class StoredMaterials:
                 self._rows.ask(f"password/{name}")
             self._rows.prune(spared="applied")
 
-    def _new_password(self) -> Row:
-        return {"password": _to_text(self._random(PASSWORD_BYTES))}
+    def _new_password(self, given: str | None) -> Row:
+        return {"password": given or _to_text(self._random(PASSWORD_BYTES))}
 
 
 def _to_text(random: bytes) -> str:

@@ -41,6 +41,7 @@ class Vault:
         check = self._check or cipher.make_check()
         self.state.put_materials(rows, removed, key_check=check, expected=self._check)
         self._cipher, self._check = cipher, check
+        self.state.written(at_once=True)
 
     def rekey(self) -> str:
         """Encrypt everything with a new key; gives where that key is.

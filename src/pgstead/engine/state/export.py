@@ -11,7 +11,7 @@ import json
 import os
 import re
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,10 +28,11 @@ from pgstead.errors import StateError
 FORMAT = "pgstead state"
 VERSION = 1
 PASSPHRASE = "PGSTEAD_PASSPHRASE"  # noqa: S105 - the variable's name
+PASSPHRASE_FILE = "PGSTEAD_PASSPHRASE_FILE"  # noqa: S105 - as above
 SHORTEST_PASSPHRASE = 8
 
 _SCRYPT = {"n": 2**16, "r": 8, "p": 1}
-"""Each guess takes 64 MB and about 0.2 s (RFC 7914)."""
+"""Each guess takes 64 MB and about 0.2 s (RFC 7914). Part of the format of `copies`, too."""
 
 _LARGEST = {"n": 2**20, "r": 16, "p": 4}
 """A header that asks for more is refused, since it could use up all memory."""
@@ -48,12 +49,13 @@ class Imported:
 
 
 def read_passphrase(file: Path | None, environment: Mapping[str, str] = os.environ) -> str | None:
-    """The passphrase from a file, or from `PGSTEAD_PASSPHRASE`; None if there is neither.
+    """The passphrase from a file, `PGSTEAD_PASSPHRASE` or `PGSTEAD_PASSPHRASE_FILE`, or None.
 
     A line break at the end is ignored. Raises `StateError` if it is too short.
     """
     if file is None and not environment.get(PASSPHRASE):
-        return None
+        named = environment.get(PASSPHRASE_FILE)
+        return read_passphrase(Path(named)) if named else None
     try:
         text = file.read_text(encoding="utf-8") if file else environment[PASSPHRASE]
     except (OSError, UnicodeDecodeError) as error:
@@ -68,6 +70,14 @@ def read_passphrase(file: Path | None, environment: Mapping[str, str] = os.envir
             hint="use a longer one: it protects every key and password of the stack",
         )
     return passphrase
+
+
+def given_passphrases(environment: Mapping[str, str] = os.environ) -> tuple[str, ...]:
+    """All that the environment gives; first without the blanks and marks that editors add."""
+    named = environment.get(PASSPHRASE_FILE)
+    files = (None, Path(named)) if named else (None,)
+    found = [one for file in files if (one := read_passphrase(file, environment))]
+    return tuple(dict.fromkeys((*(one.lstrip("\ufeff").strip() for one in found), *found)))
 
 
 def export_state(
@@ -89,6 +99,8 @@ def export_state(
     content = take_snapshot(state, vault.load())
     if journal:
         content["journal"] = state.journal()
+    if state.shared() is not None:
+        content["shared"] = ""
     header: dict[str, Any] = {"format": FORMAT, "version": VERSION, "stack": state.stack_id}
     if passphrase is not None:
         header["scrypt"] = _SCRYPT | {"salt": base64.b64encode(os.urandom(16)).decode()}
@@ -140,13 +152,22 @@ def read_export(
     return content
 
 
-def put_content(state: State, content: Mapping[str, Any], keys: KeyPlace | None = None) -> Imported:
-    """Put such a content in the place of `state`, all or nothing; then open it again."""
+def put_content(
+    state: State,
+    content: Mapping[str, Any],
+    keys: KeyPlace | None = None,
+    *,
+    unless: Callable[[str | None], bool] = lambda _: False,
+) -> Imported:
+    """Put such a content in the place of `state`, all or nothing.
+
+    `unless` gets `State.shared` in the same transaction, and may prevent it.
+    """
     place = keys or key_place(content["stack_id"])
     own = place.find_or_make()
     plain = {name: base64.b64decode(text) for name, text in content["materials"].items()}
     rows = {name: own.encrypt(name, each) for name, each in plain.items()}
-    restore_rows(state, content, rows, own.make_check() if rows else None)
+    restore_rows(state, content, rows, own.make_check() if rows else None, unless=unless)
     return Imported(content["stack_id"], len(content["resources"]), len(rows), place.described)
 
 
@@ -175,9 +196,15 @@ def _cipher(
 
 def _derive(header: dict[str, Any], passphrase: str) -> Cipher:
     given = header["scrypt"]
-    salt = base64.b64decode(given["salt"])
-    kdf = Scrypt(salt=salt, length=KEY_BYTES, n=given["n"], r=given["r"], p=given["p"])
-    return Cipher(kdf.derive(passphrase.encode()), header["stack"])
+    return cipher_of(passphrase, base64.b64decode(given["salt"]), header["stack"], given)
+
+
+def cipher_of(
+    passphrase: str, salt: bytes, stack_id: str, costs: Mapping[str, int] = _SCRYPT
+) -> Cipher:
+    """The cipher whose key is derived from a passphrase."""
+    kdf = Scrypt(salt=salt, length=KEY_BYTES, n=costs["n"], r=costs["r"], p=costs["p"])
+    return Cipher(kdf.derive(passphrase.encode()), stack_id)
 
 
 def _bound(header: dict[str, Any]) -> str:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Protocol
 
 import sqlalchemy as sa
 
 from pgstead.engine.state.database import Database
-from pgstead.engine.state.lock import is_free, this_process
+from pgstead.engine.state.lock import Kind, is_free, this_process
 from pgstead.engine.state.tables import applies, steps
 from pgstead.errors import StateError
 
@@ -60,6 +60,13 @@ _END_STEP = (
 _STEPS = sa.select(steps).where(steps.c.apply == sa.bindparam("of")).order_by(steps.c.id)
 
 
+class OnWrite(Protocol):
+    """Hears of changes that others must learn: `at_once`, or before the next step."""
+
+    def __call__(self, *, at_once: bool) -> None:
+        """Raises `StateError` if the change cannot be passed on."""
+
+
 class History:
     """The applies of one stack, as rows. All methods raise `StateError`."""
 
@@ -67,6 +74,13 @@ class History:
         self.database = database
         self.stack = stack
         self.writable = writable
+        self.locking: Kind | None = None
+        self.on_write: OnWrite | None = None
+
+    def written(self, *, at_once: bool = False) -> None:
+        """Tell whoever shares the state with the machines that it has changed."""
+        if self.on_write is not None:
+            self.on_write(at_once=at_once)
 
     def begin_apply(self, command: str) -> int:
         """Begin an apply; gives its number. Deletes applies beyond `KEPT_APPLIES`."""
@@ -75,6 +89,7 @@ class History:
         row = {"stack": self.stack, "command": command, "by": f"{holder.user}@{holder.host}"}
         number = self.database.insert(sa.insert(applies), **row, started=timestamp())
         self._drop_old_applies()
+        self.written()
         return number
 
     def end_apply(self, number: int, outcome: str, summary: str = "") -> None:
@@ -83,6 +98,7 @@ class History:
         self.database.write(
             _END_APPLY, of=number, at=timestamp(), what=outcome, text=_clean(summary)
         )
+        self.written()
 
     def step_started(self, apply: int, resource: str, title: str) -> int:
         """Begin a step of an apply; gives its number."""

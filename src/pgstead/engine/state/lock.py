@@ -1,7 +1,8 @@
 """Lets only one command at a time change a stack.
 
 The lock is an flock on a file next to the SQLite file, or a session advisory lock in PostgreSQL.
-The kernel or the server releases it when its holder dies, however it dies.
+The kernel or the server releases it when its holder dies, however it dies. A state that is kept
+with the cluster is locked there, too (`sharing`).
 """
 
 from __future__ import annotations
@@ -37,6 +38,10 @@ class Locked(Protocol):
     @property
     def stack(self) -> str:
         """The stack's name."""
+
+    @property
+    def locking(self) -> Kind | None:
+        """Its own way of locking, in place of the database's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,17 +118,21 @@ def kind_of(database: Database, stack: str) -> Kind:
     return FileLocking(database.path, stack) if database.path else NoLocking()
 
 
+def _kind(state: Locked) -> Kind:
+    return state.locking or kind_of(state.database, state.stack)
+
+
 @contextlib.contextmanager
 def lock(state: Locked, command: str) -> Iterator[Lock]:
     """Hold the stack's lock for `command`, e.g. "up".
 
     Raises `StateError` that says who else holds it since when.
     """
-    kind = kind_of(state.database, state.stack)
+    kind = _kind(state)
     with state.database.explained():
         taken = kind.take(this_process(command))
     if taken is None:
-        raise _refusal(state.stack, kind.holder())
+        raise _refusal(state.stack, kind.holder(), leased=state.locking is not None)
     try:
         yield taken
     finally:
@@ -133,12 +142,12 @@ def lock(state: Locked, command: str) -> Iterator[Lock]:
 def is_free(state: Locked) -> bool:
     """Whether no command is changing the stack now."""
     with state.database.explained():
-        return kind_of(state.database, state.stack).is_free()
+        return _kind(state).is_free()
 
 
 def holder_of(state: Locked) -> Holder | None:
     """Who holds the lock; None if nobody does, or if that cannot be seen (`is_free`)."""
-    kind = kind_of(state.database, state.stack)
+    kind = _kind(state)
     with state.database.explained():
         return None if kind.is_free() else kind.holder()
 
@@ -149,7 +158,7 @@ def force_unlock(state: Locked) -> Holder | None:
     Only needed if the holder hangs, or a file system lost a lock. The holder notices it before its
     next step (`Lock.still_held`).
     """
-    kind = kind_of(state.database, state.stack)
+    kind = _kind(state)
     with state.database.explained():
         if kind.is_free():
             return None
@@ -167,7 +176,7 @@ def check_held(held: Lock) -> None:
         )
 
 
-def _refusal(stack: str, holder: Holder | None) -> StateError:
+def _refusal(stack: str, holder: Holder | None, *, leased: bool) -> StateError:
     if holder is None:
         return StateError(
             f"another command is changing the stack {stack!r}",
@@ -175,7 +184,8 @@ def _refusal(stack: str, holder: Holder | None) -> StateError:
         )
     return StateError(
         f"another command is changing the stack {stack!r}: {holder}",
-        hint="wait until it has finished; if it hangs, end that process, which frees the lock",
+        hint="wait until it has finished; if it hangs, end that process, which frees the lock"
+        + (" within a minute" if leased else ""),
     )
 
 

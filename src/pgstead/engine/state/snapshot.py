@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import sqlalchemy as sa
 
-from pgstead.engine.state.store import State, clear, journal_row, update_materials
+from pgstead.engine.state.store import (
+    State,
+    clear,
+    journal_row,
+    shared_in,
+    shared_row,
+    update_materials,
+)
 from pgstead.engine.state.tables import applies, resources, stacks, steps
 
 _APPLY_KEYS = ("command", "by", "started", "ended", "outcome", "summary")
@@ -39,10 +46,20 @@ def restore_rows(
     content: Mapping[str, Any],
     ciphertexts: Mapping[str, bytes],
     key_check: bytes | None,
+    *,
+    unless: Callable[[str | None], bool] = lambda _: False,
 ) -> None:
-    """Replace all rows of the stack by those of a snapshot, all or nothing."""
+    """Replace all rows of the stack by those of a snapshot, all or nothing.
+
+    What `State.shared` gives stays, unless the snapshot has a value for it.
+    """
     with state.database.transaction() as connection:
+        shared = shared_in(connection, state.stack)
+        if unless(shared):
+            return
         clear(connection, state.stack)
+        if (shared := content.get("shared", shared)) is not None:
+            connection.execute(sa.insert(resources), shared_row(state.stack, shared))
         identity = sa.update(stacks).where(stacks.c.name == state.stack)
         resting = content.get("maintenance") or None
         values = {"id": content["stack_id"], "key_check": key_check, "maintenance": resting}
@@ -54,6 +71,8 @@ def restore_rows(
         update_materials(connection, state.stack, ciphertexts)
         for each in content["applies"]:
             _insert_apply(connection, state.stack, each)
+    state.stack_id = content["stack_id"]
+    state.written(at_once=True)
 
 
 def _with_steps(connection: sa.Connection, row: sa.RowMapping) -> dict[str, Any]:

@@ -18,6 +18,8 @@ from pgstead.engine.state.url import default_url, url_of
 from pgstead.errors import StateError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from sqlalchemy.dialects import postgresql, sqlite
 
 __all__ = [
@@ -28,6 +30,8 @@ __all__ = [
     "journal_row",
     "open_state",
     "recorded_row",
+    "shared_in",
+    "shared_row",
     "update_materials",
     "url_of",
 ]
@@ -116,6 +120,29 @@ class State(History):
         self.check_writable()
         row = sa.update(stacks).where(stacks.c.name == self.stack)
         self.database.write(row.values(maintenance={k: dict(v) for k, v in hosts.items()} or None))
+        self.written(at_once=True)
+
+    def shared(self) -> str | None:
+        """Its version on the machines; empty before the first, None if they do not keep it."""
+        with self.database.reading() as connection:
+            return shared_in(connection, self.stack)
+
+    def note_shared(self, version: str | None) -> None:
+        """Record what `shared` gives."""
+        self.check_writable()
+        if version is None:
+            self.database.write(_FORGET, of=_sharing_of(self.stack), at=_SHARED)
+        else:
+            self.database.write(self._upsert, **shared_row(self.stack, version))
+
+    def keep_aside(self, suffix: str) -> Path | None:
+        """Copy SQLite's file to a name that no stack's state can have."""
+        if self.path is None:
+            return None
+        target = self.path.with_name(f"{self.path.name}.{suffix}")
+        target.unlink(missing_ok=True)
+        self.database.copy_to(target)
+        return target
 
     def journal(self) -> dict[str, Any]:
         """The entries of `operations.journal`, by name."""
@@ -129,6 +156,7 @@ class State(History):
             self.database.write(_FORGET, of=journal_of(self.stack), at=name)
         else:
             self.database.write(self._upsert, **journal_row(self.stack, name, content))
+        self.written(at_once=True)
 
     def recorded(self) -> dict[str, Recorded]:
         """All recorded resources, by address."""
@@ -140,11 +168,13 @@ class State(History):
         """Record a resource, in place of its previous record."""
         self.check_writable()
         self.database.write(self._upsert, **recorded_row(self.stack, recorded))
+        self.written()
 
     def forget(self, address: str) -> None:
         """Forget a resource that is gone."""
         self.check_writable()
         self.database.write(_FORGET, of=self.stack, at=address)
+        self.written()
 
     def materials(self) -> dict[str, bytes]:
         """The materials' ciphertexts, by name."""
@@ -218,7 +248,8 @@ def clear(connection: sa.Connection, stack: str) -> None:
     connection.execute(sa.delete(steps).where(steps.c.apply.in_(old)))
     for table in (applies, resources, materials):
         connection.execute(sa.delete(table).where(table.c.stack == stack))
-    connection.execute(sa.delete(resources).where(resources.c.stack == journal_of(stack)))
+    beside = (journal_of(stack), _sharing_of(stack))
+    connection.execute(sa.delete(resources).where(resources.c.stack.in_(beside)))
 
 
 def journal_of(stack: str) -> str:
@@ -233,6 +264,22 @@ def journal_row(stack: str, name: str, content: object) -> dict[str, Any]:
     """An entry of the journal as a row of the resources' table."""
     row = recorded_row(journal_of(stack), Recorded(name, "journal", {}))
     return row | {"attributes": {"content": content}}
+
+
+def _sharing_of(stack: str) -> str:
+    """As `journal_of`, for the one row of `State.shared`."""
+    return f"{stack}/sharing"
+
+
+def shared_row(stack: str, version: str) -> dict[str, Any]:
+    """`State.shared` as a row of the resources' table."""
+    return recorded_row(_sharing_of(stack), Recorded(_SHARED, "sharing", {"content": version}))
+
+
+def shared_in(connection: sa.Connection, stack: str) -> str | None:
+    """`State.shared`, within the caller's transaction."""
+    row = connection.execute(_JOURNAL, {"of": _sharing_of(stack)}).one_or_none()
+    return None if row is None else str(row.attributes["content"])
 
 
 def update_materials(
@@ -253,6 +300,7 @@ def update_materials(
         connection.execute(sa.insert(materials), rows)
 
 
+_SHARED = "version"
 _FORGET = sa.delete(resources).where(
     resources.c.stack == sa.bindparam("of"), resources.c.address == sa.bindparam("at")
 )

@@ -33,6 +33,7 @@ from pgstead.operations import stored_state
 from pgstead.operations.backups import places
 from pgstead.operations.backups.places import Place
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.state.location import Machines
 from pgstead.spec.backup import DAY
 from pgstead.waiting import waiting_for
 
@@ -102,7 +103,7 @@ def clusters(
     file: Path, place: str | None = None, passphrase_file: Path | None = None
 ) -> Inventory:
     """The clusters in the stack's repositories, or in that `place`; no state is needed."""
-    with open_session(file) as session:
+    with open_session(file, machines=Machines.IF_KNOWN) as session:
         found, unread = search(session, place, read_passphrase(passphrase_file))
         return Inventory(tuple(one.cluster for one in found), unread)
 
@@ -145,6 +146,15 @@ def search(
     if len(problems) == len(unread) or (named and next(iter(unread.values()))):
         raise NotReady("\n".join(problems), hint="check `backup.repository` in the stack file")
     return tuple(sorted(found.values(), key=lambda one: one.cluster.last or 0)), problems
+
+
+def stored_states(session: Session) -> list[str]:
+    """The encrypted states of stacks of this name in the stack file's repository."""
+    place = places.wanted(session)
+    if place is None:
+        return []
+    with waiting_for(f"{place.address} to be listed", 300):
+        return [text for folder in _survey(session, _top(place)) for text in folder["states"]]
 
 
 def _top(place: Place) -> Place:

@@ -34,7 +34,7 @@ from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
-from pgstead.operations.stored_state import store, system_of
+from pgstead.operations.stored_state import latest, store, system_of
 from pgstead.operations.up import up
 from pgstead.operations.upgrades.members import targets as by_owner
 from pgstead.platforms.base import stamp
@@ -273,7 +273,7 @@ def _newest_state(found: Sequence[Found], chosen: Found) -> Mapping[str, Any]:
         raise StateError(words, hint=inventory.ITS_PASSPHRASE)
     stack_id = chosen.state["stack_id"]
     own = (one.state for one in found if one.state and one.state["stack_id"] == stack_id)
-    return max(own, key=lambda one: [each["started"] for each in one["applies"][-1:]])
+    return latest(own)
 
 
 def _check_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:

@@ -1,4 +1,4 @@
-"""Rebuild a lost state from the machines, and from a backup of the keys and passwords.
+"""Rebuild a lost state from the machines, and from the newest stored state that can be found.
 
 The new state is a draft in memory: nothing is written before the user has agreed to it. No machine
 is changed, except that new SSH keys, if asked for, are installed first.
@@ -7,7 +7,7 @@ is changed, except that new SSH keys, if asked for, are installed first.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -17,16 +17,33 @@ from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown
 from pgstead.engine.secrets.keys import passing_key
+from pgstead.engine.secrets.materials import RECOVERY
 from pgstead.engine.secrets.vault import Vault
-from pgstead.engine.state.export import check_empty, put_content, read_export, read_passphrase
+from pgstead.engine.state.export import (
+    PASSPHRASE,
+    check_empty,
+    given_passphrases,
+    put_content,
+    read_export,
+    read_passphrase,
+)
 from pgstead.engine.state.lock import lock
+from pgstead.engine.state.sharing import needs_passphrase, passphrase_in_content
 from pgstead.engine.state.snapshot import take_snapshot
 from pgstead.engine.state.store import draft, open_state, url_of
-from pgstead.errors import Refused, StateError
+from pgstead.errors import NeedsPassphrase, PgsteadError, Refused, StateError
+from pgstead.operations.backups import inventory
 from pgstead.operations.platforms import spare
 from pgstead.operations.session import Session
+from pgstead.operations.state.location import sharing_of
 from pgstead.operations.state.recover_secrets import enter, recover, renewable
+from pgstead.operations.stored_state import latest, opened
 from pgstead.platforms.base import Found
+
+MACHINES, REPOSITORY, EXPORT = "the machines", "the backup repository", "the export"
+
+Content = Mapping[str, Any]
+"""A stored state, as `engine.state.snapshot.take_snapshot` gave it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +69,8 @@ class Adoption:
     warnings: tuple[str, ...]
     summary: str
     written: bool = False
+    taken_from: str = ""
+    """Where the stored state was, in words; empty without one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,13 +86,15 @@ class Source:
     """What the state is rebuilt from: the machines, and a file of `state export` if there is one.
 
     `stack_id` picks one of several stacks with the same name. With `ssh_user`, the machines get new
-    SSH keys first, by the user's own ssh as that user (`platforms.guests.ssh`).
+    SSH keys first, by the user's own ssh as that user (`platforms.guests.ssh`). Stored states
+    that the passphrase does not open are an error, except `without_passphrase`.
     """
 
     export: Path | None = None
     passphrase_file: Path | None = None
     stack_id: str | None = None
     ssh_user: str | None = None
+    without_passphrase: bool = False
 
 
 def adopt(
@@ -89,12 +110,71 @@ def adopt(
     _check_lost(url, stack.name)
     content = _exported(stack.name, source)
     found = _choose(_look(stack, file), content, source.stack_id, file, stack.name)
+    stored, unread = _stored(stack, file, found, source, content)
+    content = latest(stored.values()) if stored else None
+    taken_from = next((place for place, one in stored.items() if one is content), "")
     with _drafted(file, stack, content, found, ssh_user=source.ssh_user) as session:
         made = _fill(session, found, exported=content is not None)
+        made = replace(made, warnings=(*unread, *made.warnings), taken_from=taken_from)
         if dry_run or not accept(made):
             return made
-        _write(url, session)
+        _write(url, session, stored.get(MACHINES, {}).get("shared"))
     return replace(made, written=True)
+
+
+def _stored(
+    stack: spec.Stack, file: Path, found: Chosen, source: Source, exported: Content | None
+) -> tuple[dict[str, Content], list[str]]:
+    """The stack's stored states, by where they are; and why places could not be read."""
+    given = (
+        read_passphrase(source.passphrase_file),
+        passphrase_in_content(exported) if exported else None,
+        stack.password(RECOVERY),
+    )
+    passphrases = (*filter(None, given), *given_passphrases())
+    stored: dict[str, Content] = {}
+    unread, locked = [], False
+    for place, read in ((MACHINES, _on_machines), (REPOSITORY, _in_repository)):
+        try:
+            content = read(stack, file, found, passphrases)
+        except NeedsPassphrase:
+            locked = True
+        except PgsteadError as error:
+            unread.append(f"no state could be read from {place}: {error.message}")
+        else:
+            stored |= {place: content} if content else {}
+    stored |= {EXPORT: exported} if exported else {}
+    if locked and not stored and not source.without_passphrase and source.ssh_user is None:
+        needed = needs_passphrase(stack.name, tried=bool(passphrases))
+        needed.hint = (
+            f"set {PASSPHRASE}, or add --passphrase-file FILE. If nobody has it any more, add"
+            " --without-passphrase: applications then get new passwords"
+        )
+        raise needed
+    return stored, unread
+
+
+def _on_machines(
+    stack: spec.Stack, file: Path, found: Chosen, passphrases: tuple[str, ...]
+) -> Content | None:
+    with closing(draft(stack.name, found.stack_id)) as state:
+        sharing = sharing_of(stack, file, state, passphrases=passphrases)
+        content = sharing.stored() if sharing and sharing.look() else None
+    return content if content and found.stack_id in (None, content["stack_id"]) else None
+
+
+def _in_repository(
+    stack: spec.Stack, file: Path, found: Chosen, passphrases: tuple[str, ...]
+) -> Content | None:
+    if stack.backup is None or stack.platform.kind == "memory":
+        return None
+    with _of_found(file, stack, None, found) as session:
+        texts = inventory.stored_states(session)
+    contents = (opened(text, stack.name, one) for text in texts for one in passphrases)
+    own = [one for one in contents if one and found.stack_id in (None, one["stack_id"])]
+    if texts and not own:
+        raise needs_passphrase(stack.name, tried=bool(passphrases))
+    return latest(own) if own else None
 
 
 def _check_lost(url: str, name: str) -> None:
@@ -163,18 +243,26 @@ def _told(found: tuple[Found, ...]) -> str:
     return "; ".join(f"{stack_id} has {', '.join(them)}" for stack_id, them in by_id.items())
 
 
-def _write(url: str, session: Session) -> None:
-    """Save the draft as the stack's state. Raises `StateError` if there is one by now."""
-    state = session.state
+def _write(url: str, session: Session, version: str | None) -> None:
+    """Save the draft as the stack's state. Raises `StateError` if there is one by now.
+
+    It succeeds the `version` that was read from the machines; without one, it replaces theirs.
+    """
+    state, stack = session.state, session.stack
     state.end_apply(state.begin_apply("adopt"), "done", f"{len(state.recorded())} resources")
-    content = take_snapshot(state, Vault(state, session.keys).load())
-    target = open_state(url, state.stack, create=True)
-    try:
+    shares = stack.can_share_state and stack.state.shared is not False
+    if shares:
+        session.materials.password(RECOVERY, *given_passphrases()[:1])
+        session.materials.save()
+    content = take_snapshot(state, Vault(state, session.keys).load()) | {"journal": state.journal()}
+    with closing(open_state(url, state.stack, create=True)) as target:
         with lock(target, "adopt"):
             check_empty(target)
-            put_content(target, content)
-    finally:
-        target.close()
+            put_content(target, {**content, "shared": (version or "") if shares else None})
+        if sharing := sharing_of(stack, session.file, target, replaces=version is None):
+            target.locking = sharing
+            with lock(target, "adopt"):
+                sharing.begin()
 
 
 @contextmanager
@@ -186,10 +274,18 @@ def _drafted(
     *,
     ssh_user: str | None = None,
 ) -> Iterator[Session]:
-    """A session with a draft state in memory: what was exported, and all machines that were found.
+    """As `_of_found`; without a stored state, keys and passwords are read from the machines."""
+    with _of_found(file, stack, content, found) as session:
+        if ssh_user is not None:
+            enter(session, ssh_user)
+        yield session if content is not None else recover(session)
 
-    Without an export (`content`), keys and passwords are read from the machines.
-    """
+
+@contextmanager
+def _of_found(
+    file: Path, stack: spec.Stack, content: Content | None, found: Chosen
+) -> Iterator[Session]:
+    """A session with a draft state in memory: what was stored, and all machines that were found."""
     state = draft(stack.name, found.stack_id)
     keys = passing_key(state.stack_id)
     try:
@@ -202,9 +298,7 @@ def _drafted(
         for one in found.machines:
             if one.address:
                 session.materials.address(one.machine, one.address)
-        if ssh_user is not None:
-            enter(session, ssh_user)
-        yield session if content is not None else recover(session)
+        yield session
     finally:
         state.close()
 
@@ -277,7 +371,7 @@ def _rows(
         seen = observed.get(address)
         note = seen.reason if isinstance(seen, Unknown) else ""
         if seen is None and address not in where:
-            note = "is in the export, but no longer exists"
+            note = "is in the stored state, but no longer exists"
         elif address not in desired:
             note = "is not in the stack file: the next `up` will remove it"
         yield Adoptee(address, where.get(address, ""), note)
@@ -290,7 +384,7 @@ def _made_anew(made: Collection[str], others: Collection[str], *, exported: bool
             f" {_named(replaced)}"
         )
     if rest := [name for name in made if name not in others]:
-        where = "not in the export" if exported else "lost, but not in use"
+        where = "not in the stored state" if exported else "lost, but not in use"
         yield f"{where}, so they will be created again: {_named(rest)}"
 
 

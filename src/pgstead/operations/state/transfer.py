@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pgstead import spec
 from pgstead.engine.secrets.vault import Vault
-from pgstead.engine.state.export import export_state, import_state, read_passphrase
+from pgstead.engine.state.export import (
+    Imported,
+    export_state,
+    import_state,
+    read_export,
+    read_passphrase,
+)
 from pgstead.engine.state.lock import force_unlock, holder_of, is_free
-from pgstead.engine.state.store import State, open_state, url_of
+from pgstead.engine.state.sharing import passphrase_in_content
 from pgstead.errors import StateError
 from pgstead.operations.session import open_session
-
-if TYPE_CHECKING:
-    from pgstead.engine.state.export import Imported
+from pgstead.operations.state.location import Machines, open_stack_state
 
 
 def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
@@ -28,9 +32,19 @@ def export(file: Path, target: Path, passphrase_file: Path | None) -> None:
 
 def restore(file: Path, source: Path, passphrase_file: Path | None, *, force: bool) -> Imported:
     """Restore an exported state, or raise `StateError` and change nothing."""
-    with open_session(file, command="state import") as session:
-        passphrase = read_passphrase(passphrase_file)
-        return import_state(session.state, source, passphrase=passphrase, force=force)
+    passphrase, machines, inside = read_passphrase(passphrase_file), Machines.UNASKED, None
+    with suppress(StateError):  # `import_state` says what is wrong with the file
+        content = read_export(source, spec.load(file).name, passphrase=passphrase)
+        if "shared" in content:
+            machines, inside = Machines.NEEDED, passphrase_in_content(content)
+    given = (inside,) if inside else ()
+    with open_session(file, command="state import", machines=machines, passphrases=given) as one:
+        state = one.state
+        if one.sharing is not None and one.sharing.arrived and not force:
+            # The machines' state is the export's, or a later one.
+            counts = len(state.recorded()), len(state.materials())
+            return Imported(state.stack_id, *counts, Vault(state).keys.described)
+        return import_state(state, source, passphrase=passphrase, force=force)
 
 
 def rekey(file: Path) -> str:
@@ -59,7 +73,9 @@ def begin_anew(file: Path) -> Path | None:
                 f"the state of {session.stack.name} belongs here: it is not a copy",
                 hint=f"for a second stack, copy {file} and change `name` in the copy",
             )
-        kept = _keep_aside(session.state)
+        kept = session.state.keep_aside("copied")
+        if session.sharing is not None:
+            session.sharing.withdraw(for_good=False)
         session.state.begin_anew()
         session.settle()
         if session.client_folder.is_dir():
@@ -67,20 +83,9 @@ def begin_anew(file: Path) -> Path | None:
         return kept
 
 
-def _keep_aside(state: State) -> Path | None:
-    """Copy the SQLite file to a name that no stack's state can have."""
-    here = state.database.path
-    if here is None:
-        return None
-    target = here.with_name(f"{here.name}.copied")
-    target.unlink(missing_ok=True)
-    state.database.copy_to(target)
-    return target
-
-
 def unlock(file: Path, *, accept: Callable[[str], bool]) -> bool:
     """Remove the lock of a command that hangs; False if there was none, or the user declined."""
-    state = _unlocked(file)
+    state, _ = open_stack_state(spec.load(file), file)
     try:
         holder = holder_of(state)
         if is_free(state) or not accept(str(holder or "an unknown holder")):
@@ -89,8 +94,3 @@ def unlock(file: Path, *, accept: Callable[[str], bool]) -> bool:
         return True
     finally:
         state.close()
-
-
-def _unlocked(file: Path) -> State:
-    stack = spec.load(file)
-    return open_state(url_of(stack.state.url, file, stack.name), stack.name, create=False)

@@ -126,7 +126,8 @@ class Deployment:
             return self._connections[login]
 
     def _by_ssh(self, login: HostLogin) -> HostConnection:
-        return HostConnection(login, sockets_folder(), self.stack_id)
+        # By the stack's name: its id is in the state, which comes through the same connection.
+        return HostConnection(login, sockets_folder(), self.stack)
 
     def on_host(self, login: HostLogin) -> GuestReach:
         """The way into a host itself."""

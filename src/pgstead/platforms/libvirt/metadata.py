@@ -13,17 +13,35 @@ import libvirt
 URI = "urn:pgstead:machine:1"
 BOOT_URI = "urn:pgstead:boot:1"
 BOOT_KEY = "pgsteadboot"
+LABEL_URI = "urn:pgstead:label:1"
+LABEL_KEY = "pgsteadlabel"
 
 
-def of_domain(domain: Any) -> dict[str, Any]:
+def of_domain(domain: Any, uri: str = URI) -> dict[str, Any]:
     """The metadata of a domain; empty for one that is not pgstead's."""
     try:
         text = domain.metadata(
-            libvirt.VIR_DOMAIN_METADATA_ELEMENT, URI, libvirt.VIR_DOMAIN_AFFECT_CONFIG
+            libvirt.VIR_DOMAIN_METADATA_ELEMENT, uri, libvirt.VIR_DOMAIN_AFFECT_CONFIG
         )
     except libvirt.libvirtError:
         return {}
     return parse(text)
+
+
+def label_of(domain: Any) -> str:
+    """What `set_label` wrote; empty if nothing."""
+    return str(of_domain(domain, LABEL_URI).get("label", ""))
+
+
+def set_label(domain: Any, text: str) -> None:
+    """Write a text into the domain's definition. Raises `libvirt.libvirtError`."""
+    domain.setMetadata(
+        libvirt.VIR_DOMAIN_METADATA_ELEMENT,
+        f"<label>{escaped({'label': text})}</label>",
+        LABEL_KEY,
+        LABEL_URI,
+        libvirt.VIR_DOMAIN_AFFECT_CONFIG,
+    )
 
 
 def of_tree(tree: Element) -> dict[str, Any]:

@@ -217,6 +217,19 @@ def find_machines(deployment: Deployment) -> tuple[Found, ...]:
     return tuple(one for host in deployment.hosts for one in _on_host(deployment.naming, host))
 
 
+def find_labelled(deployment: Deployment) -> tuple[Found, ...]:
+    """Those with this stack's names, on the hosts that answer. Raises `HostDown` if none does."""
+    naming, found, down = deployment.naming, list[Found](), list[HostDown]()
+    for host in deployment.hosts:
+        try:
+            found += _on_host(naming, host)
+        except HostDown as error:
+            down.append(error)
+    if len(down) == len(deployment.hosts.names):
+        raise down[0]
+    return tuple(one for one in found if one.place["domain"] == naming.domain(one.machine))
+
+
 def _on_host(naming: Naming, host: Host) -> Iterator[Found]:
     with explained("list of domains", host.name):
         listed = [(one, metadata.of_domain(one)) for one in host.connection.listAllDomains()]
@@ -246,7 +259,8 @@ def _found_machine(
         "volumes": own,
     }
     where = f"the domain {domain.name()} on {host.name}"
-    return Found(machine, naming.stack_id, address, place, holds_data=DATA in own, where=where)
+    label = metadata.label_of(domain)
+    return Found(machine, naming.stack_id, address, place, DATA in own, where, label)
 
 
 def _pools(host: Host) -> dict[str, str]:

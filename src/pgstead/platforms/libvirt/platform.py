@@ -29,7 +29,7 @@ from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.events import heard
 from pgstead.platforms.libvirt.names import Naming
-from pgstead.platforms.libvirt.observe import find_machines, observe
+from pgstead.platforms.libvirt.observe import find_labelled, find_machines, observe
 from pgstead.platforms.libvirt.reach import reach_of
 from pgstead.platforms.libvirt.steps import Changing, Making, remove
 from pgstead.reach.base import Reach
@@ -129,6 +129,16 @@ class LibvirtPlatform:
     def found(self) -> tuple[Found, ...]:
         """The domains on all hosts whose metadata names this stack."""
         return find_machines(self.deployment)
+
+    def labelled(self) -> tuple[Found, ...]:
+        """The domains with this stack's names, on the hosts that answer."""
+        return find_labelled(self.deployment)
+
+    def set_label(self, machine: str, text: str) -> None:
+        """Write it into the domain's metadata."""
+        place = self._record(machine).place
+        with explained(f"metadata of {machine}", self.deployment.host(place).name):
+            metadata.set_label(self.deployment.domain(place), text)
 
     def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
         """Create disks and domain, and wait for the first boot; existing disks are kept."""

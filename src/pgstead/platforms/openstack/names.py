@@ -11,6 +11,7 @@ KEY = "pgstead_"
 STACK, STACK_ID = f"{KEY}stack", f"{KEY}stack_id"
 MACHINE, USE = f"{KEY}machine", f"{KEY}use"
 ADDRESS, USER = f"{KEY}address", f"{KEY}user"
+LABEL = f"{KEY}label"
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from pgstead.platforms.openstack import groups, ports, resources, servers, volum
 from pgstead.platforms.openstack.catalog import PORTS, SECURITY_GROUPS, FoundPort
 from pgstead.platforms.openstack.deployment import Deployment
 from pgstead.platforms.openstack.errors import CloudDown
-from pgstead.platforms.openstack.names import ADDRESS, KEY, STACK_ID, USER
+from pgstead.platforms.openstack.names import ADDRESS, KEY, LABEL, STACK_ID, USER
 from pgstead.platforms.openstack.servers import Server
 from pgstead.platforms.openstack.volumes import Volume
 from pgstead.platforms.software import STOPPED
@@ -288,4 +288,6 @@ def _found_machine(deployment: Deployment, server: Server, kept: set[tuple[str, 
     }
     holds = (stack_id, server.machine) in kept
     where = f"the server {server.name} ({server.id})"
-    return Found(server.machine, stack_id, address, place, holds_data=holds, where=where)
+    return Found(
+        server.machine, stack_id, address, place, holds, where, server.about.get(LABEL, "")
+    )

@@ -32,7 +32,7 @@ from pgstead.platforms.openstack import (
 from pgstead.platforms.openstack.catalog import Catalog
 from pgstead.platforms.openstack.connection import Cloud, Connect
 from pgstead.platforms.openstack.deployment import Deployment, ReachOf
-from pgstead.platforms.openstack.names import Naming
+from pgstead.platforms.openstack.names import LABEL, Naming
 from pgstead.platforms.openstack.observe import find_machines, observe
 from pgstead.platforms.openstack.steps import Changing, Making, remove
 from pgstead.platforms.openstack.volumes import Volume
@@ -160,6 +160,15 @@ class OpenStackPlatform:
     def found(self) -> tuple[Found, ...]:
         """The servers whose metadata names this stack."""
         return find_machines(self.deployment)
+
+    def labelled(self) -> tuple[Found, ...]:
+        """The servers with this stack's names."""
+        named = self.deployment.naming.server
+        return tuple(one for one in self.found() if one.place["server"] == named(one.machine))
+
+    def set_label(self, machine: str, text: str) -> None:
+        """Write it into the server's metadata."""
+        servers.note(self.deployment, servers.require(self.deployment, machine), {LABEL: text})
 
     def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
         """Create volumes, ports, server and software; an existing data volume is kept."""

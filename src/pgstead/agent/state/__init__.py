@@ -1,0 +1,1 @@
+"""Copies of the state, and its lock."""

@@ -1,0 +1,82 @@
+# keeper FOLDER VERB [TOKEN EPOCH SECONDS HOLDER STALE...]: keeps a copy of a state, and its lock.
+#
+# It is shell, since a new host has no Python before the first `up`. `read` only reads. `lock`,
+# `renew` and `put` take the lock for SECONDS, unless somebody else holds it whose token is not
+# among the STALE ones, or has had it with this EPOCH or a later one. `put` then stores standard
+# input. `release` ends the lock, `remove` deletes the copy too, and `break` ends anybody's lock.
+#
+# Prints "EPOCH TOKEN held|expired|released HOLDER", then the copy: all of it for `read` and `lock`,
+# else its first line. Time is the machine's uptime, so nobody's clock matters.
+set -eu
+umask 077
+folder=$1 verb=$2 mine=${3:-} wanted=${4:-0} seconds=${5:-0} who=${6:-}
+shift $(($# < 6 ? $# : 6))
+case $verb in lock | renew | put) mkdir -p -- "$folder" ;; esac
+if [ ! -d "$folder" ]; then
+    echo "0 - released"
+    exit 0
+fi
+cd -- "$folder"
+if [ "$verb" = put ]; then
+    trap 'rm -f -- "state.$$"' EXIT
+    cat >"state.$$"
+    # Its last line is the checksum of the others.
+    [ "$(head -n 2 "state.$$" | sha256sum)" = "$(tail -n 1 "state.$$")  -" ] ||
+        { echo "the copy did not arrive whole" >&2 && exit 1; }
+fi
+exec 9<.
+flock -w 20 9
+read -r boot </proc/sys/kernel/random/boot_id
+IFS=. read -r now _ </proc/uptime
+epoch=0 token=- booted=- until=0 holder=
+[ ! -s lock ] || read -r epoch token booted until holder <lock
+standing=held
+[ "$booted" = "$boot" ] && [ "$now" -lt "$until" ] || standing=expired
+[ "$until" != 0 ] || standing=released
+
+note() {
+    printf '%s %s %s %s %s\n' "$epoch" "$token" "$boot" "$until" "$holder" >lock.new
+    sync lock.new
+    mv lock.new lock
+}
+
+may_lock() {
+    if [ "$token" = "$mine" ]; then
+        [ $standing != released ]
+        return
+    fi
+    [ "$wanted" -gt "$epoch" ] || return 1
+    [ $standing = held ] || return 0
+    for stale; do [ "$stale" != "$token" ] || return 0; done
+    return 1
+}
+
+case $verb in
+lock | renew | put)
+    if may_lock "$@"; then
+        epoch=$wanted token=$mine until=$((now + seconds)) holder=$who standing=held
+        note
+        if [ "$verb" = put ]; then
+            sync "state.$$"
+            mv "state.$$" state
+            sync .
+        fi
+    fi
+    ;;
+release | remove | break)
+    if [ "$token" = "$mine" ] || [ "$verb" = break ]; then
+        until=0 standing=released
+        [ "$verb" != remove ] || rm -f state state.*
+        if [ -e state ]; then
+            note
+        else
+            rm -f lock lock.new
+            rmdir -- "$folder" "${folder%/*}" 2>/dev/null || true
+        fi
+    fi
+    ;;
+esac
+printf '%s %s %s %s\n' "$epoch" "$token" "$standing" "$holder"
+if [ -f state ]; then
+    case $verb in read | lock) cat state ;; *) head -n 1 state ;; esac
+fi

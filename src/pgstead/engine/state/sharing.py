@@ -1,0 +1,456 @@
+"""A state that is kept with the cluster: the file beside the stack file is only a working copy.
+
+A command first takes the newest copy from the machines. One that changes something locks a quorum
+of them, and stores what it records there before its next step.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import logging
+import secrets
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import Any, Protocol
+
+from pgstead.engine.secrets.materials import RECOVERY
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state import keepers as keeping
+from pgstead.engine.state.copies import Copy, Label, Serial, Version, new_lineage, seal
+from pgstead.engine.state.export import PASSPHRASE, put_content
+from pgstead.engine.state.keepers import LEASE_SECONDS, Answers, Lease, Send, answered
+from pgstead.engine.state.lock import FileLocking, Holder, Lock
+from pgstead.engine.state.snapshot import take_snapshot
+from pgstead.engine.state.store import State
+from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
+
+LOOK_SECONDS = 10.0
+"""How long a command that only looks waits for the machines, if it has a working copy."""
+
+FRESH_SECONDS = 5.0
+"""For how long what the machines said about the lock is not asked again."""
+
+_TOKENS = 4
+"""So many tokens of earlier commands are remembered, to take over a lock that they left."""
+
+
+class Keepers(Protocol):
+    """The machines of one stack that keep its state."""
+
+    @property
+    def come_and_go(self) -> bool:
+        """Whether commands create, stop and remove them, so that a quorum cannot be demanded."""
+
+    def find(self, state: State, passphrases: tuple[str, ...]) -> Mapping[str, Send]:
+        """The keepers, by name, before the state is known. Raises `PgsteadError`."""
+
+    def label(self) -> Label | None:
+        """The latest label that `find` has seen, where keepers have labels."""
+
+    def of(self, state: State) -> Mapping[str, Send]:
+        """The keepers according to the current state."""
+
+    def announce(self, state: State, version: Version, passphrase: str) -> None:
+        """Write the labels, as far as possible."""
+
+
+def passphrase_in(materials: Mapping[str, bytes]) -> str | None:
+    """The passphrase among decrypted materials."""
+    row = materials.get(f"password/{RECOVERY}")
+    return None if row is None else str(json.loads(row)["password"])
+
+
+def passphrase_in_content(content: Mapping[str, Any]) -> str | None:
+    """The passphrase in a snapshot of a state."""
+    return passphrase_in({k: base64.b64decode(v) for k, v in content["materials"].items()})
+
+
+def needs_passphrase(stack: str, *, tried: bool) -> NeedsPassphrase:
+    """The error for a stack whose state cannot be decrypted."""
+    if tried:
+        words = f"the passphrase does not open the state of {stack}: it is wrong, or was changed"
+    else:
+        words = f"the stack {stack} exists, and its state is encrypted: the passphrase is needed"
+    return NeedsPassphrase(
+        words,
+        hint=f"set {PASSPHRASE}, or add --passphrase-file FILE. `pgstead state passphrase` prints"
+        " it for whoever manages the stack; if nobody has it any more, see `pgstead adopt --help`",
+    )
+
+
+@dataclass
+class Sharing:
+    """Keeps `state` and the copies on the machines the same. Implements `lock.Kind`.
+
+    `given` are passphrases to try, `chosen` is the one in the stack file. In an `emergency`, a
+    command gets the lock without a quorum. Until `stores` is set, nothing is sent to the machines.
+    """
+
+    state: State
+    keepers: Keepers
+    given: tuple[str, ...] = field(default=(), repr=False)
+    chosen: str | None = field(default=None, repr=False)
+    emergency: bool = False
+    stores: bool = True
+    replaces: bool = False
+    """Whether the working copy takes the place of whatever the machines have."""
+
+    is_stored: bool = False
+    """Whether the machines have this state, in whichever version."""
+    arrived: bool = False
+    """Whether the working copy was empty, and has just come from the machines."""
+
+    _ways: Mapping[str, Send] = field(default_factory=dict)
+    _answers: Answers = field(default_factory=dict)
+    _asked_at: float | None = None
+    _version: Version | None = None
+    _lease: Lease | None = None
+    _file_lock: Lock | None = None
+    _has_quorum: bool = True
+    _dirty: bool = False
+    _withdrawn: bool = False
+    _announced: tuple[object, ...] = ()
+    _guard: threading.RLock = field(default_factory=threading.RLock)
+
+    # -- reading
+
+    def look(self) -> bool:
+        """Ask the machines; whether they have a state. Raises `PgsteadError` if that is unknown."""
+        self._version = Version.parse(self.state.shared() or "")
+        self._ways = self.keepers.find(self.state, self._passphrases())
+        self._ask()
+        if keeping.newest(self._answers) or self.keepers.label():
+            return True
+        if self._version is None and not self._is_current() and not self.state.recorded():
+            raise self._first_failure()
+        return False
+
+    def refresh(self) -> None:
+        """Bring the working copy up to date after `look`, for a command that changes nothing."""
+        self._pull()
+        if self._version is not None and not self._is_current():
+            _warn(f"the state may be out of date: {self._silence()}")
+
+    def stored(self) -> dict[str, Any] | None:
+        """The content of the newest copy that `look` has seen. Raises `NeedsPassphrase`."""
+        copy = keeping.newest(self._answers)
+        return None if copy is None else self._opened(copy)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the machines had a later version when they were last asked."""
+        copy = keeping.newest(self._answers)
+        return copy is not None and self._is_later(copy.version)
+
+    def _ask(self, *, locking: bool = False) -> None:
+        def enough(answers: Answers) -> bool:
+            return keeping.newest(answers) is not None and keeping.has_seen_all(answers)
+
+        hurried = self._version is not None and not locking
+        self._answers = keeping.ask_all(
+            self._ways, ("read",), enough=enough, seconds=LOOK_SECONDS if hurried else None
+        )
+        self._asked_at = time.monotonic()
+
+    def _is_later(self, version: Version) -> bool:
+        ours = self._version
+        return ours is None or ours.lineage != version.lineage or ours.serial < version.serial
+
+    def _is_current(self) -> bool:
+        """Whether no later version can exist than those that were seen."""
+        label = self.keepers.label()
+        if label is None:
+            return keeping.has_seen_all(self._answers) or (
+                self.keepers.come_and_go and self._version is None
+            )
+        copy = keeping.newest(self._answers)
+        return (
+            not self._is_later(label.version)
+            or (copy is not None and copy.version.serial >= label.version.serial)
+            or (copy is not None and len(answered(self._answers)) == len(self._answers))
+        )
+
+    def _pull(self) -> None:
+        copy = keeping.newest(self._answers)
+        if copy is None:
+            if self._version is None and self.keepers.label() and not self.state.materials():
+                raise self._no_quorum()
+            return
+        self.is_stored = True
+        if not self._is_later(copy.version) and self._materials() is not None:
+            return
+        content, state = self._opened(copy), self.state
+        known = bool(state.recorded() or state.materials())
+        if known and state.shared() is None and state.stack_id != content["stack_id"]:
+            raise StateError(
+                f"the machines keep the state of another stack called {state.stack} than the one"
+                f" in {state.database.where}",
+                hint="choose another `name`; to manage that stack from here, move this file away",
+            )
+        if known and (self._version is None or self._version.lineage != copy.version.lineage):
+            state.keep_aside("former")
+        put_content(state, content, unless=self._has_overtaken)
+        self._version, self.arrived = Version.parse(state.shared() or ""), not known
+
+    def _has_overtaken(self, mark: str | None) -> bool:
+        """Whether another command in this folder has written a later version meanwhile."""
+        return Version.parse(mark or "") != self._version
+
+    def _opened(self, copy: Copy) -> dict[str, Any]:
+        passphrases = self._passphrases()
+        content = copy.opened(passphrases)
+        if content is None:
+            raise needs_passphrase(self.state.stack, tried=bool(passphrases))
+        return content | {"shared": str(copy.version)}
+
+    def _materials(self) -> dict[str, bytes] | None:
+        """The working copy's; None if its key is lost, which the machines' copy makes up for."""
+        with suppress(StateError):
+            return Vault(self.state).load()
+        return None
+
+    def _passphrases(self) -> tuple[str, ...]:
+        known = (self.chosen, passphrase_in(self._materials() or {}), *self.given)
+        return tuple(dict.fromkeys(filter(None, known)))
+
+    # -- the lock
+
+    def take(self, holder: Holder) -> Lock | None:
+        """Lock the working copy and the machines, and bring both up to date."""
+        self._file_lock = self._file_locking.take(holder)
+        if self._file_lock is None:
+            return None
+        try:
+            if self._take(holder):
+                return self
+        except BaseException:
+            self._let_go()
+            raise
+        self._let_go()
+        return None
+
+    def _take(self, holder: Holder) -> bool:
+        self._version = Version.parse(self.state.shared() or "")
+        self._ways = self.keepers.find(self.state, self._passphrases())
+        self._ask(locking=True)
+        stale = {*self._former_tokens(), *keeping.released(self._answers)}
+        if keeping.holding(self._answers, stale):
+            return False
+        if not self.replaces:
+            self._pull()
+        self._check_quorum()
+        alive = answered(self._answers)
+        label = self.keepers.label()
+        versions = [one for one in (self._version, label.version if label else None) if one]
+        epochs = [*(one.epoch for one in alive.values()), *(one.serial.epoch for one in versions)]
+        self._lease = Lease(self._new_token(), max(epochs, default=0) + 1, holder, stale)
+        locked = self._lease.take(self._ways, alive)
+        self._answers = {**self._answers, **locked}
+        if any(not one.grants(self._lease.token) for one in answered(locked).values()):
+            return False
+        if self.replaces:
+            self._version = None
+        else:
+            self._pull()  # whoever had the lock may have written since the first look
+        self._check_quorum()
+        self.state.on_write = self._written
+        if self._version is not None and self._has_quorum:
+            # Whatever is acted upon is on a quorum, even if its writer was killed halfway.
+            self._written(at_once=True)
+        return True
+
+    def _check_quorum(self) -> None:
+        self._has_quorum = self._is_current()
+        if not self._has_quorum and not (self.emergency and self.state.recorded()):
+            raise self._no_quorum()
+        if not self._has_quorum:
+            _warn(f"going on without the lock, and the state may be out of date: {self._silence()}")
+
+    def holder(self) -> Holder | None:
+        """Who holds the lock, as far as that can be seen."""
+        if self._file_lock is None and not self._file_locking.is_free():
+            return self._file_locking.holder()
+        held = self._held()
+        return None if held is None else held.holder
+
+    def is_free(self) -> bool:
+        """Whether nobody holds the lock, here or on a machine that answers."""
+        return self._file_locking.is_free() and self._held() is None
+
+    def force(self) -> None:
+        """End the lock, here and on the machines that answer."""
+        self._file_locking.force()
+        self._answers = keeping.ask_all(self._ways, ("break",))
+
+    def _held(self) -> keeping.Answer | None:
+        with self._guard:
+            if self._asked_at is not None and time.monotonic() - self._asked_at > FRESH_SECONDS:
+                self._ask()
+            return keeping.holding(self._answers, self._former_tokens())
+
+    def still_held(self) -> bool:
+        """Store what was recorded, and make sure of the lock. Raises `StateError`."""
+        assert self._file_lock is not None  # noqa: S101 - it was taken
+        self._store()
+        return self._file_lock.still_held()
+
+    def release(self) -> None:
+        """Store the rest, and let go of the lock."""
+        try:
+            if self._dirty:
+                self._store()
+            self._announce(last=True)
+        except StateError as error:
+            _warn(f"the end of this command is only recorded on this computer: {error.message}")
+        finally:
+            self._let_go()
+
+    def _let_go(self) -> None:
+        self.state.on_write = None
+        try:
+            if self._lease is not None:
+                self._lease.end(remove=self._withdrawn)
+        finally:
+            if self._file_lock is not None:
+                self._file_lock.release()
+            self._lease = self._file_lock = None
+
+    @property
+    def _file(self) -> Path:
+        assert self.state.path is not None  # noqa: S101 - a working copy is a file
+        return self.state.path
+
+    @property
+    def _file_locking(self) -> FileLocking:
+        return FileLocking(self._file, self.state.stack)
+
+    def _former_tokens(self) -> list[str]:
+        """Those of commands in this folder: without its file lock, they have ended.
+
+        A copied folder has another inode, and its original may still run.
+        """
+        with suppress(OSError, ValueError):
+            inode, *tokens = self._file.with_suffix(".tokens").read_text(encoding="utf-8").split()
+            if int(inode) == self._file.stat().st_ino:
+                return tokens
+        return []
+
+    def _new_token(self) -> str:
+        tokens = [secrets.token_hex(8), *self._former_tokens()][:_TOKENS]
+        with suppress(OSError):  # a full disk is no reason not to lock
+            text = " ".join((str(self._file.stat().st_ino), *tokens))
+            self._file.with_suffix(".tokens").write_text(text, encoding="utf-8")
+        return tokens[0]
+
+    # -- writing
+
+    def begin(self) -> None:
+        """Store the state from now on, if it was only beside the stack file so far."""
+        self.stores = True
+        if self._version is None:
+            self._written(at_once=True)
+
+    def withdraw(self, *, for_good: bool) -> None:
+        """Remove the copies with the lock; a later `up` stores new ones, unless `for_good`."""
+        self.stores, self._withdrawn, self._version = False, True, None
+        self.state.note_shared(None if for_good else "")
+
+    def _written(self, *, at_once: bool) -> None:
+        self._dirty = True
+        if at_once:
+            self._store()
+
+    def _store(self) -> None:
+        with self._guard:
+            lease = self._lease
+            if lease is None:
+                return
+            ways = self.keepers.of(self.state)
+            copy = self._sealed(lease, ways) if self._dirty and self.stores else None
+            if copy is None and lease.is_confirmed():
+                return
+            strict = self._has_quorum and not self.keepers.come_and_go
+            lease.confirm(ways, copy, patient=strict)
+            if lease.is_taken_away():
+                self.stores = False
+                raise StateError(
+                    f"lost the lock on the state of {self.state.stack}: somebody removed it, or it"
+                    f" was not renewed for {LEASE_SECONDS} s",
+                    hint="run the same command again",
+                )
+            if strict and not lease.is_confirmed():
+                self._answers = {**self._answers, **lease.failures()}
+                raise self._no_quorum()
+            self._announce(last=False)
+
+    def _sealed(self, lease: Lease, ways: Mapping[str, Send]) -> Copy | None:
+        """The next version; None while there is nothing that a passphrase protects."""
+        self._dirty = False
+        materials = Vault(self.state).load()
+        passphrase = self.chosen or passphrase_in(materials)
+        if passphrase is None or not materials:
+            self.state.note_shared(str(self._version or ""))
+            return None
+        before = self._version or Version(new_lineage(), Serial(0, 0))
+        epoch, write, emergency = before.serial
+        if not self._has_quorum:
+            serial = Serial(epoch, write, emergency + 1)
+        else:
+            serial = Serial(lease.epoch, write + 1 if epoch == lease.epoch else 0)
+        self._version = Version(before.lineage, serial)
+        self.state.note_shared(str(self._version))
+        content = take_snapshot(self.state, materials) | {"journal": self.state.journal()}
+        return seal(content, self._version, ways, passphrase)
+
+    def _announce(self, *, last: bool) -> None:
+        """Label the keepers at a command's start and end, and when there are new ones."""
+        if self._version is None or not self.stores or not self.keepers.come_and_go:
+            return
+        now = (sorted(self.keepers.of(self.state)), self._version)
+        if now[:1] != self._announced[:1] or (last and now != self._announced):
+            self._announced = now
+            self.keepers.announce(self.state, self._version, self._passphrases()[0])
+
+    # -- errors
+
+    def _failures(self) -> list[PgsteadError]:
+        return [one for one in self._answers.values() if isinstance(one, PgsteadError)]
+
+    def _first_failure(self) -> PgsteadError:
+        """A refused login says more than a host that is down."""
+        return min(self._failures(), key=lambda one: isinstance(one, Unreachable))
+
+    def _silence(self) -> str:
+        reasons = "; ".join(one.message for one in self._failures())
+        return reasons or "the machines do not have its latest version"
+
+    def _no_quorum(self) -> PgsteadError:
+        failures = self._failures()
+        if failures and self._version is None and not self.keepers.label():
+            return self._first_failure()
+        if failures and not isinstance(self._first_failure(), Unreachable):
+            hint = self._first_failure().hint
+        else:
+            hint = (
+                "bring them back, or take hosts that are lost for good out of the stack file."
+                " Commands that only look, and `start`, `stop` and `switchover`, work meanwhile"
+            )
+        if self.keepers.come_and_go:
+            hint = "`pgstead start` switches machines on; if they are lost, see `pgstead adopt`"
+        return StateError(
+            f"too few of the machines that keep the state of {self.state.stack} answer, so a later"
+            f" version may exist: {self._silence()}",
+            hint=hint,
+        )
+
+
+@cache
+def _warn(words: str) -> None:
+    """Once for each process. Without a handler, `logging` writes it to standard error."""
+    logging.getLogger("pgstead").warning("warning: %s", words)

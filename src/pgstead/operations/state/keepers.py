@@ -1,0 +1,219 @@
+"""Which machines keep a stack's state on each platform, and how they are reached without it."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pgstead import agent, redaction
+from pgstead.engine.plan import MACHINE
+from pgstead.engine.resource import Recorded
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.copies import Label, Version
+from pgstead.engine.state.sharing import needs_passphrase
+from pgstead.errors import PgsteadError, PlatformError, StateError
+from pgstead.machine import File
+from pgstead.operations import platforms
+from pgstead.parallel import together
+from pgstead.platforms.base import Found, HasLabels
+from pgstead.platforms.guests.keys import MATERIAL
+from pgstead.run import tail
+
+if TYPE_CHECKING:
+    from pgstead import spec
+    from pgstead.engine.state.keepers import Send
+    from pgstead.engine.state.store import State
+    from pgstead.platforms.base import Platform
+    from pgstead.reach.base import Finished
+
+FOLDER = "/var/lib/pgstead-state"
+"""On the machines. It is not below `platform.folder`, whose disk may be missing or full."""
+
+SECONDS = 30.0
+
+_FROM_FILE = 'exec <"$1"; rm -f -- "$1"; shift; exec "$@"'
+"""A guest agent has no standard input to offer."""
+
+
+def _command(stack: str, words: Sequence[str]) -> list[str]:
+    return agent.command("state/keeper.sh", f"{FOLDER}/{stack}", *words)
+
+
+def _output(name: str, done: Finished) -> str:
+    if done.code != 0:
+        raise PlatformError(
+            f"{name} cannot keep the state in {FOLDER}: {tail(done.stderr, 2)}",
+            hint="check that its disk has room, and can be written",
+        )
+    return done.stdout
+
+
+@dataclass
+class HostKeepers:
+    """Implements `sharing.Keepers`: every host of the stack file."""
+
+    stack: spec.Stack
+    file: Path
+    come_and_go: bool = False
+
+    @cached_property
+    def _ways(self) -> Mapping[str, Send]:
+        from pgstead.platforms.hosts import HostsPlatform  # noqa: PLC0415 - start-up time
+
+        platform = platforms.make(self.stack, "", self.file)
+        assert isinstance(platform, HostsPlatform)  # noqa: S101 - the stack's kind
+        deployment = platform.deployment
+
+        def send(host: str, words: Sequence[str], text: str) -> str:
+            connection = deployment.connection(deployment.login(host))
+            command = _command(self.stack.name, words)
+            return _output(f"host {host}", connection.execute(command, timeout=SECONDS, stdin=text))
+
+        return {host: partial(send, host) for host in platform.hosts}
+
+    def find(self, state: State, passphrases: tuple[str, ...]) -> Mapping[str, Send]:
+        """The user's own ssh opens them."""
+        del state, passphrases
+        return self._ways
+
+    def label(self) -> None:
+        """Hosts have none."""
+
+    def of(self, state: State) -> Mapping[str, Send]:
+        """The same throughout a command."""
+        del state
+        return self._ways
+
+    def announce(self, state: State, version: Version, passphrase: str) -> None:
+        """Hosts have no labels."""
+
+
+@dataclass
+class GuestKeepers:
+    """Implements `sharing.Keepers`: every virtual machine of the stack that is set up.
+
+    pgstead's SSH keys are in the state, so each machine's label holds their secret. `wake` switches
+    the machines on if there is no working copy.
+    """
+
+    stack: spec.Stack
+    file: Path
+    wake: bool = False
+    ignores_labels: bool = False
+    come_and_go: bool = True
+    _found: tuple[Found, ...] = ()
+    _state: State | None = None
+    _unsealed: str | None = field(default=None, repr=False)
+    _platforms: dict[str, Platform] = field(default_factory=dict)
+
+    def find(self, state: State, passphrases: tuple[str, ...]) -> Mapping[str, Send]:
+        """The machines with a label, as the hypervisors or the cloud list them."""
+        self._state = state
+        try:
+            self._found = () if self.ignores_labels else self._chosen(self._labelled(), state)
+        except PlatformError:
+            if not state.recorded():
+                raise
+        label = self.label()
+        if label is None:
+            return self.of(state)
+        if not self._is_ours(state) or _stored_secret(state) is None:
+            self._unsealed = label.secret(passphrases)
+            if self._unsealed is None:
+                raise needs_passphrase(self.stack.name, tried=bool(passphrases))
+            redaction.remember([self._unsealed])
+        names = [one.machine for one in self._found]
+        if self.wake and not state.recorded():
+            together(self._platform().start, {name: name for name in names})
+        return {name: partial(self._send, name) for name in names}
+
+    def _labelled(self) -> tuple[Found, ...]:
+        platform = self._platform()
+        assert isinstance(platform, HasLabels)  # noqa: S101 - libvirt or OpenStack
+        return tuple(one for one in platform.labelled() if Label.parse(one.label))
+
+    def _chosen(self, found: tuple[Found, ...], state: State) -> tuple[Found, ...]:
+        ids = sorted({one.stack_id for one in found})
+        wanted = state.stack_id if state.stack_id in ids else None
+        if wanted is None and len(ids) > 1:
+            raise StateError(
+                f"there are {len(ids)} stacks called {self.stack.name}: {', '.join(ids)}",
+                hint="choose one with `pgstead adopt --id ID`",
+            )
+        return tuple(one for one in found if wanted in (None, one.stack_id))
+
+    def _is_ours(self, state: State) -> bool:
+        """Whether the machines that were found belong to the working copy."""
+        label, ours = self.label(), Version.parse(state.shared() or "")
+        return label is not None and ours is not None and label.version.lineage == ours.lineage
+
+    def label(self) -> Label | None:
+        """That with the latest version."""
+        labels = filter(None, (Label.parse(one.label) for one in self._found))
+        return max(labels, key=lambda one: (one.version.lineage, one.version.serial), default=None)
+
+    def of(self, state: State) -> Mapping[str, Send]:
+        """Those that are recorded, and are neither being created nor removed."""
+        return {
+            name: partial(self._send, name)
+            for address, one in state.recorded().items()
+            if one.kind == MACHINE and one.status in ("ready", "updating")
+            for name in [address.removeprefix(f"{MACHINE}.")]
+        }
+
+    def announce(self, state: State, version: Version, passphrase: str) -> None:
+        """Label each machine; one whose host is down is labelled by a later command."""
+        platform = self._platform()
+        assert isinstance(platform, HasLabels)  # noqa: S101 - libvirt or OpenStack
+        text = str(Label.of(version, _stored_secret(state) or "", passphrase))
+
+        def label(machine: str) -> None:
+            with suppress(PgsteadError):
+                platform.set_label(machine, text)
+
+        together(label, {name: name for name in self.of(state)})
+
+    def _send(self, machine: str, words: Sequence[str], text: str) -> str:
+        way, command = self._platform().reach(machine), _command(self.stack.name, words)
+        if text:
+            path = f"/run/pgstead-state.{secrets.token_hex(4)}"
+            way.push(File(path, text, mode=0o600, secret=True))
+            command = ["sh", "-c", _FROM_FILE, "sh", path, *command]
+        return _output(machine, way.run(command, timeout=SECONDS))
+
+    def _platform(self) -> Platform:
+        assert self._state is not None  # noqa: S101 - `find` comes first
+        stack_id = self._found[0].stack_id if self._found else self._state.stack_id
+        if stack_id not in self._platforms:
+            self._platforms[stack_id] = platforms.make(
+                self.stack, stack_id, self.file, recorded=self._recorded, secret=self._secret
+            )
+        return self._platforms[stack_id]
+
+    def _recorded(self) -> Mapping[str, Recorded]:
+        """Where the machines were found, unless their own state knows better."""
+        found = {
+            address: Recorded(address, MACHINE, {}, place=one.place)
+            for one in self._found
+            for address in [f"{MACHINE}.{one.machine}"]
+        }
+        state = self._state
+        return found | (state.recorded() if state and (self._is_ours(state) or not found) else {})
+
+    def _secret(self, name: str) -> str:
+        known = self.stack.password(name) or self._unsealed
+        return known or (self._state and _stored_secret(self._state)) or ""
+
+
+def _stored_secret(state: State) -> str | None:
+    """The secret of pgstead's SSH keys; None if the working copy's key is lost."""
+    with suppress(StateError):
+        row = Vault(state).load().get(f"password/{MATERIAL}")
+        return str(json.loads(row)["password"]) if row else ""
+    return None

@@ -1,0 +1,291 @@
+"""The state on several keepers: the real keeper.sh, each in a folder of its own."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from pgstead import agent
+from pgstead.engine.resource import Recorded
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state import export, keepers, sharing
+from pgstead.engine.state.copies import Label, Serial, Version, new_lineage, read_copy
+from pgstead.engine.state.keepers import Send
+from pgstead.engine.state.lock import Lock, check_held, force_unlock, holder_of, lock
+from pgstead.engine.state.sharing import Sharing
+from pgstead.engine.state.store import State, open_state
+from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
+from pgstead.run import run
+
+PASSPHRASE = "correct horse battery"
+RELEASED = Path(__file__).with_name("copy-format-1")
+
+
+@dataclass
+class Site:
+    """Three keepers, and the folders of the people who use them."""
+
+    folder: Path
+    names: tuple[str, ...] = ("db1", "db2", "db3")
+    down: set[str] = field(default_factory=set)
+    come_and_go: bool = False
+
+    def place(self, name: str) -> Path:
+        return self.folder / name / "state" / "shop"
+
+    def _send(self, name: str, words: Sequence[str], text: str) -> str:
+        if name in self.down:
+            raise Unreachable(f"{name} is down")
+        return run(
+            agent.command("state/keeper.sh", str(self.place(name)), *words), stdin=text
+        ).stdout
+
+    def find(self, state: State, _: tuple[str, ...]) -> Mapping[str, Send]:
+        return self.of(state)
+
+    def of(self, _: State) -> Mapping[str, Send]:
+        return {name: partial(self._send, name) for name in self.names}
+
+    def label(self) -> None:
+        return None
+
+    def announce(self, *_: object) -> None:
+        raise AssertionError
+
+    @contextmanager
+    def opened(self, who: str, *given: str, emergency: bool = False) -> Iterator[Sharing]:
+        url = f"sqlite:///{self.folder}/{who}/shop.db"
+        with closing(open_state(url, "shop", create=True)) as state:
+            state.locking = shared = Sharing(state, self, given, emergency=emergency)
+            yield shared
+
+    @contextmanager
+    def changing(self, who: str, *, emergency: bool = False) -> Iterator[tuple[State, Lock]]:
+        with (
+            self.opened(who, PASSPHRASE, emergency=emergency) as one,
+            lock(one.state, "up") as held,
+        ):
+            yield one.state, held
+
+    def add(self, who: str, name: str, *, emergency: bool = False) -> None:
+        with self.changing(who, emergency=emergency) as (state, _):
+            state.record(Recorded(name, "machine", {}))
+
+    def seen_by(self, who: str, passphrase: str = PASSPHRASE) -> set[str]:
+        with self.opened(who, passphrase) as shared:
+            shared.look()
+            shared.refresh()
+            return set(shared.state.recorded())
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setitem(export._SCRYPT, "n", 16)
+    sharing._warn.cache_clear()
+    made = Site(tmp_path)
+    with made.changing("first") as (state, _):
+        Vault(state).save({"password/recovery": f'{{"password": "{PASSPHRASE}"}}'.encode()})
+        state.record(Recorded("a", "machine", {}))
+    return made
+
+
+def test_a_copy_opens_only_with_the_passphrase(site: Site) -> None:
+    text = (site.place("db2") / "state").read_text()
+    assert PASSPHRASE not in text
+    with pytest.raises(NeedsPassphrase, match="does not open"):
+        site.seen_by("guesser", "another passphrase")
+    assert site.seen_by("second") == {"a"}
+    site.add("first", "b")
+    assert site.seen_by("second", "is not needed again") == {"a", "b"}
+
+
+def test_a_copy_of_the_first_format_opens() -> None:
+    copy = read_copy(RELEASED.read_text())
+    assert copy is not None
+    content = copy.opened([PASSPHRASE])
+    assert content is not None
+    assert [one["address"] for one in content["resources"]] == ["a"]
+
+
+def test_what_is_recorded_is_on_a_quorum_before_the_next_step(site: Site) -> None:
+    with site.changing("first") as (state, held):
+        state.record(Recorded("b", "machine", {}))
+        check_held(held)
+        assert site.seen_by("second") == {"a", "b"}
+        state.note("restore", {"to": "now"})
+        with site.opened("second") as other:
+            other.look()
+            other.refresh()
+            assert other.state.journal() == {"restore": {"to": "now"}}
+
+
+@pytest.mark.parametrize("down", [set(), {"db1"}, {"db3"}])
+def test_the_second_command_is_refused_and_told_by_whom(site: Site, down: set[str]) -> None:
+    site.down = down
+    with site.changing("first"), pytest.raises(StateError, match=r"`up` \(pid"):
+        site.add("second", "b")
+    site.add("second", "b")
+    assert site.seen_by("first") == {"a", "b"}
+
+
+def test_of_many_at_once_no_two_have_the_lock(site: Site) -> None:
+    done: list[str] = []
+
+    def add(who: str) -> None:
+        with suppress(StateError):
+            site.add(who, who)
+            done.append(who)
+
+    people = [f"person-{number}" for number in range(4)]
+    for who in people:
+        site.seen_by(who)
+    threads = [threading.Thread(target=add, args=(who,)) for who in people]
+    for one in threads:
+        one.start()
+    for one in threads:
+        one.join()
+    assert done
+    assert site.seen_by("first") == {"a", *done}
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_no_write_is_lost_whichever_keeper_is_down(site: Site, seed: int) -> None:
+    chance, written = random.Random(seed), {"a"}
+    for number in range(6):
+        site.down = {chance.choice(site.names)}
+        site.add(chance.choice(("first", "second", "third")), str(number))
+        written.add(str(number))
+    site.down = {chance.choice(site.names)}
+    assert site.seen_by("new") == written
+
+
+def test_without_a_quorum_only_emergencies_go_on_and_never_outrank_a_quorum(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.down = {"db1"}
+    site.add("first", "b")
+    site.down = {"db2", "db3"}
+    assert site.seen_by("second") == {"a"}
+    assert "may be out of date" in caplog.text
+    with pytest.raises(StateError, match="too few of the machines"):
+        site.add("second", "refused")
+    for name in "xyz":
+        site.add("second", name, emergency=True)
+    site.down = set()
+    assert site.seen_by("second") == {"a", "b"}
+
+
+def test_an_old_copy_and_an_empty_keeper_are_no_quorum(site: Site) -> None:
+    site.down = {"db1"}
+    site.add("first", "b")
+    shutil.rmtree(site.place("db2"))
+    site.down = {"db3"}
+    with pytest.raises(StateError, match="too few of the machines"):
+        site.add("second", "c")
+    site.names = ("db1", "db2", "db4")  # given up, and what only it had is in the working copy
+    site.add("first", "c")
+    assert site.seen_by("second") == {"a", "b", "c"}
+
+
+def test_a_damaged_copy_is_passed_over_and_replaced(site: Site) -> None:
+    file = site.place("db1") / "state"
+    file.write_text(file.read_text()[:-200])
+    assert site.seen_by("second") == {"a"}
+    site.add("second", "b")
+    assert read_copy(file.read_text()) is not None
+
+
+def test_no_step_follows_the_loss_of_the_quorum(site: Site) -> None:
+    with site.changing("first") as (state, held):
+        site.down = {"db1", "db2"}
+        state.record(Recorded("b", "machine", {}))
+        for _ in range(2):
+            with pytest.raises(StateError, match="too few of the machines"):
+                check_held(held)
+        site.down = set()
+        check_held(held)
+    assert site.seen_by("second") == {"a", "b"}
+
+
+def test_a_holder_whose_lock_was_removed_cannot_write(site: Site) -> None:
+    with site.changing("first") as (state, held):
+        with site.opened("second", PASSPHRASE) as other:
+            other.look()
+            assert holder_of(other.state) == force_unlock(other.state) is not None
+        site.add("second", "b")
+        state.record(Recorded("too late", "machine", {}))
+        with pytest.raises(StateError, match="lost the lock"):
+            check_held(held)
+    assert site.seen_by("first") == {"a", "b"}
+
+
+def killed(site: Site, who: str) -> None:
+    """A command whose release reaches no keeper."""
+    with site.changing(who):
+        site.down = set(site.names)
+    site.down = set()
+
+
+def test_the_lock_of_a_killed_command_is_taken_over_in_its_own_folder_only(site: Site) -> None:
+    killed(site, "first")
+    shutil.copytree(site.folder / "first", site.folder / "copied")
+    for who in ("second", "copied"):
+        with pytest.raises(StateError, match="another command"):
+            site.add(who, "b")
+    site.add("first", "b")
+
+
+def test_the_lock_of_a_killed_command_expires(site: Site) -> None:
+    killed(site, "first")
+    for name in site.names:
+        file = site.place(name) / "lock"
+        epoch, token, boot, until, holder = file.read_text().split(" ", 4)
+        file.write_text(f"{epoch} {token} {boot} {int(until) - keepers.LEASE_SECONDS} {holder}")
+    site.add("second", "b")
+
+
+def test_a_keeper_that_missed_the_release_keeps_nobody_out(site: Site) -> None:
+    with site.changing("first"):
+        site.down = {"db1"}
+    site.down = set()
+    site.add("second", "b")
+
+
+def test_a_working_copy_never_replaces_another_stack_of_its_name(site: Site) -> None:
+    with site.opened("first") as shared, lock(shared.state, "destroy"):
+        site.seen_by("second")
+        shared.withdraw(for_good=False)
+    assert not site.place("db1").parent.exists()
+    with site.changing("third") as (state, _):
+        Vault(state).save({"password/recovery": b'{"password": "the new passphrase"}'})
+        state.record(Recorded("new", "machine", {}))
+    with pytest.raises(NeedsPassphrase):
+        site.add("second", "b")
+    assert site.seen_by("second", "the new passphrase") == {"new"}
+    assert (site.folder / "second/shop.db.former").exists()
+
+
+def test_a_stack_is_not_taken_for_new_while_most_keepers_are_down(site: Site) -> None:
+    shutil.rmtree(site.place("db3"))
+    site.down = {"db1", "db2"}
+    for attempt in (partial(site.seen_by, "second"), partial(site.add, "second", "b")):
+        with pytest.raises(PgsteadError, match="db1 is down"):
+            attempt()
+
+
+def test_a_label_fits_into_the_metadata_of_openstack() -> None:
+    version = Version(new_lineage(), Serial(10**6, 10**4, 100))
+    text = str(Label.of(version, "s" * 32, PASSPHRASE))
+    label = Label.parse(text)
+    assert len(text) <= 255
+    assert label is not None
+    assert (label.version, label.secret(["wrong", PASSPHRASE])) == (version, "s" * 32)
