@@ -27,6 +27,7 @@ from pgstead.operations import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
 from pgstead.waiting import wait
 from support import containers
+from support.colleagues import a_colleague_needs_only_the_passphrase, colleague, passphrase_of
 from support.ledger import Ledger, writing
 from support.libvirt import Libvirtd, libvirtd
 from support.members import eventually, members, serials, session_of
@@ -122,6 +123,7 @@ def test_a_cluster_of_containers_boots_changes_and_is_adopted(
     stack: Stack, daemon: Libvirtd
 ) -> None:
     first_boots_end_well_and_leave_no_secret_behind(stack, daemon)
+    a_colleague_needs_only_the_passphrase(stack)
     parameters_change_by_reload_and_by_restart(stack)
     a_lost_state_is_rebuilt_from_what_the_domains_say(stack)
 
@@ -138,6 +140,29 @@ def test_a_cluster_of_containers_grows_and_fails_over(stack: Stack, daemon: Libv
     drills_break_machines_from_the_inside(stack, daemon)
     a_sentinel_powers_off_a_frozen_leader_and_starts_it_again(stack, daemon)
     the_agents_send_alerts_and_a_sentinel_repeats_none(stack, daemon)
+
+
+@pytest.mark.exhaustive
+def test_a_team_shares_the_state_also_while_the_machines_are_off(stack: Stack) -> None:
+    passphrase = passphrase_of(stack)
+    second = colleague(stack, "second", passphrase=passphrase)
+    edit(second, lambda document: document["cluster"]["postgres"].update(roles={"reports": {}}))
+    stack.file.write_text(second.file.read_text())
+    running = [one.start("up", "--yes") for one in (stack, second)]
+    said = [one.communicate(timeout=stack.deadline)[1] for one in running]
+    assert sorted(one.returncode for one in running) == [0, 1], said
+    assert sum("another command is changing the stack" in one for one in said) == 1
+    assert stack.plan() == second.plan() == {}
+
+    second.run("stop", "--yes")
+    assert "too few of the machines" in stack.run("up", "--yes", code=1).stderr
+    third = colleague(stack, "third", passphrase=passphrase)
+    assert "`pgstead start` switches machines on" in third.run("status", code=1).stderr
+    third.run("start")
+    stack.run("stop", "--yes")
+    stack.up()  # it has the latest version
+    stack.becomes_whole(REJOINED)
+    assert second.plan() == {}
 
 
 def first_boots_end_well_and_leave_no_secret_behind(stack: Stack, daemon: Libvirtd) -> None:

@@ -78,6 +78,44 @@ def test_a_team_shares_the_state(lab: Lab, stack: Stack) -> None:
     destroy_removes_the_copies(lab, stack, passphrase)
 
 
+def test_a_state_beside_the_file_is_shared_only_on_request(lab: Lab, own_folder: Path) -> None:
+    host = lab.hosts["db1"]
+    haproxy = {"members": [{"name": "postgres-1", "ip": "10.99.0.200"}]}
+    module = {"source": "postgres-load-balancer", "name": "lb", "ca": "lb", "haproxy": haproxy}
+
+    def write(stack: Stack, **more: Any) -> None:
+        platform = {"kind": "hosts", "hosts": {"db1": host.address}, "http_proxy": PROXY}
+        stack.write(
+            platform=platform, certificate_authorities={"lb": {}}, modules={"lb": module}, **more
+        )
+
+    with stack_in(own_folder, "t-alone", deadline=600) as stack:
+        write(stack, state={"shared": False})
+        stack.up()
+        write(stack)
+        assert stack.up()["left_to_do"] == []
+        host.run("test", "-e", FOLDER, code=1)
+        assert "`state: {shared: true}`" in colleague(stack, "second").run("up", code=1).stderr
+
+        write(stack, state={"shared": True})
+        assert "stores the state on the machines" in stack.run("plan").stderr
+        stack.run("stop", "--yes")
+        host.run("test", "-e", FOLDER, code=1)
+        stack.up()
+        second = a_colleague_needs_only_the_passphrase(stack)
+
+        write(stack, passwords={"recovery": {"value": "${env:PGSTEAD_PASSPHRASE}"}})
+        stack.environment["PGSTEAD_PASSPHRASE"] = "a new passphrase"
+        stack.up()
+        assert "or was changed" in second.run("plan", code=1).stderr
+        assert colleague(stack, "third").plan() == {}
+
+        write(stack, state={"shared": False})
+        stack.up()
+        host.run("test", "-e", FOLDER, code=1)
+        assert stack.plan() == {}
+
+
 def the_first_up_says_once_what_to_keep(lab: Lab, stack: Stack) -> str:
     (told,) = stack.up()["left_to_do"]
     assert "pgstead state passphrase" in told

@@ -25,6 +25,7 @@ from pgstead.platforms.guests.keys import derived
 from pgstead.platforms.guests.running_machine import RESULT
 from pgstead.reach.ssh import SshTarget, ssh_reach, write_keys
 from support import containers
+from support.colleagues import a_colleague_needs_only_the_passphrase
 from support.etcd_root import etcdctl, keep
 from support.libvirt import Libvirtd, libvirtd
 from support.openstack.door import door
@@ -143,6 +144,7 @@ def test_a_server_boots_from_its_config_drive_and_is_set_up_by_ssh(
         assert (told["datasource"].split()[0], told["errors"]) == ("DataSourceConfigDrive", [])
         assert as_owner(stack, guest, "systemctl", "--failed", "--no-legend") == ""
         assert as_owner(stack, guest, "hostname") == MEMBER
+        a_colleague_needs_only_the_passphrase(stack)
         lose(stack)
         enter_as_owner(stack, guest)
         stack.run("adopt", str(stack.file), "--ssh-user", IMAGES_USER, "--yes")
