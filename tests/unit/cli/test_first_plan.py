@@ -9,6 +9,7 @@ from typer.testing import CliRunner, Result
 from pgstead.cli.app import app
 from pgstead.operations.plan import footprint
 from pgstead.operations.session import open_session
+from pgstead.operations.state.location import Machines
 
 STACK = """
 name: shop
@@ -63,7 +64,7 @@ def test_on_hosts_the_folder_is_that_of_the_stack_file(folder: Path) -> None:
     platform = {"kind": "hosts", "folder": "/srv/pg", "hosts": {"db1": "192.0.2.1"}}
     cluster = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"members": 1}}
     file.write_text(json.dumps({"name": "shop", "platform": platform, "cluster": cluster}))
-    with open_session(file) as session:
+    with open_session(file, machines=Machines.UNASKED) as session:
         session.desired = ()  # or the platform would ask the hosts
         uses = footprint(session)
     assert uses

@@ -154,7 +154,7 @@ def test_what_is_gone_since_the_export_is_told(lost: Lost) -> None:
     lost.world.put("machine.postgres-2", None)
     lost.lose()
     notes = {one.address: one.note for one in adopt(lost.file, source, yes).resources}
-    assert notes["machine.postgres-2"] == "is in the export, but no longer exists"
+    assert notes["machine.postgres-2"] == "is in the stored state, but no longer exists"
     assert notes["machine.postgres-1"] == ""
     up(lost.file, ASKING)
     assert lost.summary().startswith("Nothing to do")

@@ -7,6 +7,7 @@ import os
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -45,6 +46,7 @@ def cloud(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeCloud:
     made = FakeCloud(port)
     found = server.Server(id="s1", name="lb-1", status="SHUTOFF", metadata=MARKS)
     made.compute.servers.return_value = [found]
+    made.compute.set_server_metadata = mock.Mock()
     made.block_storage.volumes.return_value = []
     monkeypatch.setattr(connection, "_connect", lambda _: made)
     return made

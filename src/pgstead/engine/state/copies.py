@@ -92,7 +92,7 @@ def seal(
     return Copy(version, names, f"{text}{hashlib.sha256(text.encode()).hexdigest()}\n")
 
 
-def version_in(text: str) -> Version | None:
+def _version_in(text: str) -> Version | None:
     """The version that a copy's first line names. Raises `StateError` for a newer format."""
     try:
         header = json.loads(text.partition("\n")[0])
@@ -108,7 +108,7 @@ def version_in(text: str) -> Version | None:
 
 def read_copy(text: str) -> Copy | None:
     """The copy in that text; None if there is none, or it is damaged."""
-    version = version_in(text)
+    version = _version_in(text)
     lines, _, checksum = text.rstrip("\n").rpartition("\n")
     if version is None or hashlib.sha256(f"{lines}\n".encode()).hexdigest() != checksum:
         return None

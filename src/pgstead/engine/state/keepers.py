@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from pgstead.engine.state.copies import Copy, read_copy, version_in
+from pgstead.engine.state.copies import Copy, read_copy
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import PgsteadError, Unreachable
 from pgstead.waiting import waiting_for
@@ -28,6 +29,12 @@ HESITATION = 2.0
 """Seconds that the slower keepers get once enough have answered."""
 
 RELEASE_SECONDS = 10.0
+
+STORE_SECONDS = 300.0
+"""Longer than any transport waits by itself."""
+
+# Searched for, since a login's start-up files may print something first.
+_ANSWER = re.compile(r"(?m)^(\d+) (\S+) (held|expired|released) ?(.*)\n((?s:.*))")
 
 Send = Callable[[Sequence[str], str], str]
 """Runs keeper.sh on one machine, with a verb and its words, and a text to read. Gives its output,
@@ -60,16 +67,18 @@ Answers = Mapping[str, Answer | PgsteadError]
 def ask(send: Send, words: Sequence[str], text: str = "") -> Answer | PgsteadError:
     """A keeper's answer, or why there is none."""
     try:
-        first, _, rest = send(words, text).partition("\n")
-        epoch, token, standing, who = (*first.split(" ", 3), "")[:4]
-        holder = None
-        with suppress(ValueError, KeyError, TypeError):
-            holder = Holder.from_dict(json.loads(who))
-        return Answer(int(epoch), token, standing, holder, rest)
+        found = _ANSWER.search(send(words, text))
     except PgsteadError as error:
         return error
-    except ValueError:
-        return Unreachable("its answer cannot be read", hint="logging in must print nothing")
+    except Exception as error:  # noqa: BLE001 - it runs in a thread that others wait for
+        return PgsteadError(f"internal error: {type(error).__name__}: {error}")
+    if found is None:
+        return PgsteadError("a machine's answer about the state cannot be read")
+    epoch, token, standing, who, rest = found.groups()
+    holder = None
+    with suppress(ValueError, KeyError, TypeError):
+        holder = Holder.from_dict(json.loads(who))
+    return Answer(int(epoch), token, standing, holder, rest)
 
 
 def ask_all(
@@ -77,27 +86,24 @@ def ask_all(
     words: Sequence[str],
     *,
     enough: Callable[[Answers], bool] = lambda _: False,
-    seconds: float | None = None,
+    seconds: float = STORE_SECONDS,
 ) -> Answers:
     """Ask all at once; those that are slower than `enough` of the others count as silent."""
     found: dict[str, Answer | PgsteadError] = {}
     news = threading.Condition()
 
     def hear(name: str) -> None:
-        answer: Answer | PgsteadError = Unreachable(f"{name} could not be asked")
-        try:
-            answer = ask(keepers[name], words)
-        finally:
-            with news:
-                found[name] = answer
-                news.notify_all()
+        answer = ask(keepers[name], words)
+        with news:
+            found[name] = answer
+            news.notify_all()
 
     def heard() -> Answers:
         return {name: found.get(name) or Unreachable(f"{name} does not answer") for name in keepers}
 
     for name in keepers:
         threading.Thread(target=hear, args=(name,), name="keeper", daemon=True).start()
-    with news, waiting_for("the machines that keep the state", seconds or math.inf):
+    with news, waiting_for("the machines that keep the state", seconds):
         if news.wait_for(lambda: len(found) == len(keepers) or enough(heard()), seconds):
             news.wait_for(lambda: len(found) == len(keepers), HESITATION)
         return heard()
@@ -219,8 +225,8 @@ class Lease:
                 hopeful = [one for one in waiting if patient or not _has_failed(one)]
                 return not hopeful or is_quorum(self._granting(wanted), self._links)
 
-            with waiting_for("the machines to store the state", math.inf):
-                self._news.wait_for(is_over)
+            with waiting_for("the machines to store the state", STORE_SECONDS):
+                self._news.wait_for(is_over, STORE_SECONDS)
 
     def is_confirmed(self) -> bool:
         """Whether a quorum has the latest copy, and nobody else can have the lock for a while."""
@@ -296,7 +302,8 @@ class Lease:
 def _lacks(answer: Answer | PgsteadError | None, copy: Copy | None) -> bool:
     if copy is None:
         return False
-    return not isinstance(answer, Answer) or version_in(answer.text) != copy.version
+    header = copy.text.partition("\n")[0]
+    return not isinstance(answer, Answer) or not answer.text.startswith(f"{header}\n")
 
 
 def _has_failed(link: _Link) -> bool:

@@ -153,9 +153,8 @@ class Sharing:
             return keeping.newest(answers) is not None and keeping.has_seen_all(answers)
 
         hurried = self._version is not None and not locking
-        self._answers = keeping.ask_all(
-            self._ways, ("read",), enough=enough, seconds=LOOK_SECONDS if hurried else None
-        )
+        seconds = LOOK_SECONDS if hurried else keeping.STORE_SECONDS
+        self._answers = keeping.ask_all(self._ways, ("read",), enough=enough, seconds=seconds)
         self._asked_at = time.monotonic()
 
     def _is_later(self, version: Version) -> bool:
