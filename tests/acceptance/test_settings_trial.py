@@ -156,4 +156,6 @@ def test_a_guest_is_asked_as_its_user_postgres(open_folder: Path) -> None:
         (complaint,) = try_out(guest, str(folder), settings)
 
         assert complaint.words == 'could not access file "no_such": No such file or directory'
-        assert "trial" not in place.run("ls", "/run", "/tmp").stdout
+        assert "trial" not in place.run("ls", "/run").stdout
+        # /tmp is this machine's, where other tests try settings at the same time.
+        wait(lambda: "trial" not in place.run("ls", "/tmp").stdout, deadline=60, what="no folder")
