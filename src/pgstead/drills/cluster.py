@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from pgstead.clients.patroni import ClusterView
@@ -39,6 +39,7 @@ class DrilledCluster:
     notes: Path | None = None
     host: LeaderHost | None = None
     no_host: str = NO_HOSTS
+    share_notes: Callable[[object], None] | None = field(default=None, compare=False)
 
     @property
     def machines(self) -> Mapping[str, Machine]:

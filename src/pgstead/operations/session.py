@@ -448,6 +448,11 @@ class Session:
         """The file in which a drill notes what it breaks, until it is repaired."""
         return self.client_folder / BROKEN
 
+    @property
+    def shared_damage(self) -> Entry:
+        """What `broken` holds on the computer of a drill, if the state is kept with the cluster."""
+        return self.journal("damage")
+
     def journal(self, name: str) -> Entry:
         """An entry of the stack's journal."""
         return Entry(self.state, self.client_folder, name)
@@ -508,7 +513,7 @@ class Session:
     @property
     def left_broken(self) -> bool:
         """Whether a drill was killed before it could repair what it broke."""
-        return self.broken.exists() and self.is_idle
+        return (self.broken.exists() or self.shared_damage.exists()) and self.is_idle
 
     def ask_hosts_anew(self) -> None:
         """Forget which hosts were down: a platform does not ask them a second time."""
@@ -763,7 +768,11 @@ def open_session(
             session.must_be_finished(command)
         if command in WHOLE and (hosts := state.maintenance()):
             raise in_maintenance(file, next(iter(hosts)))
-        if command and not command.startswith(STATE) and session.broken.exists():
+        if (
+            command
+            and not command.startswith(STATE)
+            and (session.broken.exists() or session.shared_damage.exists())
+        ):
             session.brought_back = _bring_back(session, leaving=command == DESTROY)
         yield session
 
@@ -773,6 +782,9 @@ def _bring_back(session: Session, *, leaving: bool) -> tuple[str, ...]:
 
     If the machines are about to be removed (`leaving`), repair only what this would not end.
     """
-    from pgstead.drills.faults.notes import bring_back  # noqa: PLC0415 - hardly ever
+    from pgstead.drills.faults.notes import Notes, bring_back  # noqa: PLC0415 - hardly ever
 
+    if shared := session.shared_damage.read():
+        Notes(session.broken).take_over(shared)
+        session.shared_damage.clear()
     return bring_back(session.platform, session.broken, leaving=leaving)

@@ -66,3 +66,15 @@ def test_what_cannot_be_brought_back_is_told_and_kept(file: Path) -> None:
         pytest.fail("nothing is done before")
     with open_session(file) as session:
         assert Notes(session.broken).all() == [OFF]
+
+
+def test_a_colleague_repairs_what_a_drill_on_another_computer_has_shared(file: Path) -> None:
+    with open_session(file, command="drill") as session:
+        Notes(session.broken, session.shared_damage.write).add([CUT])
+        session.broken.unlink()
+    with open_session(file) as session:
+        assert session.left_broken
+    with open_session(file, command="up") as session:
+        assert session.brought_back == ("postgres-1 was cut off",)
+    with open_session(file) as session:
+        assert not session.left_broken

@@ -43,7 +43,7 @@ def strike(
     `act` does it, and gives when it took effect, by `time.monotonic`. If it raises an error,
     everything is repaired before the error is passed on.
     """
-    notes = Notes(cluster.notes)
+    notes = Notes(cluster.notes, cluster.share_notes)
     notes.add(undos)
     try:
         at = act()

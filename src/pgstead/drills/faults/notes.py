@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from pgstead.drills.faults.repair import Undo, from_words, to_words
 from pgstead.errors import PgsteadError, PlatformError, StateError
@@ -19,9 +20,13 @@ from pgstead.platforms.base import Platform
 
 @dataclass(frozen=True, slots=True)
 class Notes:
-    """The file at `path`; without a path, nothing is kept. All methods raise `StateError`."""
+    """The file at `path`; without a path, nothing is kept. All methods raise `StateError`.
+
+    `share` gets what the file holds after each change, None if nothing, for other computers.
+    """
 
     path: Path | None
+    share: Callable[[object], None] | None = None
 
     def add(self, undos: Iterable[Undo]) -> None:
         """Add to the notes; they are on disk when this returns."""
@@ -45,18 +50,26 @@ class Notes:
                 hint="repair the machines by hand if any is broken, and remove that file",
             ) from error
 
+    def take_over(self, shared: Iterable[Mapping[str, Any]]) -> None:
+        """Add what a drill on another computer has shared."""
+        known = self.all()
+        self.add(one for one in map(from_words, shared) if one not in known)
+
     def _write(self, undos: Sequence[Undo]) -> None:
         if self.path is None:
             return
+        words = [to_words(one) for one in undos]
         try:
             if undos:
-                _replace(self.path, json.dumps([to_words(one) for one in undos], indent=1) + "\n")
+                _replace(self.path, json.dumps(words, indent=1) + "\n")
             else:
                 self.path.unlink(missing_ok=True)
         except OSError as error:
             raise StateError(
                 f"cannot write to {self.path} what the drill breaks: {error.strerror}"
             ) from error
+        if self.share is not None:
+            self.share(words or None)
 
 
 def bring_back(platform: Platform, path: Path, *, leaving: bool = False) -> tuple[str, ...]:
