@@ -15,7 +15,7 @@ from pgstead.operations.state.keepers import FOLDER
 from pgstead.waiting import wait
 from support.colleagues import a_colleague_needs_only_the_passphrase, colleague, passphrase_of
 from support.hosts.fixtures import hosts
-from support.hosts.lab import GATEWAY, PROXY, Lab
+from support.hosts.lab import GATEWAY, PROXY, Host, Lab
 from support.ledger import writing
 from support.s3 import WEED, s3
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
@@ -83,8 +83,8 @@ def test_a_state_beside_the_file_is_shared_only_on_request(lab: Lab, own_folder:
     haproxy = {"members": [{"name": "postgres-1", "ip": "10.99.0.200"}]}
     module = {"source": "postgres-load-balancer", "name": "lb", "ca": "lb", "haproxy": haproxy}
 
-    def write(stack: Stack, **more: Any) -> None:
-        platform = {"kind": "hosts", "hosts": {"db1": host.address}, "http_proxy": PROXY}
+    def write(stack: Stack, on: Host = host, **more: Any) -> None:
+        platform = {"kind": "hosts", "hosts": {on.name: on.address}, "http_proxy": PROXY}
         stack.write(
             platform=platform, certificate_authorities={"lb": {}}, modules={"lb": module}, **more
         )
@@ -110,9 +110,14 @@ def test_a_state_beside_the_file_is_shared_only_on_request(lab: Lab, own_folder:
         assert "or was changed" in second.run("plan", code=1).stderr
         assert colleague(stack, "third").plan() == {}
 
-        write(stack, state={"shared": False})
+        write(stack, lab.hosts["db2"], passwords={"recovery": {"value": "a new passphrase"}})
         stack.up()
         host.run("test", "-e", FOLDER, code=1)
+        lab.hosts["db2"].run("test", "-s", f"{FOLDER}/{stack.name}/state")
+
+        write(stack, lab.hosts["db2"], state={"shared": False})
+        stack.up()
+        lab.hosts["db2"].run("test", "-e", FOLDER, code=1)
         assert stack.plan() == {}
 
 

@@ -54,6 +54,9 @@ class Site:
     def of(self, _: State) -> Mapping[str, Send]:
         return {name: partial(self._send, name) for name in self.names}
 
+    def leaving(self, _: State) -> Mapping[str, Send]:
+        return {}
+
     def label(self) -> None:
         return None
 

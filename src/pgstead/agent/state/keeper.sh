@@ -3,7 +3,8 @@
 # It is shell, since a new host has no Python before the first `up`. `read` only reads. `lock`,
 # `renew` and `put` take the lock for SECONDS, unless somebody else holds it whose token is not
 # among the STALE ones, or has had it with this EPOCH or a later one. `put` then stores standard
-# input. `release` ends the lock, `remove` deletes the copy too, and `break` ends anybody's lock.
+# input. `release` ends the lock, and `remove` deletes the copy too. Without a TOKEN they do so
+# whoever holds the lock.
 #
 # Prints "EPOCH TOKEN held|expired|released HOLDER", then the copy: all of it for `read` and `lock`,
 # else its first line. Time is the machine's uptime, so nobody's clock matters.
@@ -63,8 +64,8 @@ lock | renew | put)
         fi
     fi
     ;;
-release | remove | break)
-    if [ "$token" = "$mine" ] || [ "$verb" = break ]; then
+release | remove)
+    if [ "$token" = "$mine" ] || [ -z "$mine" ]; then
         until=0 standing=released
         [ "$verb" != remove ] || rm -f state state.*
         if [ -e state ]; then

@@ -56,6 +56,9 @@ class Keepers(Protocol):
     def of(self, state: State) -> Mapping[str, Send]:
         """The keepers according to the current state."""
 
+    def leaving(self, state: State) -> Mapping[str, Send]:
+        """Former keepers that outlive the machines that the state still has on them."""
+
     def announce(self, state: State, version: Version, passphrase: str) -> None:
         """Write the labels, as far as possible."""
 
@@ -107,6 +110,7 @@ class Sharing:
     """Whether the working copy was empty, and has just come from the machines."""
 
     _ways: Mapping[str, Send] = field(default_factory=dict)
+    _leaving: Mapping[str, Send] = field(default_factory=dict)
     _answers: Answers = field(default_factory=dict)
     _asked_at: float | None = None
     _version: Version | None = None
@@ -258,7 +262,7 @@ class Sharing:
         else:
             self._pull()  # whoever had the lock may have written since the first look
         self._check_quorum()
-        self.state.on_write = self._written
+        self.state.on_write, self._leaving = self._written, self.keepers.leaving(self.state)
         if self._version is not None and self._has_quorum:
             # Whatever is acted upon is on a quorum, even if its writer was killed halfway.
             self._written(at_once=True)
@@ -285,7 +289,7 @@ class Sharing:
     def force(self) -> None:
         """End the lock, here and on the machines that answer."""
         self._file_locking.force()
-        self._answers = keeping.ask_all(self._ways, ("break",))
+        self._answers = keeping.ask_all(self._ways, ("release",))
 
     def _held(self) -> keeping.Answer | None:
         with self._guard:
@@ -302,7 +306,12 @@ class Sharing:
     def release(self) -> None:
         """Store the rest, and let go of the lock."""
         try:
-            if self._dirty:
+            # First, since a host that seems to leave may be a keeper by another address.
+            if left := self._leaving.keys() - self.keepers.leaving(self.state).keys():
+                gone = {name: self._leaving[name] for name in left}
+                keeping.ask_all(gone, ("remove",), seconds=LOOK_SECONDS)
+            if self._dirty or left:
+                self._dirty = True
                 self._store()
             self._announce(last=True)
         except StateError as error:

@@ -30,12 +30,16 @@ if TYPE_CHECKING:
     from pgstead.engine.state.keepers import Send
     from pgstead.engine.state.store import State
     from pgstead.platforms.base import Platform
+    from pgstead.platforms.hosts.deployment import Deployment
     from pgstead.reach.base import Finished
+    from pgstead.reach.host import HostLogin
 
 FOLDER = "/var/lib/pgstead-state"
 """On the machines. It is not below `platform.folder`, whose disk may be missing or full."""
 
 SECONDS = 30.0
+
+_ADDRESSES = ("address", "dns_name")
 
 _FROM_FILE = 'exec <"$1"; rm -f -- "$1"; shift; exec "$@"'
 """A guest agent has no standard input to offer."""
@@ -63,24 +67,22 @@ class HostKeepers:
     come_and_go: bool = False
 
     @cached_property
-    def _ways(self) -> Mapping[str, Send]:
+    def _deployment(self) -> Deployment:
         from pgstead.platforms.hosts import HostsPlatform  # noqa: PLC0415 - start-up time
 
         platform = platforms.make(self.stack, "", self.file)
         assert isinstance(platform, HostsPlatform)  # noqa: S101 - the stack's kind
-        deployment = platform.deployment
+        return platform.deployment
 
-        def send(host: str, words: Sequence[str], text: str) -> str:
-            connection = deployment.connection(deployment.login(host))
-            command = _command(self.stack.name, words)
-            return _output(f"host {host}", connection.execute(command, timeout=SECONDS, stdin=text))
-
-        return {host: partial(send, host) for host in platform.hosts}
+    def _send(self, login: HostLogin, words: Sequence[str], text: str) -> str:
+        connection, command = self._deployment.connection(login), _command(self.stack.name, words)
+        done = connection.execute(command, timeout=SECONDS, stdin=text)
+        return _output(f"host {login.name}", done)
 
     def find(self, state: State, passphrases: tuple[str, ...]) -> Mapping[str, Send]:
         """The user's own ssh opens them."""
-        del state, passphrases
-        return self._ways
+        del passphrases
+        return self.of(state)
 
     def label(self) -> None:
         """Hosts have none."""
@@ -88,7 +90,21 @@ class HostKeepers:
     def of(self, state: State) -> Mapping[str, Send]:
         """The same throughout a command."""
         del state
-        return self._ways
+        deployment = self._deployment
+        return {
+            one: partial(self._send, deployment.login(one)) for one in deployment.settings.hosts
+        }
+
+    def leaving(self, state: State) -> Mapping[str, Send]:
+        """The hosts that the stack file no longer has, also not under another name."""
+        deployment = self._deployment
+        wanted = {one.address for one in deployment.settings.hosts.values()}
+        places = [one.place for one in state.recorded().values() if "host" in one.place]
+        return {
+            str(one["address"]): partial(self._send, deployment.login_of(one))
+            for one in places
+            if not deployment.is_wanted(one) and wanted.isdisjoint(map(one.get, _ADDRESSES))
+        }
 
     def announce(self, state: State, version: Version, passphrase: str) -> None:
         """Hosts have no labels."""
@@ -166,6 +182,11 @@ class GuestKeepers:
             if one.kind == MACHINE and one.status in ("ready", "updating")
             for name in [address.removeprefix(f"{MACHINE}.")]
         }
+
+    def leaving(self, state: State) -> Mapping[str, Send]:
+        """None: a copy goes with its machine."""
+        del state
+        return {}
 
     def announce(self, state: State, version: Version, passphrase: str) -> None:
         """Label each machine; one whose host is down is labelled by a later command."""
