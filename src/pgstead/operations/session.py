@@ -40,7 +40,7 @@ from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
 from pgstead.operations.journal import Entry, take_over
 from pgstead.operations.state.location import Machines, open_stack_state
-from pgstead.platforms.base import HasHosts, HasLabels, SharesAddresses
+from pgstead.platforms.base import HasHosts, IsRemote, SharesAddresses
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
 from pgstead.waiting import waiting_for
@@ -347,7 +347,9 @@ class Session:
             return ""
         with suppress(PgsteadError):
             platform = self.platform
-            found = platform.labelled() if isinstance(platform, HasLabels) else platform.found()
+            found = (
+                platform.found_reachable() if isinstance(platform, IsRemote) else platform.found()
+            )
             return ", ".join(sorted({one.machine for one in found}))
         return ""
 
@@ -356,7 +358,7 @@ class Session:
 
         On this computer, stacks of one name do not get in each other's way.
         """
-        if self.stack.platform.kind not in ("local", "memory") and self._unrecorded:
+        if isinstance(self.platform, IsRemote) and self._unrecorded:
             raise StateError(
                 f"the stack {self.stack.name} exists ({self._unrecorded}), but its state is not"
                 " here",

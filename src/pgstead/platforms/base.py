@@ -73,11 +73,16 @@ class Found:
 
 
 @runtime_checkable
-class HasLabels(Protocol):
-    """A platform that keeps a line of text for each machine, which can be read while it is off."""
+class IsRemote(Protocol):
+    """A platform that other computers use too, and on which a stack's machines exist only once."""
 
-    def labelled(self) -> tuple[Found, ...]:
+    def found_reachable(self) -> tuple[Found, ...]:
         """As `found`, but only machines with this stack's names, and on hosts that answer."""
+
+
+@runtime_checkable
+class HasLabels(IsRemote, Protocol):
+    """A platform that keeps a line of text for each machine, which can be read while it is off."""
 
     def set_label(self, machine: str, text: str) -> None:
         """Replace a machine's label by at most 255 characters of ASCII."""

@@ -37,6 +37,7 @@ class Site:
     names: tuple[str, ...] = ("db1", "db2", "db3")
     down: set[str] = field(default_factory=set)
     come_and_go: bool = False
+    has_read_labels: bool = False
 
     def place(self, name: str) -> Path:
         return self.folder / name / "state" / "shop"

@@ -47,6 +47,10 @@ class Keepers(Protocol):
     def come_and_go(self) -> bool:
         """Whether commands create, stop and remove them, so that a quorum cannot be demanded."""
 
+    @property
+    def has_read_labels(self) -> bool:
+        """Whether `find` could read the labels: without any, there is no later version."""
+
     def find(self, state: State, passphrases: tuple[str, ...]) -> Mapping[str, Send]:
         """The keepers, by name, before the state is known. Raises `PgsteadError`."""
 
@@ -169,9 +173,7 @@ class Sharing:
         """Whether no later version can exist than those that were seen."""
         label = self.keepers.label()
         if label is None:
-            return keeping.has_seen_all(self._answers) or (
-                self.keepers.come_and_go and self._version is None
-            )
+            return self.keepers.has_read_labels or keeping.has_seen_all(self._answers)
         copy = keeping.newest(self._answers)
         return (
             not self._is_later(label.version)

@@ -77,6 +77,8 @@ def copy(
             text = renamed(session.stack, name)
         write_file(new, f"# A copy of {file.name}, made by `pgstead restore`.\n{text}")
         with open_session(new, command=RESTORE) as session:
+            if session.state.recorded():  # a colleague's, whose state has come from its machines
+                raise SpecError(f"there is a stack called {name} already: see {new}")
             _write(session, plans)
     return finish(new, talk)
 

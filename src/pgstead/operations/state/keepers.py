@@ -65,6 +65,7 @@ class HostKeepers:
     stack: spec.Stack
     file: Path
     come_and_go: bool = False
+    has_read_labels: bool = False
 
     @cached_property
     def _deployment(self) -> Deployment:
@@ -123,6 +124,7 @@ class GuestKeepers:
     wake: bool = False
     ignores_labels: bool = False
     come_and_go: bool = True
+    has_read_labels: bool = False
     _found: tuple[Found, ...] = ()
     _state: State | None = None
     _unsealed: str | None = field(default=None, repr=False)
@@ -133,6 +135,7 @@ class GuestKeepers:
         self._state = state
         try:
             self._found = () if self.ignores_labels else self._chosen(self._labelled(), state)
+            self.has_read_labels = True
         except PlatformError:
             if not state.recorded():
                 raise
@@ -152,7 +155,7 @@ class GuestKeepers:
     def _labelled(self) -> tuple[Found, ...]:
         platform = self._platform()
         assert isinstance(platform, HasLabels)  # noqa: S101 - libvirt or OpenStack
-        return tuple(one for one in platform.labelled() if Label.parse(one.label))
+        return tuple(one for one in platform.found_reachable() if Label.parse(one.label))
 
     def _chosen(self, found: tuple[Found, ...], state: State) -> tuple[Found, ...]:
         ids = sorted({one.stack_id for one in found})

@@ -6,6 +6,7 @@ import json
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -144,11 +145,17 @@ def _recorded_there(known: Recorded, places: Places) -> Recorded:
     return replace(known, values=values)
 
 
-def found(deployment: Deployment) -> tuple[Found, ...]:
-    """The machines of stacks of this name on all hosts, whatever their id."""
+def found(deployment: Deployment, skipping: tuple[type[Exception], ...] = ()) -> tuple[Found, ...]:
+    """The machines of stacks of this name, whatever their id; not on hosts with such an error."""
+
+    def on(host: str) -> list[Found]:
+        with suppress(*skipping):
+            return _on(deployment, host)
+        return []
+
     hosts = list(deployment.settings.hosts)
     with ThreadPoolExecutor(len(hosts), thread_name_prefix="find") as pool:
-        return tuple(one for each in pool.map(lambda h: _on(deployment, h), hosts) for one in each)
+        return tuple(one for each in pool.map(on, hosts) for one in each)
 
 
 def _on(deployment: Deployment, host: str) -> list[Found]:

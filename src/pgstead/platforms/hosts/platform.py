@@ -110,6 +110,10 @@ class HostsPlatform:
         """The machines on the hosts of stacks of this name."""
         return observe.found(self.deployment)
 
+    def found_reachable(self) -> tuple[Found, ...]:
+        """Those on the hosts that answer."""
+        return observe.found(self.deployment, skipping=(Unreachable,))
+
     def create(self, resource: Resource, bindings: Mapping[str, str]) -> Steps:
         """Install packages, write and set up everything, and wait until it is ready."""
         return steps.create(self.deployment, resource, bindings)

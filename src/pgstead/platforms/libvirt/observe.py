@@ -217,7 +217,7 @@ def find_machines(deployment: Deployment) -> tuple[Found, ...]:
     return tuple(one for host in deployment.hosts for one in _on_host(deployment.naming, host))
 
 
-def find_labelled(deployment: Deployment) -> tuple[Found, ...]:
+def find_reachable(deployment: Deployment) -> tuple[Found, ...]:
     """Those with this stack's names, on the hosts that answer. Raises `HostDown` if none does."""
     naming, found, down = deployment.naming, list[Found](), list[HostDown]()
     for host in deployment.hosts:

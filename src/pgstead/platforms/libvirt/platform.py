@@ -29,7 +29,7 @@ from pgstead.platforms.libvirt.drivers import driver_of
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.events import heard
 from pgstead.platforms.libvirt.names import Naming
-from pgstead.platforms.libvirt.observe import find_labelled, find_machines, observe
+from pgstead.platforms.libvirt.observe import find_machines, find_reachable, observe
 from pgstead.platforms.libvirt.reach import reach_of
 from pgstead.platforms.libvirt.steps import Changing, Making, remove
 from pgstead.reach.base import Reach
@@ -130,9 +130,9 @@ class LibvirtPlatform:
         """The domains on all hosts whose metadata names this stack."""
         return find_machines(self.deployment)
 
-    def labelled(self) -> tuple[Found, ...]:
+    def found_reachable(self) -> tuple[Found, ...]:
         """The domains with this stack's names, on the hosts that answer."""
-        return find_labelled(self.deployment)
+        return find_reachable(self.deployment)
 
     def set_label(self, machine: str, text: str) -> None:
         """Write it into the domain's metadata."""

@@ -161,7 +161,7 @@ class OpenStackPlatform:
         """The servers whose metadata names this stack."""
         return find_machines(self.deployment)
 
-    def labelled(self) -> tuple[Found, ...]:
+    def found_reachable(self) -> tuple[Found, ...]:
         """The servers with this stack's names."""
         named = self.deployment.naming.server
         return tuple(one for one in self.found() if one.place["server"] == named(one.machine))
