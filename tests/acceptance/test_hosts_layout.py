@@ -147,7 +147,7 @@ def the_standby_for_reports_stays_apart(site: Site) -> None:
     stack, far = site.stack, site.lab.hosts["far"].address
     members = stack.status()["members"]
     assert [one["machine"] for one in members if one["never_leads"]] == ["postgres-3"]
-    said = stack.run("switchover", str(stack.file), "--to", "postgres-3", "--yes", code=1).stderr
+    said = stack.run("switchover", str(stack.file), "--to", "postgres-3", "--yes", code=2).stderr
     assert "postgres-3 never leads" in said
     assert "postgres-3" not in site.ask("show synchronous_standby_names")[0]
     where = "select host(inet_server_addr())"

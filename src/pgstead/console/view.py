@@ -302,6 +302,8 @@ def _card(
         state = "checks which server leads"
     if leads and status.writes_wait:
         state = "leads, but writes wait"
+    if member.never_leads:
+        state += ", never leads"
     return Card(
         member.machine,
         "bad" if wrong and tone == "good" else tone,

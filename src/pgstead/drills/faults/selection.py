@@ -24,6 +24,10 @@ def too_few_standbys(cluster: DrilledCluster) -> str | None:
     In strict synchronous mode the leader accepts writes only while a standby confirms them, so a
     new leader needs another standby (Patroni's documentation, "Replication modes").
     """
+    members = cluster.scope.members
+    apart = [name for name in cluster.standbys if name in members and members[name].never_leads]
+    if apart and len(apart) == len(cluster.standbys):
+        return "no standby may lead"
     if len(cluster.standbys) == 1 and is_strict(cluster):
         return "in strict synchronous mode with one standby, writes would wait for both servers"
     return no_standby(cluster)
