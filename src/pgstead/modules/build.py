@@ -26,6 +26,7 @@ from pgstead.modules.checks import (
     Built,
     check_agreement,
     check_etcd_users,
+    check_leaders,
     check_names,
     check_nics,
     check_single_bootstrap,
@@ -105,6 +106,7 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
     check_nics(stack, built)
     check_agreement(stack, built)
     check_single_bootstrap(built)
+    check_leaders(built)
     check_virtual_ips(stack, built)
     check_etcd_users(stack, built)
     timings = cluster_timings(built)

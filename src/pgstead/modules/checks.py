@@ -117,6 +117,19 @@ def check_single_bootstrap(built: Sequence[Built]) -> None:
             )
 
 
+def check_leaders(built: Sequence[Built]) -> None:
+    """Raise `SpecError` for a Patroni cluster in which no member may lead."""
+    found = ((one.module.key, one.machine.membership) for one in built)
+    members = {key: one for key, one in found if isinstance(one, PatroniMember)}
+    led = {one.scope for one in members.values() if not one.never_leads}
+    for key, one in members.items():
+        if one.scope not in led:
+            raise SpecError(
+                f"no member of Patroni cluster {one.scope!r} may lead",
+                hint="Leave never_leads out for at least one of them.",
+            ).about(f"modules.{key}.patroni.never_leads")
+
+
 def check_virtual_ips(stack: Stack, built: Sequence[Built]) -> None:
     """Raise `SpecError` for a virtual address that is a machine's own."""
     owners = {one.machine.address: one.machine.name for one in built}

@@ -130,6 +130,12 @@ class TestFile:
         with pytest.raises(SpecError, match=r"modules\.etcd-3\.host: z is not in platform\.hosts"):
             machines(loads(expand(stack).replace("host: c", "host: z"), folder=Path("/nowhere")))
 
+    def test_modules_need_a_member_that_may_lead(self) -> None:
+        marked = " scope: shop\n      never_leads: true"
+        text = expand(stack_on({"a": ALL})).replace(" scope: shop", marked)
+        with pytest.raises(SpecError, match="no member of Patroni cluster 'shop' may lead"):
+            machines(loads(text, folder=Path("/nowhere")))
+
     def test_a_host_needs_only_the_ports_of_what_it_runs(self) -> None:
         assert ports_per_host(stack_on(PAIR).cluster, ("etcd",)) == [2379, 2380]
 
