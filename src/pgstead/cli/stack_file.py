@@ -34,7 +34,14 @@ def expand(file: StackFile = DEFAULT_FILE) -> None:
     from pgstead.spec import expand as run  # noqa: PLC0415 - start-up time
     from pgstead.spec import load  # noqa: PLC0415
 
-    typer.echo(run(load(file)), nl=False)
+    stack = load(file)
+    if stack.platform.kind == "hosts" and stack.cluster is not None:
+        from pgstead.operations.session import open_session  # noqa: PLC0415
+        from pgstead.operations.state.location import Machines  # noqa: PLC0415
+
+        with open_session(file, machines=Machines.IF_KNOWN) as session:
+            stack = session.stack  # its members have the names that they got on their hosts
+    typer.echo(run(stack), nl=False)
 
 
 def render(

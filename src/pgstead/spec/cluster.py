@@ -766,7 +766,7 @@ def _few_postgres(postgres: Postgres, never_leading: int) -> Iterator[Finding]:
     synchronous, standbys = postgres.replication, postgres.members - never_leading - 1
     if standbys == 0:
         yield ("members",), "1 PostgreSQL member may lead: no other takes over"
-    if synchronous and synchronous.strict and synchronous.node_count == standbys:
+    if synchronous and synchronous.strict and synchronous.node_count == postgres.members - 1:
         yield (
             ("synchronous", "node_count"),
             (f"all {standbys} standbys must confirm a write: if one of them fails, writes wait"),

@@ -25,9 +25,12 @@ from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
 from pgstead.operations.platforms import with_members_placed
+from pgstead.platforms.hosts import doctor
+from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.platforms.hosts.systems import System, Systems
 from pgstead.spec import Stack, expand, layout, loads
 from pgstead.spec.expansion import ports_per_host
-from pgstead.spec.hosts import HostSettings
+from pgstead.spec.hosts import HostSettings, HostsPlatform
 
 Hosts = dict[str, dict[str, Any]]
 
@@ -138,6 +141,22 @@ class TestFile:
 
     def test_a_host_needs_only_the_ports_of_what_it_runs(self) -> None:
         assert ports_per_host(stack_on(PAIR).cluster, ("etcd",)) == [2379, 2380]
+
+
+class TestSmallHost:
+    def test_doctor_asks_less_of_it(self) -> None:
+        seen = doctor.Host("debian 12", "Debian", 512 * 1024**2, 2 * 1024**3, "UTC", 0.0)
+        assert all(one.ok for one in doctor._own("c", seen, "/srv", small=True))
+        failed = [one.name for one in doctor._own("a", seen, "/srv") if not one.ok]
+        assert failed == ["a: memory", "a: free disk"]
+
+    def test_its_release_does_not_concern_postgresql(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        usual, newer = System("debian 12", "12", "15"), System("debian 13", "13", "17")
+        monkeypatch.setattr(Systems, "_ask", lambda _, host: newer if host == "c" else usual)
+        settings = stack_on(PAIR).platform
+        assert isinstance(settings, HostsPlatform)
+        systems = Systems(Deployment(settings, "shop", "a1", dict))
+        assert (systems.postgresql, systems.lacks_locale("de_DE.UTF-8", "15")) == ("15", None)
 
 
 class TestNames:

@@ -13,11 +13,14 @@ from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.spec.hosts import HostsPlatform
+from pgstead.spec.layout import running
 
 SECONDS = 30.0
 GIB = 1024**3
 LEAST_MEMORY = GIB
 LEAST_FREE = 5 * GIB
+SMALL = 4
+"""A host without PostgreSQL needs so many times less of both."""
 
 CLOCK_SECONDS = 1.0
 """How far apart clocks may be: etcd warns of more, and logs get hard to read together."""
@@ -47,6 +50,7 @@ def doctor(
     if not all(one.ok for one in found):
         return found
     deployment = Deployment(settings, stack, "", dict)
+    servers = running(settings.hosts, "postgres")
     try:
         seen: dict[str, Host] = {}
         with ThreadPoolExecutor(len(settings.hosts), thread_name_prefix="doctor") as pool:
@@ -59,8 +63,8 @@ def doctor(
                     found.append(one)
                 else:
                     seen[host] = one
-                    found += _own(host, one, settings.folder)
-        found += _alike(seen)
+                    found += _own(host, one, settings.folder, small=host not in servers)
+        found += _alike(seen, servers)
         if len(seen) == len(settings.hosts):
             found += _between(deployment, ports)
         return found
@@ -88,23 +92,23 @@ def _look(deployment: Deployment, host: str) -> Host | Finding:
     return Host(release, name, int(memory) * 1024, int(free), zone, float(clock) - here)
 
 
-def _own(host: str, seen: Host, folder: str) -> Iterator[Finding]:
+def _own(host: str, seen: Host, folder: str, *, small: bool = False) -> Iterator[Finding]:
     yield Finding(f"{host}: login", True, "becomes root")
     known = seen.release in (*TESTED, *UNTESTED)
     found = f"{seen.name} (not tested)" if seen.release in UNTESTED else seen.name
     tested = f"pgstead is tested on {', '.join(TESTED)}"
     yield Finding(f"{host}: system", known, found, hint=None if known else tested)
     for what, size, least, hint in (
-        ("memory", seen.memory, LEAST_MEMORY, "PostgreSQL and etcd need more together"),
+        ("memory", seen.memory, LEAST_MEMORY, "the servers that it runs need more"),
         ("free disk", seen.free, LEAST_FREE, f"make room, or choose another folder than {folder}"),
     ):
-        enough = size >= least
+        enough = size >= (least / SMALL if small else least)
         words = f"{size / GIB:.1f} GiB"
         yield Finding(f"{host}: {what}", enough, words, hint=None if enough else hint)
 
 
-def _alike(seen: Mapping[str, Host]) -> Iterator[Finding]:
-    """Check the settings that should be the same on all hosts."""
+def _alike(seen: Mapping[str, Host], servers: Sequence[str]) -> Iterator[Finding]:
+    """Check what should be the same on all hosts; the release only on those of the `servers`."""
     if len(seen) < 2:  # noqa: PLR2004 - one alone differs from none
         return
     clocks = [one.ahead for one in seen.values()]
@@ -114,8 +118,10 @@ def _alike(seen: Mapping[str, Host]) -> Iterator[Finding]:
     yield Finding("clocks", together, f"{apart:.1f} s apart", hint=hint)
     for what, values, advice in (
         ("time zones", {host: one.zone for host, one in seen.items()}, "timedatectl set-timezone"),
-        ("releases", {host: one.name for host, one in seen.items()}, None),
+        ("releases", {host: seen[host].name for host in servers if host in seen}, None),
     ):
+        if not values:
+            continue
         same = len(set(values.values())) == 1
         words = next(iter(values.values())) if same else ", ".join(map(" ".join, values.items()))
         way = advice or "text sorts differently there: only a cluster with C.UTF-8 can have both"

@@ -11,6 +11,7 @@ from functools import cached_property
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.platforms.hosts.deployment import Deployment
+from pgstead.spec.layout import running
 
 SECONDS = 30.0
 
@@ -45,7 +46,7 @@ class Systems:
     def lacks_locale(self, locale: str, major: str | None) -> tuple[str, str] | None:
         """Why a new cluster cannot be sorted by that locale, and what to do; None if it can."""
         del major
-        if locale in ANYWHERE or (problem := self.differing(self.all)) is None:
+        if locale in ANYWHERE or (problem := self.differing(self._servers)) is None:
             return None
         return problem, "Use hosts of one release, or the locale C.UTF-8."
 
@@ -82,8 +83,8 @@ class Systems:
 
     @property
     def postgresql(self) -> str:
-        """The version that all hosts have. Raises `PlatformError` where they differ."""
-        found = {one.postgresql: host for host, one in self.all.items()}
+        """The version that all of its hosts have. Raises `PlatformError` where they differ."""
+        found = {self.all[host].postgresql: host for host in self._servers}
         if len(found) > 1 or None in found:
             words = ", ".join(f"{host} has {version or 'none'}" for version, host in found.items())
             raise PlatformError(
@@ -91,6 +92,11 @@ class Systems:
                 hint="choose one: cluster.postgres.version, with package_source: postgresql",
             )
         return str(next(iter(found)))
+
+    @property
+    def _servers(self) -> list[str]:
+        """The hosts that may run PostgreSQL."""
+        return running(self._deployment.settings.hosts, "postgres")
 
 
 class _Versions(Mapping[str, str]):
