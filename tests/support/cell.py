@@ -1,7 +1,7 @@
 """A place to run a machine's software in without a machine: namespaces of its own.
 
-Its network is its own, and so are /etc, /run, /usr/local and /var: what is written there goes
-to a folder of the test's. All that runs in it ends with it.
+Its network is its own, and so are /etc, /run, /usr/local, /usr/sbin and /var: what is written there
+goes to a folder of the test's. All that runs in it ends with it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _ENTER = r"""
 set -eu
 base=$1
 ip link set lo up
-for each in etc usr/local var; do
+for each in etc usr/local usr/sbin var; do
     mkdir -p "$base/upper/$each" "$base/work/$each"
     mount -t overlay overlay "/$each" \
         -o "lowerdir=/$each,upperdir=$base/upper/$each,workdir=$base/work/$each"

@@ -12,6 +12,7 @@ from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
 from pgstead.errors import ClientError, NotReady
+from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
@@ -50,7 +51,8 @@ def stop(
 def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str, ...]:
     """Start one machine or all: etcd first. Gives their names.
 
-    Those on hosts in maintenance stay stopped, and may not be named.
+    Those on hosts in maintenance stay stopped, and may not be named. If a machine's disk is
+    missing, the others are started, and `Refused` is raised.
 
     Waits until they are healthy members of the stack, or, if other machines stay stopped, only
     until they are running. Raises `NotReady` if they do not get healthy. For Ctrl-C see `stop`.
@@ -61,7 +63,13 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
             session.must_not_rest(machine)
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
+        missing = missing_disks(session, names)
         session.hold_agents("start")
+        if missing:
+            others = tuple(name for name in names if name not in missing)
+            order = _layers(session, others)
+            _stoppable(lambda: _in_order(session.platform.start, order), others, tell)
+            refuse_missing(missing)
         _stoppable(lambda: started(session, names), names, tell)
         return names
 

@@ -11,6 +11,7 @@ from pgstead.agent.rebuild.conditions import Rebuild
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import rebuild_steps
 from pgstead.errors import Refused, SpecError
+from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import Session, open_session
@@ -53,6 +54,7 @@ def rebuild(
         session.must_exist()
         session.must_not_rest(machine)
         scope = _scope(session, machine)
+        refuse_missing(missing_disks(session, [machine]))
         found = rebuild_steps.examine(session.platform, scope, machine, named=True)
         verdict, member = found.verdict, found.member.name
         if verdict.do is Rebuild.REFUSE:

@@ -41,6 +41,7 @@ from pgstead.membership import (
     Watcher,
 )
 from pgstead.operations import agents, sentinel_events
+from pgstead.operations.disks import disk_problems, missing_disk
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session
 from pgstead.operations.switchover import NEVER, view_of
@@ -67,6 +68,8 @@ SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
 NO_SPACE = "no space"
+NO_DISK = "disk missing"
+_AWAY = (STOPPED, MAINTENANCE, NO_DISK)
 
 WHOLE = "the stack"
 """What the problem of a stopped stack is about."""
@@ -246,10 +249,13 @@ def look(
             for one in view.machines
             if one.name in known and isinstance(one.membership, _WITHOUT_API)
         }
-        asked = pool.map(
-            lambda machine: silent.get(machine.name) or _member(machine, clusters, view, looking),
-            view.machines,
-        )
+
+        def member(machine: Machine) -> MemberStatus:
+            seen = silent.get(machine.name) or _member(machine, clusters, view, looking)
+            lacked = machine.name in known and known[machine.name].state == NO_DISK
+            return _with_disk(seen, machine, view) if conditions or lacked else seen
+
+        asked = pool.map(member, view.machines)
         found = {**{name: one.condition for name, one in known.items()}, **looking.result()}
         ends = {name: one.certificate_expires for name, one in known.items()}
         for name, validity in presented.result().items():
@@ -352,9 +358,7 @@ def await_serving(session: Session, names: Collection[str]) -> None:
         if all(one.healthy for one in others):
             return seen[0].whole
         named = (one for one in seen[0].members if one.machine in names)
-        return any(one.state in (STOPPED, MAINTENANCE) for one in others) or all(
-            one.healthy for one in named
-        )
+        return any(one.state in _AWAY for one in others) or all(one.healthy for one in named)
 
     wait(serve, deadline=SERVING, what="the stack to be healthy", error=lambda: _why(session, seen))
 
@@ -430,6 +434,13 @@ def _member(
     except PgsteadError as error:  # unknown: assume that it is on
         return replace(seen, reason=error.message)
     return seen if power.on else replace(seen, state=STOPPED, lag=None, healthy=False)
+
+
+def _with_disk(seen: MemberStatus, machine: Machine, view: StackView) -> MemberStatus:
+    """A member that is down, with its missing disk as the reason if it has one."""
+    if not seen.healthy and (reason := missing_disk(view.platform, machine)):
+        return replace(seen, state=NO_DISK, lag=None, reason=reason)
+    return seen
 
 
 def _asked(machine: Machine, clusters: Clusters, view: StackView) -> MemberStatus:
@@ -547,8 +558,10 @@ def _problems(
         return
     if trouble := view.platform.trouble():
         yield f"{trouble}; `pgstead up {view.file}` repairs this"
+    missing = {one.machine: one.reason for one in members if one.state == NO_DISK}
+    yield from (Problem(words, first) for first, words in disk_problems(missing).items())
     for member in members:
-        if not member.healthy:
+        if not member.healthy and member.state != NO_DISK:
             reason = f" ({member.reason})" if member.reason else ""
             yield Problem(f"{member.machine}: {member.state}{reason}", member.machine)
     yield from alike(members, lambda one, seen: seen.troubles(healthy=one.healthy))
@@ -569,7 +582,7 @@ def alike(
     """Troubles with disks, memory and servers; only once for machines that share a disk."""
     found: dict[str, list[str]] = {}
     for member in members:
-        if member.condition and member.state != STOPPED:
+        if member.condition and member.state not in (STOPPED, NO_DISK):
             for trouble in troubles(member, member.condition):
                 found.setdefault(trouble, []).append(member.machine)
     for trouble, machines in found.items():
@@ -588,7 +601,7 @@ def _writes_wait(
     # Without a standby, Patroni lets any client confirm, such as a copy that is being made. It
     # also lists a standby as streaming only seconds after that has begun to confirm. The leader,
     # in turn, goes on listing one that has died.
-    answering = {one.machine for one in seen if one.state not in (SILENT, STOPPED, MAINTENANCE)}
+    answering = {one.machine for one in seen if one.state not in (SILENT, *_AWAY)}
     members = {
         one.name: one.membership for one in machines if isinstance(one.membership, PatroniMember)
     }

@@ -176,6 +176,14 @@ class SharesAddresses(Protocol):
 
 
 @runtime_checkable
+class KnowsDisks(Protocol):
+    """A platform that can tell whether a machine's disks are mounted."""
+
+    def missing_disk(self, machine: Machine) -> str:
+        """Which disk is not mounted, and what to do; empty if none. Raises `PlatformError`."""
+
+
+@runtime_checkable
 class SwitchesHosts(Protocol):
     """A platform that can switch whole hosts off and on, with everything on them: for sentinels."""
 

@@ -187,8 +187,13 @@ class GuestReach:
 
 
 def bounded(argv: Sequence[str], seconds: float) -> list[str]:
-    """The command with a time limit in the guest itself, so that nothing is left running."""
-    return ["timeout", f"--kill-after={GRACE}", f"{seconds:g}", *argv]
+    """The command with a time limit in the guest itself, so that nothing is left running.
+
+    It gets the usual umask: sudo keeps a stricter one of the login's, with which the servers' users
+    could not read what root installs for them.
+    """
+    usual = ["sh", "-c", 'umask 022; exec "$@"', "sh"]
+    return ["timeout", f"--kill-after={GRACE}", f"{seconds:g}", *usual, *argv]
 
 
 def ending(machine: str, argv: Sequence[str]) -> str:

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from pgstead import agent, redaction
 from pgstead.errors import CommandFailed, PgsteadError, PlatformError, Unreachable
+from pgstead.reach import sudo
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
     Text,
@@ -124,11 +125,22 @@ class HostConnection:
                 raise self._failed[1]
             try:
                 with waiting_for(f"host {self.login.name} to answer", 3 * CONNECT_SECONDS):
-                    self._root(["true"], timeout=CONNECT_SECONDS)
+                    self._become_root()
             except PgsteadError as error:
                 self._failed = time.monotonic(), error
                 raise
             self._is_open, self._failed = True, None
+
+    def _become_root(self) -> None:
+        """Whatever keeps `true` from running stops every command, e.g. an expired password."""
+        done = self._root(["true"], timeout=CONNECT_SECONDS)
+        if done.code != 0:
+            by_hand = shlex.join(["ssh", *self._chosen(), self.destination, "sudo", "true"])
+            said = tail(done.stderr, 2) or f"exit code {done.code}"
+            raise PlatformError(
+                f"host {self.login.name} runs no command as root: {said}",
+                hint=f"this has to work: {by_hand}",
+            )
 
     def _root(
         self, argv: Sequence[str], *, timeout: float, stdin: str = "", file: Path | None = None
@@ -152,8 +164,8 @@ class HostConnection:
             raise self._error(done.stderr)
         if is_late(done.code, done.stderr):
             raise late(name, argv, timeout)
-        if done.code == 1 and (refusal := _SUDO.search(done.stderr)):
-            raise self._no_root(refusal[0], given=password is not None)
+        if done.code == 1 and (refusal := sudo.refusal(done.stderr)):
+            raise self._no_root(*refusal, given=password is not None)
         return Finished(done.code, done.stdout, done.stderr)
 
     @property
@@ -221,14 +233,14 @@ class HostConnection:
         hint = f"try it by hand: {by_hand}"
         return Unreachable(f"{where} cannot be reached: {reason}", hint=hint)
 
-    def _no_root(self, said: str, *, given: bool) -> PlatformError:
+    def _no_root(self, why: sudo.Refusal, said: str, *, given: bool) -> PlatformError:
         settings = self._settings(self.destination)
         user = " ".join(settings.get("user", ["?"]))
         where = f"user {user} of host {self.login.name} may not become root"
-        if "incorrect password" in said or "no password was provided" in said:
+        if why is sudo.Refusal.WRONG_PASSWORD:
             what = f"sudo does not accept the password of user {user} on host {self.login.name}"
             return PlatformError(what, hint=f"look at {PASSWORD}, or give --ask-become-pass")
-        if "password is required" in said and not given:
+        if why is sudo.Refusal.NEEDS_PASSWORD and not given:
             hint = f"give its password by --ask-become-pass or {PASSWORD}"
             return PlatformError(f"{where} without a password", hint=hint)
         return PlatformError(f"{where}: {said}", hint="it has to be in the host's sudoers")
@@ -248,12 +260,6 @@ def remote_command(argv: Sequence[str], seconds: float, password: str | None) ->
     words = agent.command("hosts/as-root.sh", mark, *bounded(argv, seconds))
     return shlex.join(words), "" if password is None else f"{password}\n{mark}\n"
 
-
-_SUDO = re.compile(
-    r"^sudo: (.*password is required|.*not allowed|.*sudoers|.*incorrect password.*"
-    r"|no password was provided.*|.*command not found)|^.* is not in the sudoers file.*",
-    re.MULTILINE,
-)
 
 _REASONS: tuple[tuple[str, type[PlatformError], str, str], ...] = (
     (

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from pgstead import agent
 from pgstead.errors import CommandFailed, PlatformError
+from pgstead.reach import sudo
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
     SAY_LATE,
@@ -143,7 +144,7 @@ class SshTransport:
             raise connection_error(self.target, done.stderr)
         if is_late(done.code, done.stderr):
             raise late(self.machine, argv, timeout)
-        if _SUDO.search(done.stderr) and done.code == 1:
+        if done.code == 1 and sudo.refusal(done.stderr):
             raise _no_root(self.target, done.stderr)
         return Finished(done.code, done.stdout, done.stderr)
 
@@ -200,8 +201,6 @@ def connection_error(target: SshTarget, said: str) -> PlatformError:
         hint="look at the machine's console, and at the network between here and there",
     )
 
-
-_SUDO = re.compile(r"^sudo: (a password is required|.*not allowed|.*sudoers)", re.MULTILINE)
 
 _REASONS = (
     (

@@ -66,7 +66,8 @@ def test_every_part_says_how_it_is_merged() -> None:
 def test_packages_do_not_start_services_and_an_image_needs_none() -> None:
     config = yaml.safe_load(parts(made())["packages.yml"])
     assert config["packages"] == ["postgresql-15", ["thing", "1.2-3"], "agent"]
-    assert files(made())["/usr/sbin/policy-rc.d"]["content"].endswith("exit 101\n")
+    assert config["write_files"][0]["path"] == "/usr/sbin/policy-rc.d"
+    assert config["write_files"][0]["content"].endswith("exit 101\n")
     assert "packages.yml" not in parts(made(install=False))
 
 
@@ -86,7 +87,7 @@ def test_data_of_an_earlier_machine_gets_the_programs_that_made_it(
 ) -> None:
     first = first_boot(conventional(replace(machine(), postgresql=None)), ACCESS)
     script = str(files(first)[SCRIPT]["content"])
-    begin, end = script.index('made=""'), script.index("rm -f /usr/sbin/policy-rc.d")
+    begin, end = script.index('made=""'), script.index("# What takes seconds")
     steps = script[begin:end].partition("begin 'make a cluster'")
     ends = steps[2].partition('begin "services"')
     text = f"set -eu\nsay() {{ echo $*; }}\n{steps[0]}\n{ends[2]}"

@@ -47,9 +47,23 @@ def laid(reach: Watched, *, install: bool = True) -> Watched:
 
 def test_packages_come_first_and_the_script_last() -> None:
     came = laid(Watched()).came
-    assert came[:2] == [NO_CLUSTER.path, "install"]
+    assert came.index(NO_CLUSTER.path) < came.index("install") < came.index(SECRET)
     assert came[-1] == SCRIPT
     assert came.index(SECRET) < came.index(SCRIPT)
+
+
+def test_nothing_is_installed_on_a_release_that_cannot_work() -> None:
+    class Old(Watched):
+        def run(self, argv: object, *, timeout: float = 60.0) -> Finished:
+            super().run(argv, timeout=timeout)
+            return Finished(0, "ubuntu 22.04\nUbuntu 22.04.5 LTS\n", "")
+
+    reach = Old()
+    with pytest.raises(
+        PlatformError, match=r"has Ubuntu 22\.04\.5 LTS, whose packages are too old"
+    ):
+        laid(reach)
+    assert reach.came == ["system"]
 
 
 def test_nothing_is_installed_on_an_image_that_holds_everything() -> None:

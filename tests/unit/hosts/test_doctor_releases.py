@@ -3,14 +3,19 @@
 import pytest
 
 from pgstead.platforms.hosts import doctor
+from pgstead.platforms.releases import ADVICE
 
 
 @pytest.mark.parametrize(
     ("release", "expected"),
     [
         ("debian 12", (True, "System", None)),
-        ("ubuntu 24.04", (True, "System (not tested)", None)),
-        ("fedora 41", (False, "System", "pgstead is tested on debian 12, debian 13")),
+        ("ubuntu 24.04", (True, "System (pgstead was not run on it)", None)),
+        ("ubuntu 26.04", (True, "System (pgstead was not run on it)", None)),
+        ("debian ", (True, "System (pgstead was not run on it)", None)),
+        ("ubuntu 22.04", (False, "System", ADVICE)),
+        ("debian 11", (False, "System", ADVICE)),
+        ("fedora 41", (False, "System", ADVICE)),
     ],
 )
 def test_a_hosts_system(release: str, expected: tuple[bool, str, str | None]) -> None:

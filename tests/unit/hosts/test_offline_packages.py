@@ -47,3 +47,28 @@ def test_a_host_cannot_write_elsewhere(tmp_path: Path) -> None:
     offline_packages._unpack(packed.getvalue(), root)
     found = sorted(str(one.relative_to(tmp_path)) for one in tmp_path.rglob("*") if one.is_file())
     assert found == ["root/etc/absolute", "root/etc/apt/sources.list"]
+
+
+def test_every_key_of_a_source_is_the_hosts_and_a_key_in_it_stays(tmp_path: Path) -> None:
+    (tmp_path / "etc/apt/sources.list.d").mkdir(parents=True)
+    line, stanzas = tmp_path / "etc/apt/sources.list", tmp_path / "etc/apt/sources.list.d/b.sources"
+    inline = "Signed-By:\n -----BEGIN PGP PUBLIC KEY BLOCK-----\n .\n /abc=\n"
+    line.write_text("deb [signed-by=/a.gpg,/opt/b.asc] http://a /\n")
+    stanzas.write_text(f"signed-by: /a.gpg\n /opt/b.asc\nSuites: /\n\n{inline}")
+    offline_packages._move_keyrings(tmp_path)
+    keys = (f"{tmp_path}/a.gpg", f"{tmp_path}/opt/b.asc")
+    assert line.read_text() == f"deb [signed-by={','.join(keys)}] http://a /\n"
+    assert stanzas.read_text() == f"signed-by: {keys[0]}\n {keys[1]}\nSuites: /\n\n{inline}"
+
+
+def test_a_list_of_mirrors_has_the_same_path_in_every_run(tmp_path: Path) -> None:
+    named = set()
+    for root in (tmp_path / "first", tmp_path / "second"):
+        (root / "etc/apt/mirrors").mkdir(parents=True)
+        (root / "etc/apt/mirrors/debian.list").write_text("https://deb.example.org/debian\n")
+        sources = root / "etc/apt/sources.list"
+        sources.write_text("deb mirror+file:///etc/apt/mirrors/debian.list stable main\n")
+        offline_packages._move_mirror_lists(root, tmp_path / "mirrors")
+        named.add(sources.read_text().split()[1].removeprefix("mirror+file:"))
+    (path,) = named
+    assert Path(path).read_text() == "https://deb.example.org/debian\n"

@@ -77,8 +77,8 @@ def test_root_installs_packages(done: list[list[str]], monkeypatch: pytest.Monke
     said: list[str] = []
     fix(LACKING, said.append)
     install = ["apt-get", "install", "--yes", "--no-install-recommends", "etcd-server"]
-    assert done == [["apt-get", "update"], install]
-    assert said == [" ".join(words) for words in done]
+    assert [words[4:] for words in done] == [["apt-get", "update"], install]
+    assert said == [" ".join(words[4:]) for words in done]
 
 
 def test_others_unpack_them(done: list[list[str]], monkeypatch: pytest.MonkeyPatch) -> None:

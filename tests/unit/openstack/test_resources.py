@@ -172,3 +172,8 @@ def test_each_kind_is_listed_once_for_many_machines() -> None:
     asked = (cloud.compute.flavors, cloud.network.networks, cloud.network.subnets)
     assert [one.call_count for one in asked] == [1, 1, 1]
     assert cloud.image.find_image.call_count == 1
+
+
+def test_an_image_of_a_release_that_cannot_work_is_refused() -> None:
+    with pytest.raises(PlatformError, match=r"the image jammy has ubuntu 22\.04, whose packages"):
+        resources_of(plain(os_disk=Disk("os", base="jammy"), install=True))

@@ -16,9 +16,11 @@ from pgstead.reach.host import PASSWORD, HostConnection, HostLogin, remote_comma
 
 SUDO = """#!/bin/sh
 # Asks for a password as sudo does, unless it was given a moment ago.
+[ "$1" != --version ] || { echo "${SUDO_NAME:-Sudo version} 1"; exit; }
 [ "$1" != -n ] || { shift 2; exec "$@"; }
 shift 4
 if [ ! -e "$ASKED" ]; then IFS= read -r given; [ "$given" = "pass word" ] || exit 1; fi
+[ -z "${SUDO_NAME:-}" ] || cat >/dev/null # sudo-rs reads ahead
 exec "$@"
 """
 
@@ -43,9 +45,11 @@ def run(command: str, given: str, shell: dict[str, str]) -> subprocess.Completed
 
 @pytest.mark.parametrize("password", [None, "pass word"])
 @pytest.mark.parametrize("asked_before", [False, True])
+@pytest.mark.parametrize("name", ["", "sudo-rs"])
 def test_a_command_reads_its_own_input_alone(
-    shell: dict[str, str], password: str | None, *, asked_before: bool
+    shell: dict[str, str], password: str | None, name: str, *, asked_before: bool
 ) -> None:
+    shell["SUDO_NAME"] = name
     if asked_before:
         Path(shell["ASKED"]).touch()
     command, before = remote_command(["cat"], 10, password)
@@ -102,3 +106,43 @@ def test_many_files_are_written_at_once(tmp_path: Path) -> None:
         assert Path(path).read_text(encoding="utf-8") == text
         assert Path(path).stat().st_mode & 0o7777 == mode
     assert len(list((tmp_path / "new").iterdir())) == len(texts)
+
+
+def test_a_command_has_the_usual_umask_on_a_hardened_host(shell: dict[str, str]) -> None:
+    command, before = remote_command(["sh", "-c", "umask"], 10, None)
+    assert run(f"umask 077; {command}", before, shell).stdout == "0022\n"
+
+
+@pytest.mark.parametrize(
+    ("said", "given", "told"),
+    [
+        ("sudo: a password is required", False, "--ask-become-pass"),
+        ("sudo: interactive authentication is required", False, "--ask-become-pass"),
+        ("sudo-rs: interactive authentication is required", False, "--ask-become-pass"),
+        ("sudo: 1 incorrect password attempt", True, "does not accept the password"),
+        ("sudo-rs: Maximum 3 incorrect authentication attempts", True, "does not accept the"),
+        ("sudo: Authentication failed, try again.", True, "does not accept the password"),
+        ("sudo: I'm sorry ops. I'm afraid I can't do that", True, "sudoers"),
+        ("Sorry, user ops is not allowed to execute 'x' as root on db1.", True, "sudoers"),
+        ("ops is not in the sudoers file.", True, "sudoers"),
+        ("sudo: Password expired, contact your system administrator", True, "Password expired"),
+    ],
+)
+def test_a_refusal_of_either_sudo_is_understood(
+    connection: HostConnection,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    said: str,
+    told: str,
+    *,
+    given: bool,
+) -> None:
+    (tmp_path / "bin/sudo").write_text(f'#!/bin/sh\necho "{said}" >&2\nexit 1\n')
+    (tmp_path / "bin/ssh").write_text(
+        '#!/bin/sh\n[ "$1" != -G ] || exit 0\nfor command; do :; done\nexec sh -c "$command"\n'
+    )
+    if not given:
+        monkeypatch.delenv(PASSWORD)
+    with pytest.raises(PlatformError) as raised:
+        connection.execute(["id"], timeout=10)
+    assert told in f"{raised.value.message} {raised.value.hint}"

@@ -88,7 +88,7 @@ def test_255_is_left_to_ssh(code: int, seen: int) -> None:
 
 
 def test_others_than_root_become_root_without_a_question() -> None:
-    assert remote_command(["id"], 5).startswith("sudo -n -- timeout --kill-after=5 5 id;")
+    assert remote_command(["id"], 5).startswith("sudo -n -- timeout --kill-after=5 5 sh -c ")
     assert "sudo" not in remote_command(["id"], 5, root=True)
 
 

@@ -72,6 +72,18 @@ def room(mount: str) -> list[int] | None:
         return [disk.seek(0, os.SEEK_END), size]
 
 
+def unmounted(paths: list[str]) -> list[str]:
+    """The mount points of /etc/fstab, above those paths, that lack their disk."""
+    try:
+        with open("/etc/fstab", encoding="utf-8", errors="replace") as file:
+            entries = [line.split() for line in file if line.startswith("UUID=")]
+    except FileNotFoundError:
+        return []
+    points = [one[1] for one in entries if one[3:] and "noauto" not in one[3]]
+    above = (one for one in points if any(f"{path}/".startswith(f"{one}/") for path in paths))
+    return [one for one in above if not output("findmnt", "-n", "-M", one)]
+
+
 def main(asked: dict[str, list[str]]) -> None:
     there = packages(*asked["packages"]) if asked["packages"] else {}
     if not there.keys() >= set(asked["packages"]):  # other packages may provide it: ask for all
@@ -82,6 +94,7 @@ def main(asked: dict[str, list[str]]) -> None:
         "units": dict(zip(asked["units"], states)),
         "packages": {name: there.get(name) for name in asked["packages"]},
         "rooms": {mount: room(mount) for mount in asked["mounts"]},
+        "unmounted": unmounted(asked["paths"]),
     }
     print(json.dumps(answer))
 

@@ -1,8 +1,9 @@
 # run-as USER COMMAND...: runs a setup command as USER, as the first boot does.
 set -eu
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-export LANG=C.UTF-8
+export LANG=C.UTF-8 NEEDRESTART_SUSPEND=1 PGSTEAD_QUIET=1
+. ../packages/patiently.sh
 user=$1
 shift
 cd /
-exec setpriv --reuid="$user" --regid="$(id -gn "$user")" --init-groups -- "$@"
+patiently setpriv --reuid="$user" --regid="$(id -gn "$user")" --init-groups -- "$@"

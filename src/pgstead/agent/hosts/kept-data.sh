@@ -11,7 +11,9 @@ for one in */; do
     if [ "$one" = "$aside" ]; then
         for each in "$one"/*; do [ ! -d "$each" ] || echo "$PWD/$each"; done
     elif [ ! -e "$one/$card" ]; then
-        echo "$PWD/$one"
+        # Not lost+found, nor the way to an empty mount point.
+        [ -z "$(find "$one" -name lost+found -prune -o ! -type d -print -quit)" ] ||
+            echo "$PWD/$one"
     else
         find "$PWD/$one" -xdev -type d -name "*$mark*" -prune
     fi

@@ -7,13 +7,14 @@ base=$1 stack=$2 card=$3 fate=$6 no_main=$7 left_alone=$8
 if [ -d "$base/$stack" ]; then
     rm -rf -- "$base/$stack/new-packages" "$base/$stack/.wheels"
     if [ "$fate" = delete ] && ! ls "$base/$stack"/*/"$card" >/dev/null 2>&1; then
-        rm -rf -- "${base:?}/${stack:?}"
+        # Mount points stay.
+        rm -rf -- "${base:?}/${stack:?}" 2>/dev/null || find "$base/$stack" ! -type d -delete
     else
-        find "$base/$stack" -xdev -depth -type d -empty -delete
+        find "$base/$stack" -xdev -depth -type d -empty -delete 2>/dev/null || true
     fi
 fi
 rmdir -- "/run/pgstead/$stack" /run/pgstead 2>/dev/null || true
-if [ -z "$(ls -A "$base" 2>/dev/null)" ]; then
+if [ -z "$(find "$base/" -name lost+found -prune -o ! -type d -print -quit 2>/dev/null)" ]; then
     for file in "$no_main" "$left_alone"; do
         # Another stack may be in another folder.
         ! ls /etc/systemd/system/pgstead_*.service >/dev/null 2>&1 || break

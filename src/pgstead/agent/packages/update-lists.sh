@@ -1,7 +1,7 @@
 # update-lists: fetches new lists of packages; no arguments.
 #
 # Without the first option, apt-get only warns of a source that does not answer.
-export LC_ALL=C.UTF-8
-exec apt-get -q -o APT::Update::Error-Mode=any -o DPkg::Lock::Timeout=300 \
+. ./patiently.sh
+patiently apt-get -q -o APT::Update::Error-Mode=any \
     -o Acquire::Retries=1 -o Acquire::http::Timeout=15 -o Acquire::https::Timeout=15 \
     update >/dev/null

@@ -4,4 +4,5 @@ if [ -f "$1/postmaster.pid" ] && kill -0 "$(head -n 1 "$1/postmaster.pid")" 2>/d
   echo "PostgreSQL runs in it, without Patroni" >&2
   exit 1
 fi
-rm -rf -- "$1"
+# A mount point stays, and is empty then.
+rm -rf -- "$1" 2>/dev/null || find "$1" -mindepth 1 -delete

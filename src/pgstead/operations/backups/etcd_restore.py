@@ -24,6 +24,7 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, R
 from pgstead.modules.etcd_server.backup import SERVICE
 from pgstead.modules.etcd_server.machine import DATA
 from pgstead.operations.backups.restore import forget
+from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
@@ -104,6 +105,7 @@ def restore(
     """
     with open_session(file, command=ETCD_RESTORE) as session:
         session.must_exist()
+        refuse_missing(missing_disks(session))
         began = time.monotonic()
         planned = _unfinished(session)
         if planned is None:

@@ -40,6 +40,7 @@ from pgstead.operations.backups.restore_outcome import give_up_slots, outcome, s
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.restore_source import Source, point_to
 from pgstead.operations.backups.take import only_target
+from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
@@ -111,6 +112,7 @@ def restore(
     """
     with open_session(file, command=RESTORE) as session:
         session.must_exist()
+        refuse_missing(missing_disks(session))
         began = time.monotonic()
         planned = unfinished(session)
         if planned and planned.recovered and wanted and not planned.is_for(wanted):

@@ -23,6 +23,7 @@ from pgstead.platforms.cloud_init.script import (
     SCRIPT,
     SetupFiles,
     first_boot_script,
+    release_check,
 )
 from pgstead.platforms.cloud_init.units import unit, unit_path
 from pgstead.render import yaml_block
@@ -208,7 +209,13 @@ def _packages(machine: Machine, access: Access) -> dict[str, Any]:
         "permissions": f"{NO_CLUSTER.mode:04o}",
         "content": NO_CLUSTER.content,
     }
-    return {"package_update": True, "packages": wanted, "write_files": [policy, cluster]}
+    return {
+        # Before the packages: whoever watches the console need not wait for them.
+        "bootcmd": [["sh", "-c", f"{release_check()} | tee /dev/console || true"]],
+        "package_update": True,
+        "packages": wanted,
+        "write_files": [policy, cluster],
+    }
 
 
 def apt_version(version: str) -> str:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine, replace_tokens
+from pgstead.platforms.cloud_init.restarts import restart_guards
 
 POSTGRESQL = "/usr/local/lib/pgstead/postgresql"
 """The link that the machine's first boot sets to the newest PostgreSQL's programs, used where
@@ -32,10 +33,13 @@ def conventional(machine: Machine) -> Machine:
     """The machine with its tokens replaced: every file is where its path says.
 
     Programs get their full path, except for those that an image may also have in /usr/local:
-    systemd and the first boot's script look for these themselves.
+    systemd and the first boot's script look for these themselves. It also gets the files that keep
+    the system from restarting its servers.
     """
     folder = postgresql_folder(machine)
-    return located(machine, lambda value: conventional_text(value, folder))
+    real = located(machine, lambda value: conventional_text(value, folder))
+    files = dict.fromkeys((*real.software.files, *restart_guards(real)))
+    return replace(real, software=replace(real.software, files=tuple(files)))
 
 
 def located(

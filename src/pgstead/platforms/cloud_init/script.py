@@ -10,14 +10,17 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from pgstead import agent
 from pgstead.machine import Machine
+from pgstead.platforms import releases
 from pgstead.platforms.cloud_init.places import POSTGRESQL, postgresql_folder
+from pgstead.platforms.cloud_init.restarts import POLICY
 from pgstead.platforms.cloud_init.units import unit_name
 from pgstead.render import render
 
 SCRIPT = "/usr/local/lib/pgstead/first-boot"
-NO_AUTOSTART = "/usr/sbin/policy-rc.d"
-"""Keeps packages from starting services that are not set up yet (Debian's invoke-rc.d)."""
+NO_AUTOSTART = POLICY
+"""At first it keeps packages from starting any service; later see `restart_guards`."""
 
 VOLATILE = "/etc/tmpfiles.d/00-pgstead.conf"
 """This file's name sorts first, so its lines override packages' own for the same folder."""
@@ -80,11 +83,27 @@ def first_boot_script(
             for one in software.setup
         ],
         units=[shlex.quote(unit_name(one.name)) for one in software.services],
-        policy=NO_AUTOSTART,
+        patiently=agent.source("packages/patiently.sh").strip(),
+        release=release_check() if setup.done is None and machine.guest.install else None,
         volatile=shlex.quote(setup.volatile),
         shared=None if setup.done is None else shlex.quote(setup.done),
         proxy=None if setup.proxy is None else shlex.quote(setup.proxy),
         wheels=None if setup.wheels is None else shlex.quote(setup.wheels),
+    )
+
+
+def release_check() -> str:
+    """Lines of a shell script that fail, and say why, on a release that cannot work."""
+    old = "|".join(
+        f"{system}-{number}"
+        for system, oldest in releases.OLDEST.items()
+        for number in range(oldest - 4, oldest)
+    )
+    words = releases.too_old("the image", "$PRETTY_NAME")
+    return (
+        f'(. /etc/os-release; case "$ID-$(echo "${{VERSION_ID:-}}" | cut -d. -f1)" in {old})\n'
+        f'    echo "{FAILED}: {words}"; exit 1 ;;\n'
+        "esac)"
     )
 
 

@@ -13,6 +13,7 @@ from pgstead.membership import StandaloneServer
 from pgstead.platforms import software
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init import unit
+from pgstead.platforms.cloud_init.restarts import NEEDRESTART, POLICY
 
 KIND = "machine"
 ON, OFF = "on", "off"
@@ -108,7 +109,9 @@ def inside(machine: Machine, digest: Digest, *, sees_inside: bool) -> dict[str, 
     if sees_inside:
         ahead = found.keys() & _ahead(machine)
         return found | {key: replace(found[key], ahead=True) for key in ahead}
-    text = json.dumps({key: one.value for key, one in sorted(found.items())})
+    # A machine of an earlier release lacks these files, and is not replaced for that.
+    compared = (key for key in sorted(found) if key.partition(":")[2] not in (POLICY, NEEDRESTART))
+    text = json.dumps({key: found[key].value for key in compared})
     label = "software, which cannot be changed from outside"
     value = software.plain_digest(text)
     return {SOFTWARE: Attribute(value, OnChange.REPLACE, label, hidden=True)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 from pgstead import agent
 from pgstead.engine.resource import Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, PlatformError
-from pgstead.machine import File
+from pgstead.machine import File, Machine
 from pgstead.platforms.cloud_init import unit_name, unit_path
 from pgstead.platforms.software import (
     PRESENT,
@@ -27,6 +27,7 @@ from pgstead.platforms.software import (
 from pgstead.reach.base import Reach
 
 SECONDS = 60.0
+DISK_SECONDS = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,8 @@ class Seen:
     units: Mapping[str, str]
     packages: Mapping[str, str | None]
     rooms: Mapping[str, tuple[int, int] | None]
+    unmounted: Sequence[str] = ()
+    """Mount points above the paths whose disks are missing."""
 
     def text(self, path: str) -> str | None:
         """A file's text; None where there is none."""
@@ -63,7 +66,9 @@ SPARE = GIB // 2
 """Disks grow by whole GiB; other partitions and the file system itself use less than this."""
 
 
-def look(reach: Reach, keys: Iterable[str], mounts: Iterable[str] = ()) -> Seen:
+def look(
+    reach: Reach, keys: Iterable[str], mounts: Iterable[str] = (), seconds: float = SECONDS
+) -> Seen:
     """Ask a machine about those keys. Raises `PlatformError` if it does not answer."""
     split = [key.partition(":") for key in keys]
     files = {name for kind, _, name in split if kind == "file"}
@@ -79,14 +84,28 @@ def look(reach: Reach, keys: Iterable[str], mounts: Iterable[str] = ()) -> Seen:
         "mounts": sorted(mounts),
     }
     packed = base64.b64encode(json.dumps(asked).encode()).decode()
-    done = reach.run(agent.command("guests/observe.py", packed), timeout=SECONDS)
+    done = reach.run(agent.command("guests/observe.py", packed), timeout=seconds)
     try:
         found = json.loads(done.stdout)
     except ValueError:
         raise PlatformError(
             f"the machine gave no valid answer: {done.stderr or done.stdout}"
         ) from None
-    return Seen(found["paths"], found["units"], found["packages"], found["rooms"])
+    unmounted = found.get("unmounted", ())
+    return Seen(found["paths"], found["units"], found["packages"], found["rooms"], unmounted)
+
+
+def missing_disk(reach: Reach, machine: Machine) -> str:
+    """Which disk of a virtual machine is not mounted, and what to do; empty if none."""
+    data = [f"directory:{one.path}" for one in machine.software.directories if one.data]
+    return _not_mounted(look(reach, data, seconds=DISK_SECONDS)) if data else ""
+
+
+def _not_mounted(seen: Seen) -> str:
+    return "; ".join(
+        f"the data disk is not mounted: run `mount {one}` in the machine, then `pgstead up`"
+        for one in seen.unmounted
+    )
 
 
 _REMOVED = ("file", "service")
@@ -114,6 +133,8 @@ def values(
         seen = look(reach, wanted, {one.mount for one in disks.values()})
     except PgsteadError as error:
         return dict.fromkeys(wanted, Unknown(error.message))
+    if seen.unmounted:  # folders that seem to be gone must not be created on the mount point
+        return dict.fromkeys(wanted, Unknown(_not_mounted(seen)))
     found = seen_values(seen, target, wanted, digest)
     used = {key: _used(seen.rooms.get(one.mount), one.size) for key, one in disks.items()}
     return {**found, **{key: value for key, value in used.items() if value is not None}}

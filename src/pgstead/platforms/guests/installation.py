@@ -11,7 +11,9 @@ from dataclasses import replace
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import Command, File, Package
+from pgstead.platforms import releases
 from pgstead.platforms.cloud_init import NO_CLUSTER, ON_A_GUEST, SetupFiles, after_boot, apt_version
+from pgstead.platforms.guests.packages import await_apt
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.reach.base import PushesMany
 from pgstead.run import tail
@@ -25,6 +27,7 @@ _OUTPUT_LINES = 15
 def install(guest: RunningMachine, packages: Iterable[Package]) -> None:
     """Install packages in their versions; services are left alone. Raises `PlatformError`."""
     if words := as_words(packages):
+        await_apt(guest.way, guest.name)
         guest.install(agent.source("packages/install.sh"), "install", *words, timeout=SECONDS)
 
 
@@ -53,9 +56,16 @@ def lay_down(guest: RunningMachine, bindings: Mapping[str, str], data_ids: Seque
     machine = guest.machine
     packages = machine.software.packages if machine.guest.install else ()
     if packages:
+        _check_release(guest)
         guest.way.push(NO_CLUSTER)
         install(guest, packages)
     write_and_set_up(guest, bindings, data_ids)
+
+
+def _check_release(guest: RunningMachine) -> None:
+    release, _, rest = guest.way.run(agent.command("hosts/system.sh")).stdout.partition("\n")
+    if releases.is_too_old(release):
+        raise PlatformError(releases.too_old(guest.name, rest.partition("\n")[0]))
 
 
 def write_and_set_up(

@@ -14,6 +14,10 @@ from pgstead.errors import PlatformError
 from pgstead.machine import path
 from pgstead.reach.base import Reach
 from pgstead.run import tail
+from pgstead.waiting import wait
+
+LOCK_SECONDS = 600.0
+"""For another program to finish with apt, e.g. the upgrades after a first boot."""
 
 LIST_SECONDS = 300.0
 INSTALL_SECONDS = 1800.0
@@ -44,10 +48,26 @@ def parse(lines: Sequence[str]) -> dict[str, PackageVersions]:
     return found
 
 
+def await_apt(reach: Reach, machine: str) -> None:
+    """Wait until no other program uses apt, and show which one does. Raises `NotReady`.
+
+    Whoever takes a lock after this is waited for on the machine (`patiently.sh`).
+    """
+    holder = [""]
+
+    def is_free() -> bool:
+        holder[0] = reach.run(agent.command("packages/lock_holder.py")).stdout.strip()
+        return not holder[0]
+
+    what = f"apt on {machine} to be free"
+    wait(is_free, deadline=LOCK_SECONDS, what=what, error=lambda: holder[0], interval=(1.0, 3.0))
+
+
 def update_lists(reach: Reach, machine: str, proxy: str | None) -> None:
     """Get new lists of packages. Raises `PlatformError` if a source does not answer."""
+    await_apt(reach, machine)
     words = agent.command("packages/update-lists.sh")
-    done = reach.run([*through(proxy), *words], timeout=LIST_SECONDS)
+    done = reach.run([*through(proxy), *words], timeout=LOCK_SECONDS + LIST_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: {_errors(done.stderr)}")
 
@@ -68,6 +88,7 @@ def unknown(reach: Reach, names: Sequence[str], proxy: str | None) -> list[str]:
 
 def upgrade(reach: Reach, machine: str, names: Sequence[str], proxy: str | None) -> None:
     """Install the newest versions of those packages that are there; no service is restarted."""
+    await_apt(reach, machine)
     words = agent.command("packages/upgrade.sh", *names)
     done = reach.run([*through(proxy), *words], timeout=INSTALL_SECONDS)
     if done.code != 0:

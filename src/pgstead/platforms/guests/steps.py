@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from pgstead.engine.resource import Resource, Step, Steps, Unknown
-from pgstead.errors import NotReady
+from pgstead.errors import NotReady, PgsteadError
 from pgstead.machine import Machine, OnChange
 from pgstead.platforms.guests import inside, installation
 from pgstead.platforms.guests.attributes import is_inside
-from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.guests.running_machine import POLL, RunningMachine
 from pgstead.platforms.software import STOPPED, Actions, actions, content_digest
+from pgstead.waiting import wait
+
+MOUNT_SECONDS = 120.0
 
 SHUTDOWN_SECONDS = 120.0
 """For a guest to shut down, in addition to the time that its services may need to stop."""
@@ -91,6 +95,9 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
         return
     keys = [key for key in resource.attributes if is_inside(key)]
     seen = inside.values(guest.reach, resource, keys, _no_digest)
+    if any(isinstance(one, Unknown) for one in seen.values()):
+        _await_disk(guest)
+        seen = inside.values(guest.reach, resource, keys, _no_digest)
     secrets = {
         f"file:{file.path}": content_digest(file.content, _no_digest, file)
         for file in guest.machine.software.files
@@ -113,6 +120,19 @@ def settle(guest: RunningMachine, resource: Resource) -> None:
         guest.reload(service)
     for service in (*todo.start, *todo.restart):
         guest.restart(service)
+
+
+def _await_disk(guest: RunningMachine) -> None:
+    """A machine answers before its data disk is checked and mounted. Raises `NotReady`."""
+    missing = [""]
+
+    def is_mounted() -> bool:
+        with suppress(PgsteadError):
+            missing[0] = inside.missing_disk(guest.way, guest.machine)
+        return not missing[0]
+
+    what = f"the data disk of {guest.name}"
+    wait(is_mounted, deadline=MOUNT_SECONDS, what=what, error=lambda: missing[0], interval=POLL)
 
 
 def _no_digest(text: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -14,6 +15,7 @@ from pgstead.platforms.guests.attributes import KIND
 from pgstead.platforms.guests.installation import OFFLINE
 from pgstead.platforms.guests.records import record_of
 from pgstead.platforms.guests.running_machine import RunningMachine
+from pgstead.platforms.hosts import disks
 from pgstead.platforms.hosts.network import Network, Survey, is_at, survey
 from pgstead.platforms.hosts.places import Places, recorded_places, wheels_folder
 from pgstead.reach.base import Finished
@@ -23,6 +25,9 @@ from pgstead.reach.ssh import sockets_folder
 from pgstead.spec.hosts import HostsPlatform
 
 Connect = Callable[[HostLogin], HostConnection]
+
+MOUNTED_SECONDS = 10.0
+"""For how long disks that were seen mounted are not looked at again."""
 
 
 @dataclass
@@ -43,6 +48,7 @@ class Deployment:
 
     guard: threading.RLock = field(default_factory=threading.RLock)
     _connections: dict[HostLogin, HostConnection] = field(default_factory=dict)
+    _mounted: dict[tuple[HostLogin, str], float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """The hosts' addresses are worked out when they are first needed."""
@@ -133,6 +139,14 @@ class Deployment:
         """The way into a host itself."""
         return GuestReach(HostTransport(login.name, lambda: self.connection(login)))
 
+    def require_disks(self, place: Mapping[str, Any]) -> None:
+        """Raise `DiskMissing` unless the disks of the machine at that place are mounted."""
+        login = self.login_of(place)
+        key = login, str(place["machine"])
+        if time.monotonic() >= self._mounted.get(key, 0.0):
+            disks.require(self.on_host(login), self.stack, place)
+            self._mounted[key] = time.monotonic() + MOUNTED_SECONDS
+
     def guest(self, machine: Machine) -> RunningMachine:
         """A machine as it is on its host, to work in."""
         host = self.host_at(machine.address)
@@ -176,10 +190,14 @@ class Deployment:
 
 @dataclass(frozen=True)
 class MachineReach:
-    """Implements `reach.base.Reach`: paths and services are the machine's own."""
+    """Implements `reach.base.Reach`: paths and services are the machine's own.
+
+    `require_disks` raises `PlatformError` while a disk of the machine is missing.
+    """
 
     host: GuestReach
     places: Places
+    require_disks: Callable[[], None] = lambda: None
 
     def place(self, path: str) -> str:
         """Where a path of the machine is on its host."""
@@ -187,11 +205,13 @@ class MachineReach:
 
     def push(self, file: File) -> None:
         """Write the file whole or not at all, with its owner and mode."""
+        self.require_disks()
         content = self.places.text(file.content)
         self.host.push(replace(file, path=self.places.of(file.path), content=content))
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         """Run a command as root; its words may hold tokens. systemctl gets the machine's units."""
+        self.require_disks()
         words = [self.places.text(word) for word in argv]
         if words[0] == "systemctl":
             verb, *units = words[1:]
@@ -200,6 +220,7 @@ class MachineReach:
 
     def read(self, path: str) -> str | None:
         """The text of a file, or None where there is none."""
+        self.require_disks()
         return self.host.read(self.places.of(path))
 
     def logs(

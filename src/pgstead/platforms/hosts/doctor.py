@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from pgstead import agent, programs
 from pgstead.errors import PgsteadError
+from pgstead.platforms import releases
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
 from pgstead.platforms.hosts.deployment import Deployment
@@ -24,10 +25,6 @@ SMALL = 4
 
 CLOCK_SECONDS = 1.0
 """How far apart clocks may be: etcd warns of more, and logs get hard to read together."""
-
-TESTED = ("debian 12", "debian 13")
-UNTESTED = ("ubuntu 24.04",)
-"""Releases that pgstead is written for, but was never run on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,19 +82,17 @@ def _look(deployment: Deployment, host: str) -> Host | Finding:
     lines = done.stdout.splitlines()
     if done.code != 0 or len(lines) != 6:  # noqa: PLR2004 - what `_LOOK` prints
         said = done.stderr.strip() or "it gave no answer"
-        return Finding(
-            f"{host}: system", False, said, hint="pgstead needs Debian, or Ubuntu (not tested)"
-        )
+        return Finding(f"{host}: system", False, said, hint=releases.ADVICE)
     release, name, memory, free, zone, clock = lines
     return Host(release, name, int(memory) * 1024, int(free), zone, float(clock) - here)
 
 
 def _own(host: str, seen: Host, folder: str, *, small: bool = False) -> Iterator[Finding]:
     yield Finding(f"{host}: login", True, "becomes root")
-    known = seen.release in (*TESTED, *UNTESTED)
-    found = f"{seen.name} (not tested)" if seen.release in UNTESTED else seen.name
-    tested = f"pgstead is tested on {', '.join(TESTED)}"
-    yield Finding(f"{host}: system", known, found, hint=None if known else tested)
+    fits = seen.release.split()[0] in releases.OLDEST and not releases.is_too_old(seen.release)
+    is_new = fits and seen.release not in releases.TESTED
+    found = f"{seen.name} (pgstead was not run on it)" if is_new else seen.name
+    yield Finding(f"{host}: system", fits, found, hint=None if fits else releases.ADVICE)
     for what, size, least, hint in (
         ("memory", seen.memory, LEAST_MEMORY, "the servers that it runs need more"),
         ("free disk", seen.free, LEAST_FREE, f"make room, or choose another folder than {folder}"),

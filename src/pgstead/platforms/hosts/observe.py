@@ -1,10 +1,10 @@
-"""Observe machines on their hosts: one request for each host, side by side."""
+"""Observe machines on their hosts: all hosts side by side."""
 
 from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -16,6 +16,7 @@ from pgstead.errors import PgsteadError, Unreachable
 from pgstead.platforms.base import Digest, Found
 from pgstead.platforms.guests import inside
 from pgstead.platforms.guests.inside import Seen
+from pgstead.platforms.hosts import disks
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.places import CARD, Places, recorded_places
 from pgstead.reach.host import HostLogin
@@ -35,14 +36,14 @@ def observe(
 ) -> dict[str, Observed]:
     """What is on the hosts of those machines. Each host is asked once for all of them."""
     looks = {address: _look_at(deployment, one) for address, one in targets.items()}
-    keys: dict[HostLogin, set[str]] = {}
+    hosts: dict[HostLogin, list[_Look]] = {}
     for look in filter(None, looks.values()):
-        keys.setdefault(look.login, set()).update(look.keys)
-    if not keys:
+        hosts.setdefault(look.login, []).append(look)
+    if not hosts:
         return dict.fromkeys(targets)
-    with ThreadPoolExecutor(len(keys), thread_name_prefix="observe") as pool:
-        told = pool.map(lambda login: _ask(deployment, login, keys[login]), keys)
-        answers = dict(zip(keys, told, strict=True))
+    with ThreadPoolExecutor(len(hosts), thread_name_prefix="observe") as pool:
+        told = pool.map(lambda login: _ask(deployment, login, hosts[login]), hosts)
+        answers = dict(zip(hosts, told, strict=True))
     return {
         address: None if look is None else _machine(deployment, look, answers[look.login], digest)
         for address, look in looks.items()
@@ -79,34 +80,45 @@ def _look_at(deployment: Deployment, target: Resource | Recorded) -> _Look | Non
     return _Look(deployment.login_of(place), place, places, there, tuple(wanted), tuple(gone))
 
 
-def _ask(deployment: Deployment, login: HostLogin, keys: Iterable[str]) -> Seen | PgsteadError:
+_Answer = tuple[Seen, Mapping[str, disks.Disks]] | PgsteadError
+
+
+def _ask(deployment: Deployment, login: HostLogin, looks: Sequence[_Look]) -> _Answer:
+    """The disks come first: files that are seen after them were not looked for on a mount point."""
+    way = deployment.on_host(login)
     try:
-        return inside.look(deployment.on_host(login), keys)
+        mounts = disks.look(way, deployment.stack, [one.place for one in looks])
+        return inside.look(way, {key for one in looks for key in one.keys}), mounts
     except PgsteadError as error:
         return error
 
 
-def _machine(
-    deployment: Deployment, look: _Look, seen: Seen | PgsteadError, digest: Digest
-) -> Observed:
-    if isinstance(seen, Unreachable):
+def _machine(deployment: Deployment, look: _Look, answer: _Answer, digest: Digest) -> Observed:
+    def down(reason: str) -> Observed:
         if deployment.is_wanted(look.place):
-            return Unknown(seen.message, down=True)
+            return Unknown(reason, down=True)
         # A host that was taken out of the stack file is given up, with what is on it. A member
         # that nothing replaces still has to leave its cluster: etcd would go on counting it.
         leaves = isinstance(look.there, Recorded) and CLUSTER in look.place
         return Present({HOST: look.place[HOST]}) if leaves else None
-    if isinstance(seen, PgsteadError):
-        return Unknown(seen.message)
+
+    if isinstance(answer, PgsteadError):
+        return down(answer.message) if isinstance(answer, Unreachable) else Unknown(answer.message)
+    seen, mounts = answer[0], answer[1][look.places.machine]
+    if mounts.missing:
+        return down(disks.missing_words(look.place[HOST], look.places, mounts))
     text = seen.text(look.places.card)
     if text is None:
         return None
     if (foreign := _foreign(deployment, look.place, text)) is not None:
         return Unknown(foreign)
+    if mounts.blank:
+        return None
     values = inside.seen_values(seen, look.there, [*look.wanted, *look.gone], digest)
     here = {look.places.key_inside(key): one for key, one in values.items()}
     labels = {look.places.key_inside(key): key.replace(":", " ", 1) for key in look.gone}
-    return Present({**here, HOST: look.place[HOST]}, labels=labels)
+    guard = disks.GUARDED if mounts.guarded else disks.UNGUARDED
+    return Present({**here, HOST: look.place[HOST], disks.KEY: guard}, labels=labels)
 
 
 _SEEN = ("file", "mode", "directory", "service", "running", "package", "setup")

@@ -15,11 +15,12 @@ import re
 import shutil
 import tarfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.parse import quote
 
 from pgstead import agent
 from pgstead.caches import cache_folder
@@ -44,8 +45,12 @@ ASK_SECONDS = 60.0
 FRESH_SECONDS = 3600.0
 """For how long downloaded Python packages count as the newest."""
 
+_SIGNED_BY = re.compile(
+    r"signed-by=[^\s\]]+|^signed-by:.*(?:\n[ \t].*)*", re.IGNORECASE | re.MULTILINE
+)
+"""In a line, or in a stanza, where it may go on for lines (sources.list(5))."""
 
-_KEYRING = re.compile(r"(signed-by\s*[=:]\s*)/", re.IGNORECASE)
+_MIRRORS = re.compile(r"(?<=mirror\+file:)/\S+")
 
 _URI = re.compile(r"^'[^']+' (\S+\.deb) \d+ ", re.MULTILINE)
 """A line of `apt-get --print-uris`: address, name of the file, size, checksum."""
@@ -190,24 +195,55 @@ def apt_of(host: str, way: GuestReach) -> Iterator[AptOfHost]:
         _unpack(base64.b64decode(told), root)
         _move_keyrings(root)
         fcntl.flock(lock, fcntl.LOCK_EX)
+        _move_mirror_lists(root, cache / "mirrors")
         yield AptOfHost(host, root, architecture, python, cache)
 
 
 def _unpack(packed: bytes, root: Path) -> None:
-    """Unpack files, and nothing else, below that folder."""
+    """Unpack files, and nothing else, below that folder; some hold passwords."""
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
         for one in archive:
             content = archive.extractfile(one) if one.isfile() else None
             if content is not None and ".." not in Path(one.name).parts:
                 target = root / one.name.lstrip("/")
                 target.parent.mkdir(parents=True, exist_ok=True)
+                target.touch(0o600)
                 target.write_bytes(content.read())
 
 
 def _move_keyrings(root: Path) -> None:
     """Have the sources name the host's keys where they are here."""
+
+    def moved(found: re.Match[str]) -> str:
+        if "BEGIN PGP" in found[0]:
+            return found[0]
+        return re.sub(r"(?<=[\s=:,])/", lambda _: f"{root}/", found[0])
+
+    _rewrite_sources(root, _SIGNED_BY, moved)
+
+
+def _move_mirror_lists(root: Path, folder: Path) -> None:
+    """Have the sources name copies of the host's lists of mirrors, as Debian's cloud images have.
+
+    apt names what it downloads after that path, so the same list always gets the same one.
+    """
+
+    def moved(found: re.Match[str]) -> str:
+        there = root / found[0].lstrip("/")
+        if ".." in there.parts or not there.is_file():
+            return str(root / "missing" / there.name)
+        folder.mkdir(mode=0o700, exist_ok=True)
+        here = folder / f"{hashlib.sha256(there.read_bytes()).hexdigest()[:16]}-{there.name}"
+        shutil.copy(there, here)
+        return quote(str(here))
+
+    _rewrite_sources(root, _MIRRORS, moved)
+
+
+def _rewrite_sources(
+    root: Path, pattern: re.Pattern[str], new: Callable[[re.Match[str]], str]
+) -> None:
     folder = root / "etc/apt"
     for each in (folder / "sources.list", *folder.glob("sources.list.d/*")):
         if each.is_file():
-            text = each.read_text(errors="replace")
-            each.write_text(_KEYRING.sub(rf"\g<1>{root}/", text))
+            each.write_text(pattern.sub(new, each.read_text(errors="replace")))

@@ -7,6 +7,7 @@ import threading
 from pgstead import agent
 from pgstead.machine import File, Package
 from pgstead.platforms.guests.installation import SECONDS, as_words
+from pgstead.platforms.guests.packages import await_apt
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.hosts import offline_packages
 from pgstead.platforms.hosts.deployment import Deployment
@@ -58,6 +59,7 @@ def _install(
     note = f"{folder}/new-packages"
     lacking = host.run(agent.command("packages/missing.sh", *as_words(packages))).stdout.split()
     if lacking:
+        await_apt(host.way, name)
         host.way.push(NO_MAIN_CLUSTER)
         host.run(agent.command("packages/note-new.sh", note, *lacking))
     if deployment.settings.packages == "push":

@@ -25,6 +25,7 @@ SOCKET_NAME_BYTES = 40
 RUN = "/run"
 CARD = "machine.json"
 DONE = "set-up"
+DISK_NOTES = "/etc/pgstead-disks"
 
 
 def wheels_folder(of_stack: str) -> str:
@@ -65,6 +66,15 @@ class Places:
     def card(self) -> str:
         """The file that says whose machine this is."""
         return f"{self.folder}/{CARD}"
+
+    @property
+    def disk_notes(self) -> str:
+        """The folder, on the system's disk, with a note of each machine's other disks."""
+        return f"{DISK_NOTES}/{self.stack}"
+
+    @property
+    def disk_note(self) -> str:
+        return f"{self.disk_notes}/{self.machine}"
 
     def setup_files(self, proxy: str | None = None, *, pushed: bool = False) -> SetupFiles:
         """Where the files are that set the machine up."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
@@ -12,18 +13,23 @@ from pgstead.engine.resource import Attribute, Data, Observed, Recorded, Resourc
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Facts
+from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests.attributes import inside, machine_resource
 from pgstead.platforms.guests.records import nothing_recorded
-from pgstead.platforms.hosts import observe, placement, preflight, processes, steps, systems
+from pgstead.platforms.hosts import disks, observe, placement, preflight, processes, steps, systems
 from pgstead.platforms.hosts.deployment import Connect, Deployment, MachineReach
 from pgstead.platforms.hosts.faults import HostBreaking, ProcessSuspender
 from pgstead.platforms.hosts.places import Places, recorded_places
 from pgstead.platforms.hosts.power import HostPower
 from pgstead.spec.hosts import HostsPlatform as Settings
+from pgstead.waiting import wait
 
 HOST = "host"
 BOOT = "/proc/sys/kernel/random/boot_id"
+
+MOUNT_SECONDS = 120.0
+"""A host that has just booted answers before its disks are checked and mounted."""
 
 
 class HostsPlatform:
@@ -87,7 +93,23 @@ class HostsPlatform:
         there = [deployment.places(one).machine_there(one) for one in machines]
         deployment.machines |= {one.name: one for one in there}
         refused = preflight.refusals(deployment, self.systems, there)
+        new = {one.name: one for one in there if not deployment.is_there(one)}
+        unfit = together(
+            self._unfit, {name: one for name, one in new.items() if name not in refused}
+        )
+        refused = {**unfit, **refused}
         return tuple(self._resource(one, digest, refused.get(one.name, ())) for one in there)
+
+    def _unfit(self, machine: Machine) -> tuple[str, ...]:
+        """Why its host's system or disks cannot take a new machine."""
+        deployment = self.deployment
+        host = deployment.host_at(machine.address)
+        way = deployment.on_host(deployment.login(host))
+        try:
+            seen = disks.look(way, deployment.stack, [deployment.place(machine)])[machine.name]
+            return (*self.systems.refusals(host), *disks.refusals(host, seen))
+        except Unreachable:  # `observe` says so
+            return ()
 
     def _resource(self, machine: Machine, digest: Digest, refused: tuple[str, ...]) -> Resource:
         deployment = self.deployment
@@ -97,7 +119,9 @@ class HostsPlatform:
             for key, one in inside(machine, digest, sees_inside=True).items()
         }
         host = Attribute(deployment.host_at(machine.address), OnChange.REPLACE, "host")
-        made = machine_resource(machine, {HOST: host, **software}, deployment.place(machine))
+        guard = Attribute(disks.GUARDED, OnChange.RELOAD, disks.LABEL)
+        attributes = {HOST: host, disks.KEY: guard, **software}
+        made = machine_resource(machine, attributes, deployment.place(machine))
         return replace(made, refused=refused)
 
     def observe(
@@ -157,10 +181,29 @@ class HostsPlatform:
             return MachineReach(deployment.on_host(host), deployment.places(wanted))
         place = deployment.record(machine).place
         places = recorded_places(deployment.stack, place)
-        return MachineReach(deployment.on_host(deployment.login_of(place)), places)
+        way = deployment.on_host(deployment.login_of(place))
+        return MachineReach(way, places, partial(deployment.require_disks, place))
+
+    def missing_disk(self, machine: Machine) -> str:
+        """Which disk of a machine is not mounted, and what to do; empty if none."""
+        return self._missing_disk(machine.name)
+
+    def _missing_disk(self, machine: str) -> str:
+        try:
+            self.reach(machine).require_disks()
+        except disks.DiskMissing as error:
+            return error.message
+        return ""
 
     def start(self, machine: str) -> None:
         """Start all services of a machine, suspended ones too; returns when they run."""
+        wait(
+            lambda: not self._missing_disk(machine),
+            deadline=MOUNT_SECONDS,
+            what=f"the disks of {machine}",
+            error=lambda: self._missing_disk(machine),
+            interval=(1.0, 2.0),
+        )
         self._processes(machine).start()
         if (wanted := self.deployment.machines.get(machine)) is not None:
             self.deployment.guest(wanted).wait_ready(wanted.software.services)
@@ -171,6 +214,7 @@ class HostsPlatform:
 
     def restart(self, machine: str, service: str) -> None:
         """Restart one service."""
+        self.reach(machine).require_disks()
         self._processes(machine).restart(service)
 
     def power(self, machine: str) -> Power:

@@ -18,7 +18,7 @@ from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.guests.installation import write_and_set_up
 from pgstead.platforms.guests.running_machine import RunningMachine
 from pgstead.platforms.guests.steps import SoftwareUpdate, settle
-from pgstead.platforms.hosts import packages
+from pgstead.platforms.hosts import disks, packages
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.observe import HOST, card
 from pgstead.platforms.hosts.packages import LEFT_ALONE, NO_MAIN_CLUSTER
@@ -42,6 +42,7 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
 
     def set_up() -> None:
         guest = deployment.guest(machine)
+        _guard(deployment, machine)
         if _has(guest, str(files.done)):
             return  # services that run are not to be started again
         guest.way.push(File(places.card, card(deployment, resource_place(resource)), mode=0o644))
@@ -75,6 +76,12 @@ _PLACE = (
 )
 
 
+def _guard(deployment: Deployment, machine: Machine) -> None:
+    place = deployment.place(machine)
+    services = [one.name for one in machine.software.services]
+    disks.guard(deployment.on_host(deployment.login_of(place)), deployment.stack, place, services)
+
+
 def _has(guest: RunningMachine, path: str) -> bool:
     return guest.way.run(["test", "-e", path]).code == 0
 
@@ -89,7 +96,11 @@ def update(deployment: Deployment, resource: Resource, changed: Mapping[str, OnC
     """Files first, then packages, reloads and restarts."""
     machine: Machine = resource.body
     places = deployment.places(machine)
-    there = {places.key_there(key): effect for key, effect in changed.items()}
+    there = {places.key_there(key): one for key, one in changed.items() if key != disks.KEY}
+    if disks.KEY in changed or any(key.startswith("service:") for key in changed):
+        yield Step(f"check the disks of {machine.name}", partial(_guard, deployment, machine))
+        if not there:
+            return
     brought = any(key.partition(":")[0] in ("package", "setup") for key in changed)
     if brought and deployment.settings.packages == "push":
         host = deployment.host_at(machine.address)
@@ -121,7 +132,11 @@ def delete(deployment: Deployment, recorded: Recorded, data: Data) -> Steps:
 
     data_folders = [str(one) for one in place.get("data", ())]
     stop = partial(_stop, way, places)
-    remove = partial(_remove, way, places, data_folders, data)
+
+    def remove() -> None:
+        disks.require(way, deployment.stack, place)
+        _remove(way, places, data_folders, data)
+
     yield Step(f"stop {name} on {host}", unless_given_up(stop), stops=EVERY_SERVICE)
     yield Step(f"remove {name} from {host}{_FATES[data]}", unless_given_up(remove))
 
@@ -146,10 +161,8 @@ def _stop(way: GuestReach, places: Places) -> None:
 def _remove(way: GuestReach, places: Places, folders: list[str], data: Data) -> None:
     aside = f"{places.of_stack}/{ASIDE}/{places.machine}-{stamp()}"
     tmpfiles = places.setup_files().volatile
-    _run(
-        way,
-        agent.command("hosts/remove-units.sh", places.units, tmpfiles, places.runtime),
-    )
+    words = [places.units, tmpfiles, places.runtime, places.disk_note]
+    _run(way, agent.command("hosts/remove-units.sh", *words))
     _run(
         way, agent.command("hosts/remove-command.sh", CARDS, places.stack, places.machine, COMMAND)
     )

@@ -6,10 +6,10 @@ import threading
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import cached_property
 
 from pgstead import agent
 from pgstead.errors import PlatformError
+from pgstead.platforms import releases
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.spec.layout import running
 
@@ -18,7 +18,7 @@ SECONDS = 30.0
 ANYWHERE = ("C", "POSIX", "C.UTF-8")
 """Locales that sort in the same way on every system."""
 
-OWN_POSTGRESQL = {"debian 12": "15", "debian 13": "17", "ubuntu 24.04": "16"}
+OWN_POSTGRESQL = {"debian 12": "15", "debian 13": "17", "ubuntu 24.04": "16", "ubuntu 26.04": "18"}
 """The version that a release brings, for a host that has no lists of packages yet."""
 
 
@@ -36,7 +36,8 @@ class Systems:
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
-        self._guard = threading.Lock()
+        self._asking = {host: threading.Lock() for host in deployment.settings.hosts}
+        self._known: dict[str, System] = {}
 
     @property
     def versions(self) -> Mapping[str, str]:
@@ -52,23 +53,33 @@ class Systems:
 
     def differing(self, hosts: Iterable[str]) -> str | None:
         """Why data on those hosts cannot be sorted by a language's rules; None if it can."""
-        there = self.all
-        releases = {there[host].release: f"{host} has {there[host].name}" for host in hosts}
-        if len(releases) == 1:
+        found = {self.of(host).release: f"{host} has {self.of(host).name}" for host in hosts}
+        if len(found) == 1:
             return None
-        return f"{', '.join(releases.values())}: they sort differently, which breaks indexes"
+        return f"{', '.join(found.values())}: they sort differently, which breaks indexes"
+
+    def refusals(self, host: str) -> tuple[str, ...]:
+        """Why that host's release cannot work; nothing if the stack has machines there already."""
+        places = (one.place for one in self._deployment.recorded().values())
+        if any(one.get("host") == host and self._deployment.is_wanted(one) for one in places):
+            return ()
+        system = self.of(host)
+        is_old = releases.is_too_old(system.release)
+        return (releases.too_old(f"host {host}", system.name),) if is_old else ()
+
+    def of(self, host: str) -> System:
+        """One host's system. Raises `PlatformError` if it cannot tell."""
+        with self._asking[host]:
+            if host not in self._known:
+                self._known[host] = self._ask(host)
+            return self._known[host]
 
     @property
     def all(self) -> Mapping[str, System]:
         """Each host's system, by the host's name. Raises `PlatformError` if one cannot tell."""
-        with self._guard:
-            return self._all
-
-    @cached_property
-    def _all(self) -> Mapping[str, System]:
         hosts = list(self._deployment.settings.hosts)
         with ThreadPoolExecutor(len(hosts), thread_name_prefix="system") as pool:
-            return dict(zip(hosts, pool.map(self._ask, hosts), strict=True))
+            return dict(zip(hosts, pool.map(self.of, hosts), strict=True))
 
     def _ask(self, host: str) -> System:
         way = self._deployment.on_host(self._deployment.login(host))
@@ -85,6 +96,8 @@ class Systems:
     def postgresql(self) -> str:
         """The version that all of its hosts have. Raises `PlatformError` where they differ."""
         found = {self.all[host].postgresql: host for host in self._servers}
+        if refused := [words for host in self.all for words in self.refusals(host)]:
+            raise PlatformError("\n".join(refused)).about("platform.hosts")
         if len(found) > 1 or None in found:
             words = ", ".join(f"{host} has {version or 'none'}" for version, host in found.items())
             raise PlatformError(

@@ -15,6 +15,7 @@ from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
 from pgstead.platforms.guests import attributes
 from pgstead.platforms.guests.faults import GuestBreaking
+from pgstead.platforms.guests.inside import missing_disk
 from pgstead.platforms.guests.keys import Keys
 from pgstead.platforms.guests.placement import spread
 from pgstead.platforms.guests.records import data_is_given, nothing_recorded, record_of
@@ -187,6 +188,12 @@ class LibvirtPlatform:
                 hint="set platform.reach to ssh or guest_agent",
             )
         return found
+
+    def missing_disk(self, machine: Machine) -> str:
+        """Which disk of a running machine is not mounted, and what to do; empty if none."""
+        return (
+            missing_disk(self.reach(machine.name), machine) if self.power(machine.name).on else ""
+        )
 
     def start(self, machine: str) -> None:
         """Start a machine; returns when it answers."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from pgstead import agent
 from pgstead.caches import cache_folder
 from pgstead.errors import MissingSoftware, PgsteadError, PlatformError
 from pgstead.platforms.finding import Finding, program_finding
@@ -106,9 +107,10 @@ def fix(findings: Sequence[Finding], say: Callable[[str], None]) -> None:
         unpack(packages, cache)
         return
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    patiently = ["sh", "-c", agent.source("packages/patiently.sh") + 'patiently "$@"', "sh"]
     for words in (["update"], ["install", "--yes", "--no-install-recommends", *packages]):
         say(f"apt-get {' '.join(words)}")
-        run(["apt-get", *words], env=environment, timeout=DOWNLOAD_SECONDS)
+        run([*patiently, "apt-get", *words], env=environment, timeout=DOWNLOAD_SECONDS)
 
 
 def _software(binaries: Binaries, name: str) -> Finding:

@@ -28,9 +28,13 @@ class Named:
 
 @dataclass(frozen=True, slots=True)
 class Image(Named):
-    """An image; `least` is the GiB that a disk made from it needs."""
+    """An image; `least` is the GiB that a disk made from it needs.
+
+    `release` is what its properties os_distro and os_version say, e.g. `ubuntu 24.04`.
+    """
 
     least: int
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +173,8 @@ class Catalog:
         with explained(f"image {wanted}"):
             found = self.cloud.image.find_image(wanted, ignore_missing=True)
             if found is not None:
-                return Image(str(found.id), str(found.name), _gib(found))
+                release = f"{found.os_distro or ''} {found.os_version or ''}".strip()
+                return Image(str(found.id), str(found.name), _gib(found), release)
             known = [Named(str(one.id), str(one.name)) for one in self.cloud.image.images()]
         raise _missing(known, wanted, "image")
 

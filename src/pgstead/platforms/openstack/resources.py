@@ -10,6 +10,7 @@ from typing import Any
 from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.errors import PlatformError
 from pgstead.machine import Cloud, Disk, Machine, Nic, OnChange
+from pgstead.platforms import releases
 from pgstead.platforms.base import Digest
 from pgstead.platforms.cloud_init import conventional
 from pgstead.platforms.guests.attributes import (
@@ -83,7 +84,10 @@ def check(machine: Machine, deployment: Deployment, recorded: Recorded | None) -
     if guest.os_disk.volume_id is None:
         base = _required(machine, guest.os_disk.base, "image")
         if made.get(IMAGE) != image(machine):
-            catalog.image(base)
+            release = catalog.image(base).release
+            if guest.install and releases.is_too_old(release):
+                words = releases.too_old(f"the image {base}", release)
+                raise PlatformError(words).about("platform.image")
     if guest.cloud.key_pair is not None and made.get(KEY_PAIR) != guest.cloud.key_pair:
         catalog.key_pair(guest.cloud.key_pair)
     if guest.cloud.server_group is not None and not made:

@@ -1,0 +1,1 @@
+"""Install and upgrade packages with apt."""
