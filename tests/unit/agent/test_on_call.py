@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 import zlib
 from dataclasses import replace
@@ -10,13 +12,15 @@ from typing import Any
 
 import pytest
 
+from pgstead import agent
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.on_call import tools
 from pgstead.agent.on_call.cards import CARDS, COMMAND, Card, Peer, is_on_call, load_cards
-from pgstead.agent.on_call.main import parse, programs_here
+from pgstead.agent.on_call.main import USAGE, parse, programs_here
 from pgstead.agent.on_call.probes import EtcdState, ask_all
 from pgstead.agent.on_call.status import backups_section, balancer_section, members_section
 from pgstead.machine import Machine, OnChange
+from pgstead.modules.backups.resident import bare
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
@@ -108,6 +112,13 @@ def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool
         text = user_data.whole(machine, Access(), {}, ("data",))
         user_data.check_fits(machine, text)
         assert COMMAND in text or name == "postgres-1"
+
+
+def test_the_program_runs_without_its_comments_too(tmp_path: Path) -> None:
+    """As it is in user data."""
+    (tmp_path / "main.py").write_text(bare(agent.source("on_call/main.py")))
+    words = [sys.executable, "-IS", str(tmp_path / "main.py"), "--help"]
+    assert subprocess.run(words, capture_output=True, text=True, check=True).stdout == USAGE
 
 
 def leader(*standbys: tuple[str, str]) -> dict[str, Any]:
@@ -203,6 +214,7 @@ def test_logs_are_of_the_named_services(cards: dict[str, Card]) -> None:
     words = tools.logs(here, ["postgres", "--since", "today"]).words
     assert words[-3:] == ["--unit=pgstead_shop_postgres-1_patroni.service", "--since", "today"]
     assert tools.logs(here, []).words[-1] == "--lines=100"
+    assert "--lines=100" not in tools.logs(here, ["--grep", "FATAL"]).words
     with pytest.raises(Failure, match="no service haproxy"):
         tools.logs(here, ["haproxy"])
 

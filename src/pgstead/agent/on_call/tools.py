@@ -111,6 +111,8 @@ def pgbackrest(cards: list[Card], words: list[str]) -> Call:
 
 
 _RANGES = ("-n", "--lines", "-S", "--since", "-U", "--until", "-b", "--boot", "-f", "--follow")
+_SEARCHES = ("-g", "--grep")
+"""With a number of lines, journalctl would print what it finds backwards."""
 
 
 def logs(cards: list[Card], words: list[str]) -> Call:
@@ -124,7 +126,7 @@ def logs(cards: list[Card], words: list[str]) -> Call:
         if name not in known:
             raise Failure(f"this host has no service {name}", hint=f"it has {', '.join(known)}")
     chosen = dict.fromkeys(unit for name, unit in units if name in names or not names)
-    limit = [] if any(one.startswith(_RANGES) for one in options) else ["--lines=100"]
+    limit = [] if any(one.startswith(_RANGES + _SEARCHES) for one in options) else ["--lines=100"]
     start = ["journalctl", "--no-pager", "--no-hostname", "--output=short-iso"]
     return Call("root", [*start, *(f"--unit={one}" for one in chosen), *limit, *options])
 
