@@ -28,6 +28,8 @@ fi
 exec 9<.
 flock -w 20 9
 read -r boot </proc/sys/kernel/random/boot_id
+# A container has its host's boot, but a first process of its own.
+boot=$boot/$(cut -d ' ' -f 22 /proc/1/stat 2>/dev/null || true)
 IFS=. read -r now _ </proc/uptime
 epoch=0 token=- booted=- until=0 holder=
 [ ! -s lock ] || read -r epoch token booted until holder <lock
