@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 
+from pgstead.waiting import wait
 from support.hosts.lab import Lab
 from support.stack import Stack
 
@@ -13,7 +14,17 @@ COMMAND = "pgstead-host"
 
 def the_command_shows_the_cluster_and_runs_its_tools(lab: Lab, stack: Stack) -> None:
     host = lab.hosts["db2"]
-    said = host.ssh(COMMAND).stdout
+
+    def healthy() -> str | None:
+        """The disk of the computer that runs the test may be nearly full."""
+        done = host.ssh(COMMAND, code=None)
+        problems = done.stdout.partition("\nProblems\n")[2].splitlines()
+        assert done.returncode == bool(problems), done
+        return None if any("% full" not in one for one in problems) else done.stdout
+
+    said = wait(
+        healthy, deadline=60, what="no problem", error=lambda: host.ssh(COMMAND, code=None).stdout
+    )
     (leader,) = (one["machine"] for one in stack.status()["members"] if one["role"] == "leader")
     assert re.findall(r"(postgres-\d) +\S+ +leader", said) == [leader]
     assert len(re.findall(r"standby +streaming +timeline \d+ +lag ", said)) == 2
