@@ -192,3 +192,29 @@ def a_role_that_is_taken_away_goes_from_that_host(site: Site, ledger: Ledger) ->
     site.up()
     assert site.places() == places
     ledger.goes_on(60)
+
+
+def test_five_hosts_survive_the_loss_of_two(folder: Path) -> None:
+    names = [f"db{number}" for number in range(1, 6)]
+    with (
+        hosts(dict.fromkeys(names, "bookworm")) as lab,
+        lab.inside(),
+        stack_in(folder, "t-hosts-five", deadline=1200) as stack,
+    ):
+        everything = {"runs": ["etcd", "postgres", "load_balancer"]}
+        site = Site(lab, stack, dict.fromkeys(names, everything))
+        site.postgres = {"synchronous": {"node_count": 2}}
+        site.up()
+        assert "survives the loss of any two hosts" in stack.run("plan", str(stack.file)).stdout
+        led = site.leader()
+        lost = [lab.hosts[led], lab.hosts[next(name for name in names if name != led)]]
+        with writing(stack.dsn("--with-password", "--for", "libpq")) as ledger:
+            ledger.goes_on(60, rows=20)
+            for host in lost:
+                host.power_off()
+            ledger.goes_on(180, rows=20)
+            for host in lost:
+                host.power_on()
+                host.wait_until_up()
+            stack.becomes_whole(300)
+        assert site.leader() != led
