@@ -69,7 +69,7 @@ FEATURES = {
     "logs": Feature("reading and forwarding logs", "logs|fluent", "test_(?:updater|server_log)$"),
     "members": Feature(
         "Patroni's members: added, removed, restarted and rebuilt",
-        "patroni|rebuil[dt]|rolling",
+        "patroni|rebuil[dt]|rolling|never_lead",
         "unit/(?:clusters|clients)/|test_(?:scale|clients|slow_standby|member_does_not_come_back)$",
     ),
     "metrics": Feature("metrics, Prometheus and Grafana", "metric|exporter|monitoring|prometheus"),
