@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -25,9 +26,9 @@ pytestmark = [
 ]
 
 
-def write(stack: Stack, **postgres: Any) -> None:
+def write(stack: Stack, others: dict[str, Any], **postgres: Any) -> None:
     platform = {"kind": "local", "binaries": {"postgresql": f"{stack.folder}/pg-*/bin"}}
-    stack.write({**SMALL, "postgres": {"members": 3, **postgres}}, platform=platform, backup={})
+    stack.write({**SMALL, "postgres": {"members": 3, **postgres}}, platform=platform, **others)
     document = yaml.safe_load(stack.run("expand", str(stack.file)).stdout)
     document["modules"]["postgres-1"]["patroni"]["never_leads"] = True
     stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
@@ -44,28 +45,41 @@ def follows(stack: Stack) -> None:
         )
 
 
-def test_it_stays_a_standby(own_folder: Path) -> None:
+def fill(stack: Stack) -> None:
+    with psycopg.connect(stack.dsn()) as client:
+        client.execute("create table kept as select generate_series(1, 3)")
+
+
+@pytest.fixture
+def stack(own_folder: Path) -> Iterator[Stack]:
     own_folder.chmod(0o755)
     for place in (OLD, NEW):
         (own_folder / f"pg-{place.name[-2:]}").symlink_to(place)
-    with stack_in(own_folder, "t-never-leads", deadline=600) as stack:
-        file = str(stack.file)
-        write(stack, version=15)
+    with stack_in(own_folder, "t-never-leads", deadline=600) as made:
+        yield made
+
+
+def test_a_restart_and_a_restore_without_a_leader(stack: Stack) -> None:
+    file = str(stack.file)
+    write(stack, {"backup": {}}, version=15)
+    stack.up()
+    fill(stack)
+    write(stack, {"backup": {}}, version=15, parameters={"max_connections": 120})
+    with writing(stack.dsn()):
         stack.up()
-        with psycopg.connect(stack.dsn()) as client:
-            client.execute("create table kept as select generate_series(1, 3)")
+    follows(stack)
 
-        write(stack, version=15, parameters={"max_connections": 120})
-        with writing(stack.dsn()):
-            stack.up()
-        follows(stack)
+    stack.run("backup", file)
+    for name in ("postgres-2", "postgres-3"):
+        stack.run("stop", file, name, "--yes")
+    stack.run("restore", file, "--latest", "--yes")
+    follows(stack)
 
-        stack.run("backup", file)
-        for name in ("postgres-2", "postgres-3"):
-            stack.run("stop", file, name, "--yes")
-        stack.run("restore", file, "--latest", "--yes")
-        follows(stack)
 
-        write(stack, version=17, parameters={"max_connections": 120})
-        stack.run("upgrade", file, "--yes")
-        follows(stack)
+def test_a_major_upgrade(stack: Stack) -> None:
+    write(stack, {}, version=15)
+    stack.up()
+    fill(stack)
+    write(stack, {}, version=17)
+    stack.run("upgrade", str(stack.file), "--yes")
+    follows(stack)
