@@ -134,6 +134,9 @@ def the_first_up_says_once_what_to_keep(lab: Lab, stack: Stack) -> str:
         host.run("grep", "-rqFf-", "/var/lib/pgstead", FOLDER, "/var/log", given=passphrase, code=1)
     wrong = colleague(stack, "guesser", passphrase="not the right one").run("status", code=1)
     assert "does not open the state" in wrong.stderr
+    typo = colleague(stack, "typo")
+    typo.file.write_text(typo.file.read_text().replace(f"name: {stack.name}", "name: shpo"))
+    assert f"is used by the stack {stack.name}: correct `name`" in typo.run("plan", code=1).stdout
     return passphrase
 
 
@@ -208,6 +211,7 @@ def most_hosts_are_down(lab: Lab, first: Stack, passphrase: str) -> None:
     looked = on_call.run("status", code=None)
     assert "may be out of date" in looked.stderr
     assert "postgres-3" in looked.stdout
+    assert "etcd has no quorum, so there is no failover" in looked.stdout
     assert "too few of the machines" in on_call.run("up", "--yes", code=1).stderr
     assert "without the lock" in on_call.run("stop", "load-balancer-3", "--yes").stderr
     for name in ("db1", "db2"):

@@ -82,7 +82,7 @@ def _show_up(done: Up, console: Console) -> None:
     for place in done.put_aside:
         console.print(Text(f"Old data kept in {place}; delete it when you no longer need it"))
     for role, uri in done.connections_with_timeouts.items():
-        console.print(Text.assemble((f"  {role:<8}", "dim"), uri))
+        console.print(Text.assemble((f"  {role:<8}", "dim"), uri), soft_wrap=True)
     for sentence in done.left_to_do:
         console.print(Text(sentence, style="yellow"))
     if done.connections:

@@ -68,6 +68,7 @@ SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
 NO_SPACE = "no space"
+NO_QUORUM = "etcd has no quorum, so there is no failover"
 NO_DISK = "disk missing"
 _AWAY = (STOPPED, MAINTENANCE, NO_DISK)
 
@@ -560,9 +561,11 @@ def _problems(
         yield f"{trouble}; `pgstead up {view.file}` repairs this"
     missing = {one.machine: one.reason for one in members if one.state == NO_DISK}
     yield from (Problem(words, first) for first, words in disk_problems(missing).items())
+    stranded = _without_quorum(view.machines, members)
     for member in members:
         if not member.healthy and member.state != NO_DISK:
-            reason = f" ({member.reason})" if member.reason else ""
+            why = member.reason or (NO_QUORUM if member.machine in stranded else "")
+            reason = f" ({why})" if why else ""
             yield Problem(f"{member.machine}: {member.state}{reason}", member.machine)
     yield from alike(members, lambda one, seen: seen.troubles(healthy=one.healthy))
     if patroni is None:
@@ -574,6 +577,21 @@ def _problems(
     synchronous = _set(view.machines, "synchronous_mode")
     if synchronous and not any(member.is_synchronous for member in patroni.members):
         yield NO_STANDBY
+
+
+def _without_quorum(machines: Iterable[Machine], seen: Iterable[MemberStatus]) -> set[str]:
+    """The etcd members that run, in clusters of which no member is healthy."""
+    states = {one.machine: one.state for one in seen}
+    clusters = (
+        {name: states.get(name) for name in one.members} for one in group(machines).etcd.values()
+    )
+    return {
+        name
+        for cluster in clusters
+        if {"healthy", NO_SPACE}.isdisjoint(cluster.values())
+        for name, state in cluster.items()
+        if state not in _AWAY
+    }
 
 
 def alike(

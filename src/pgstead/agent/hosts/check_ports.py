@@ -17,13 +17,16 @@ import threading
 import time
 from contextlib import suppress
 
+OTHER_STACK = "the stack "
+"""What stands before the name of another stack, in place of its process."""
 
-def is_ours(pid: str, mark: str) -> bool:
+
+def cgroup_of(pid: str) -> str:
     try:
         with open(f"/proc/{pid}/cgroup") as file:
-            return mark in file.read()
+            return file.read()
     except OSError:
-        return False
+        return ""
 
 
 def listeners(own: list[str], ports: list[int], mark: str) -> dict[str, str]:
@@ -36,7 +39,12 @@ def listeners(own: list[str], ports: list[int], mark: str) -> dict[str, str]:
         address = address.partition("%")[0].strip("[]")
         if int(port) in ports and address in ("*", "0.0.0.0", "::", *own):  # noqa: S104 - only read
             who = re.search(r'\("([^"]*)",pid=(\d+)', line)
-            if not (who and is_ours(who[2], mark)):
+            cgroup = cgroup_of(who[2]) if who else ""
+            if mark in cgroup:
+                continue
+            if stack := re.search(r"/pgstead_([^_/]+)_", cgroup):
+                found[port] = f"{OTHER_STACK}{stack[1]}"
+            else:
                 found[port] = f"{who[1]} (process {who[2]})" if who else "somebody"
     return found
 

@@ -159,7 +159,8 @@ def _balancers(cards: list[Card]) -> Section:
             continue
         found.rows.append((peer.name, peer.address, f"no answer: {why_not(said)}"))
         if peer.name in here or isinstance(said, ConnectionRefusedError):
-            found.problems.append(f"{peer.name} takes no connections")
+            why = "" if peer.name in here else ": it is down, or has no leader to lead them to"
+            found.problems.append(f"{peer.name} takes no connections{why}")
     return found
 
 

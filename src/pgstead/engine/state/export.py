@@ -67,7 +67,7 @@ def read_passphrase(file: Path | None, environment: Mapping[str, str] = os.envir
     if len(passphrase) < SHORTEST_PASSPHRASE:
         raise StateError(
             f"the passphrase is shorter than {SHORTEST_PASSPHRASE} characters",
-            hint="use a longer one: it protects every key and password of the stack",
+            hint="so it is not that of a stack or an export; for a new one, choose a longer one",
         )
     return passphrase
 

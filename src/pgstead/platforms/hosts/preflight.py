@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pgstead import agent
+from pgstead.agent.hosts.check_ports import OTHER_STACK
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import (
@@ -170,10 +171,11 @@ def _reasons(
         for other in neighbours:
             if port in {taken for taken, _, _ in served(other)}:
                 yield f"{other.name} has port {port} of host {host} too: give one of them another"
-        if port in looks[host].listeners:
+        if user := looks[host].listeners.get(port):
+            advice = "correct `name` if you mean that one" if OTHER_STACK in user else "stop it"
             yield (
-                f"port {port} of host {host} is used by {looks[host].listeners[port]}: stop it, or"
-                " choose another port or host"
+                f"port {port} of host {host} is used by {user}: {advice}, or choose another port"
+                " or host"
             )
     known = deployment.network.of(host)
     for name, seen in looks.items():
