@@ -103,6 +103,10 @@ def test_a_state_beside_the_file_is_shared_only_on_request(lab: Lab, own_folder:
         host.run("test", "-e", FOLDER, code=1)
         stack.up()
         second = a_colleague_needs_only_the_passphrase(stack)
+        write(stack, production=True)
+        stack.up()
+        assert "this stack file is an earlier one" in second.run("plan").stderr
+        assert "earlier one" not in stack.run("plan").stderr
 
         write(stack, passwords={"recovery": {"value": "${env:PGSTEAD_PASSPHRASE}"}})
         stack.environment["PGSTEAD_PASSPHRASE"] = "a new passphrase"

@@ -39,6 +39,7 @@ from pgstead.errors import (
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
 from pgstead.operations.journal import Entry, take_over
+from pgstead.operations.state import applied_files
 from pgstead.operations.state.location import Machines, open_stack_state
 from pgstead.platforms.base import HasHosts, IsRemote, SharesAddresses
 from pgstead.sentinel import service
@@ -292,6 +293,8 @@ class Session:
     def _sharing_warnings(self) -> Iterator[str]:
         if self.sharing is None or not self.state.recorded():
             return
+        applied = self.journal(applied_files.ENTRY)
+        yield from applied_files.warnings(applied, self.stack, self.materials)
         if self.stack.state.shared is False:
             yield "`up` removes the state from the machines: only this folder will have it"
         elif not self.sharing.stores:

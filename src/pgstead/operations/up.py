@@ -30,6 +30,7 @@ from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Footprint, Up
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.state import applied_files
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import about_sharing, store
 from pgstead.waiting import wait
@@ -143,6 +144,7 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
+        applied_files.note(session.journal(applied_files.ENTRY), session.stack, session.materials)
     if not made.pending and not made.unknown:
         refresh(made, session.state.record)
         _settled(session, made)

@@ -185,7 +185,7 @@ def _refusal(stack: str, holder: Holder | None, *, leased: bool) -> StateError:
     return StateError(
         f"another command is changing the stack {stack!r}: {holder}",
         hint="wait until it has finished; if it hangs, end that process, which frees the lock"
-        + (" within a minute" if leased else ""),
+        + (" within a minute, or run `pgstead state unlock`" if leased else ""),
     )
 
 
