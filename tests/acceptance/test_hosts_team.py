@@ -11,6 +11,7 @@ import psycopg
 import pytest
 import yaml
 
+from pgstead.agent.on_call.cards import COMMAND
 from pgstead.operations.state.keepers import FOLDER
 from pgstead.waiting import wait
 from support.colleagues import a_colleague_needs_only_the_passphrase, colleague, passphrase_of
@@ -218,6 +219,7 @@ def most_hosts_are_down(lab: Lab, first: Stack, passphrase: str) -> None:
     assert "etcd has no quorum, so there is no failover" in looked.stdout
     assert "too few of the machines" in on_call.run("up", "--yes", code=1).stderr
     assert "without the lock" in on_call.run("stop", "load-balancer-3", "--yes").stderr
+    assert "haproxy.service was stopped on purpose" in lab.hosts["db3"].ssh(COMMAND, code=1).stdout
     for name in ("db1", "db2"):
         lab.hosts[name].power_on()
     for name in ("db1", "db2"):

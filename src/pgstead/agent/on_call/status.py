@@ -215,7 +215,7 @@ def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
 
 def _services(cards: list[Card]) -> Section:
     units = [pair for card in cards for pair in card.units.items()]
-    asked = "--property=ActiveState,SubState,ActiveEnterTimestampMonotonic,NRestarts"
+    asked = "--property=ActiveState,SubState,ActiveEnterTimestampMonotonic,NRestarts,UnitFileState"
     done = run_program(["systemctl", "show", asked, *(one for _, one in units)], None, ASK_SECONDS)
     if done.returncode != 0:
         raise Failure(reason_of(done))
@@ -227,6 +227,11 @@ def _services(cards: list[Card]) -> Section:
         if state == "running":
             age = time.monotonic() - int(said["ActiveEnterTimestampMonotonic"]) / 1e6
             remarks.append(f"started {_ago(time.time() - age)}")
+        elif said.get("UnitFileState") == "disabled":
+            found.problems.append(
+                f"{unit} was stopped on purpose, as by `pgstead stop` or `pgstead maintenance`:"
+                " ask before you start it"
+            )
         else:
             found.problems.append(f"{unit} does not run; see `pgstead-host logs {name}`")
         if said.get("NRestarts", "0") != "0":
