@@ -104,6 +104,15 @@ def test_a_state_beside_the_file_is_shared_only_on_request(lab: Lab, own_folder:
         host.run("test", "-e", FOLDER, code=1)
         stack.up()
         second = a_colleague_needs_only_the_passphrase(stack)
+        copied = colleague(stack, "copied", passphrase=passphrase_of(stack))
+        shutil.copytree(second.folder / ".pgstead", copied.folder / ".pgstead")
+        shutil.copytree(second.folder / "home", copied.folder / "home", dirs_exist_ok=True)
+        write(copied, lab.hosts["db3"])
+        for _ in range(2):
+            assert "is a copy of" in copied.run("up", "--yes", code=1).stderr
+        copied.run("state", "new")
+        lab.hosts["db3"].run("test", "-e", FOLDER, code=1)
+
         write(stack, production=True)
         stack.up()
         assert "this stack file is an earlier one" in second.run("plan").stderr

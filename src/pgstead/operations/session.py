@@ -762,7 +762,7 @@ def open_session(
         held = closing.enter_context(lock(state, command)) if command else None
         session = Session(file, stack, state, held, sharing=sharing)
         closing.enter_context(session.closing)
-        if command and command not in ANYWHERE:
+        if (command and command not in ANYWHERE) or (sharing and sharing.is_stored):
             session.must_be_at_home()
             session.settle()
         if command and session.original is None:

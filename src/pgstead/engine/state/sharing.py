@@ -109,7 +109,7 @@ class Sharing:
     """Whether the working copy takes the place of whatever the machines have."""
 
     is_stored: bool = False
-    """Whether the machines have this state, in whichever version."""
+    """Whether the machines that the stack file leads to had this state, in whichever version."""
     arrived: bool = False
     """Whether the working copy was empty, and has just come from the machines."""
 
@@ -182,12 +182,13 @@ class Sharing:
         )
 
     def _pull(self) -> None:
-        copy = keeping.newest(self._answers)
+        copy, label = keeping.newest(self._answers), self.keepers.label()
+        # Without a label, virtual machines were reached by the records, which a copy has too.
+        self.is_stored = (label if self.keepers.come_and_go else copy) is not None
         if copy is None:
-            if self._version is None and self.keepers.label() and not self.state.materials():
+            if self._version is None and label and not self.state.materials():
                 raise self._no_quorum()
             return
-        self.is_stored = True
         if not self._is_later(copy.version) and self._materials() is not None:
             return
         content, state = self._opened(copy), self.state
@@ -265,7 +266,7 @@ class Sharing:
             self._pull()  # whoever had the lock may have written since the first look
         self._check_quorum()
         self.state.on_write, self._leaving = self._written, self.keepers.leaving(self.state)
-        if self._version is not None and self._has_quorum:
+        if self.is_stored and self._has_quorum:
             # Whatever is acted upon is on a quorum, even if its writer was killed halfway.
             self._written(at_once=True)
         return True
@@ -316,7 +317,7 @@ class Sharing:
                 self._dirty = True
                 self._store()
             self._announce(last=True)
-        except StateError as error:
+        except PgsteadError as error:
             _warn(f"the end of this command is only recorded on this computer: {error.message}")
         finally:
             self._let_go()
@@ -361,9 +362,9 @@ class Sharing:
     # -- writing
 
     def begin(self) -> None:
-        """Store the state from now on, if it was only beside the stack file so far."""
+        """Store the state from now on, if the machines do not have it yet."""
         self.stores = True
-        if self._version is None:
+        if not self.is_stored:
             self._written(at_once=True)
 
     def withdraw(self, *, for_good: bool) -> None:

@@ -74,8 +74,6 @@ def begin_anew(file: Path) -> Path | None:
                 hint=f"for a second stack, copy {file} and change `name` in the copy",
             )
         kept = session.state.keep_aside("copied")
-        if session.sharing is not None:
-            session.sharing.withdraw(for_good=False)
         session.state.begin_anew()
         session.settle()
         if session.client_folder.is_dir():
