@@ -132,6 +132,22 @@ def test_psql_verifies_each_server_in_full(up: Lab) -> None:
     assert app == [("app",)]
 
 
+def test_whoever_is_on_call_gets_psql_and_etcdctl(up: Lab) -> None:
+    for machine in ("single", "postgres-1"):
+        assert up.says(machine, "pgstead-host", "psql", "-XAtc", "select 1") == "1"
+    patience = ("--dial-timeout=20s", "--command-timeout=60s")
+    assert "root" in up.says("etcd-1", "pgstead-host", "etcdctl", *patience, "user", "list").split()
+
+
+@pytest.mark.parametrize("machine", MACHINES)
+def test_each_machine_keeps_the_state_and_lets_no_package_restart_its_server(
+    up: Lab, machine: str
+) -> None:
+    asked = f"/usr/sbin/policy-rc.d {SERVICES[machine]} restart; echo $?"
+    mode = f"stat -c %a /var/lib/pgstead-state/{up.stack.name}/state"
+    assert up.says(machine, "sh", "-c", f"{asked}; {mode}").split() == ["101", "600"]
+
+
 def test_etcd_proves_itself_and_wants_a_password(up: Lab) -> None:
     """With and without a client's certificate, which its gateway does without."""
     cert, key = up.client_files()
