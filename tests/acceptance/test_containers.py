@@ -144,6 +144,10 @@ def test_a_cluster_of_containers_grows_and_fails_over(stack: Stack, daemon: Libv
 
 @pytest.mark.exhaustive
 def test_a_team_shares_the_state_also_while_the_machines_are_off(stack: Stack) -> None:
+    assert inside(stack, "postgres-1", "pgstead-host", "psql", "-XAtc", "select 1") == "1"
+    assert "postgres-2" in inside(stack, "postgres-1", "pgstead-host", "patronictl", "list")
+    assert "root" in inside(stack, "etcd-1", "pgstead-host", "etcdctl", "user", "list").split()
+    assert "leader" in inside(stack, "postgres-2", "pgstead-host")
     passphrase = passphrase_of(stack)
     second = colleague(stack, "second", passphrase=passphrase)
     edit(second, lambda document: document["cluster"]["postgres"].update(roles={"reports": {}}))

@@ -132,6 +132,7 @@ def test_psql_verifies_each_server_in_full(up: Lab) -> None:
     assert app == [("app",)]
 
 
+@pytest.mark.exhaustive
 def test_whoever_is_on_call_gets_psql_and_etcdctl(up: Lab) -> None:
     for machine in ("single", "postgres-1"):
         assert up.says(machine, "pgstead-host", "psql", "-XAtc", "select 1") == "1"

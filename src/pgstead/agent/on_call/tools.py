@@ -48,7 +48,9 @@ def psql_call(card: Card, words: list[str], *, terminal: bool = False) -> Call:
     if "container" not in card.programs:
         return Call("postgres", [*program, *words])
     runtime, name = card.programs["container"]
-    return Call("root", [runtime, "exec", "-it" if terminal else "-i", name, *program, *words])
+    _, *settings, client = program  # an image need not have `env`
+    options = ["-it" if terminal else "-i", *(f"--env={one}" for one in settings)]
+    return Call("root", [runtime, "exec", *options, name, client, *words])
 
 
 def patronictl(cards: list[Card], words: list[str]) -> Call:
