@@ -40,6 +40,12 @@ AGENT = "agent"
 OWN_SLOTS = "pgstead_"
 """How the names of pgstead's own replication slots begin."""
 
+SITE_SLOT = f"{OWN_SLOTS}site"
+"""The slot that the site that leads keeps for the other one."""
+
+STANDBY_CLUSTER = "standby_cluster"
+"""The key of Patroni's dynamic configuration with which a cluster follows another."""
+
 OWN_SCHEMAS = ("pgstead_drill", "pgstead_way_back")
 """What drills and major upgrades add to a database for a while."""
 
@@ -212,6 +218,52 @@ class PostgresAccess:
 
 
 @dataclass(frozen=True, slots=True)
+class OtherSite:
+    """The PostgreSQL that a cluster follows, or is followed by.
+
+    `hosts` are its servers, `ca` their authority in PEM, and `admitted` the addresses from which
+    they log in. `stack_id` is empty unless it is a stack. `application` is its role and database,
+    `needs` are the extensions and locales of its data, in words, and `values` its passwords and
+    limits (`modules.sites`). `copy_methods` are Patroni's for the first copy.
+    """
+
+    name: str
+    hosts: tuple[str, ...]
+    port: int = POSTGRES_PORT
+    ca: str = field(default="", repr=False)
+    slot: str | None = None
+    stack_id: str = ""
+    admitted: tuple[str, ...] = ()
+    major: str | None = None
+    locale: str | None = None
+    application: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
+    values: Mapping[str, str] = field(default_factory=dict, repr=False)
+    sslmode: str = "verify-full"
+    copy_methods: tuple[str, ...] = ()
+
+    @property
+    def standby_cluster(self) -> dict[str, Any]:
+        """The value of `STANDBY_CLUSTER` with which a cluster follows it.
+
+        Patroni looks for the primary only among several hosts, so a stack's only one is repeated.
+        """
+        hosts = self.hosts * 2 if self.stack_id and len(self.hosts) == 1 else self.hosts
+        return {
+            "host": ",".join(hosts),
+            "port": self.port,
+            **({"primary_slot_name": self.slot} if self.slot else {}),
+            **({"create_replica_methods": list(self.copy_methods)} if self.copy_methods else {}),
+        }
+
+
+def is_following(config: Mapping[str, Any]) -> bool:
+    """Whether a cluster with this dynamic configuration follows another, as Patroni decides it."""
+    source = config.get(STANDBY_CLUSTER)
+    return isinstance(source, Mapping) and any(map(source.get, ("host", "port", "restore_command")))
+
+
+@dataclass(frozen=True, slots=True)
 class PatroniMember:
     """A member of a Patroni cluster.
 
@@ -239,6 +291,7 @@ class PatroniMember:
     never_leads: bool = False
     own_parameters: Mapping[str, str] = field(default_factory=dict)
     """PostgreSQL's parameters that are higher than the cluster's, since it has more memory."""
+    other_site: OtherSite | None = None
 
     @property
     def prefix(self) -> str:

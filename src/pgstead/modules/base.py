@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Protocol
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
-from pgstead.membership import EtcdMember
+from pgstead.membership import EtcdMember, OtherSite
 from pgstead.spec.backup import Backup
 from pgstead.spec.source import TreePath, dotted
 
@@ -149,6 +149,7 @@ class Context:
     `unreachable` is whether pgstead has no way into the machines: a changed file replaces one.
     `own_parameters` are those of Patroni members that are larger than others, by machine.
     `tuned` is whether the stack has servers, and all of them have sized settings.
+    `other_site` is that of the stack's cluster; with `starts_following`, a new one copies it.
     """
 
     facts: Facts
@@ -172,3 +173,5 @@ class Context:
     unreachable: bool = False
     own_parameters: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     tuned: bool = False
+    other_site: OtherSite | None = None
+    starts_following: bool = False

@@ -49,6 +49,7 @@ from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.modules.references import Resolver
 from pgstead.modules.registry import KINDS, MODELS
 from pgstead.modules.server_settings import ServerSettings, server_settings
+from pgstead.modules.sites import pairing_of, with_inherited
 from pgstead.modules.timings import ClusterTimings, cluster_timings, joint_cautions
 from pgstead.modules.tuning.servers import Tuned, with_tuning
 from pgstead.spec import ModuleSource, Stack
@@ -89,9 +90,12 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
     _reserve(stack, modules, resolver, context)
-    parsed, tunings = with_tuning(stack, _parsed(stack, modules, resolver), context)
+    given = with_inherited(stack, _parsed(stack, modules, resolver), context)
+    parsed, tunings = with_tuning(stack, given, context)
     context = replace(
         context,
+        other_site=pairing_of(context.materials).other if stack.cluster else None,
+        starts_following=bool(stack.cluster and stack.cluster.postgres.follow),
         own_parameters={name: each for one in tunings for name, each in one.own.items()},
         tuned=bool(tunings) and all(one.share for one in tunings),
         etcd_managed=_managed(parsed.values()),

@@ -15,11 +15,12 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
-from pgstead.operations import platforms
+from pgstead.operations import other_site, platforms
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
 from pgstead.operations.session import Session, archives, observe, open_session
+from pgstead.operations.up import apply_plan
 from pgstead.parallel import together
 from pgstead.platforms.guests.attributes import GIVEN_DATA
 
@@ -50,7 +51,7 @@ def destroy(
             _check_backups(session)
         data = Data.DELETE if delete_data else Data.KEEP
         recorded = session.state.recorded()
-        asking.warn(session.unadopted)
+        asking.warn((*session.unadopted, *other_site.before_destroying(session)))
         providers = _providers(session)
         made = _side_by_side(make_plan((), recorded, observe(recorded, providers)))
         doomed = _to_delete(session, made, data=delete_data, backups=delete_backups)
@@ -68,6 +69,7 @@ def destroy(
             "destroy",
             lambda journal: _remove(session, made, asking, journal, data),
         )
+        asking.warn(other_site.release(session, asking, apply_plan))
         if delete_backups:
             session.local_platform.delete_backups()
         keeps = session.stack.backup is not None and not delete_backups

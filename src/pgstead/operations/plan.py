@@ -19,7 +19,7 @@ from pgstead.machine import Machine, OnChange
 from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
-from pgstead.operations import agents, preflight, tuning
+from pgstead.operations import agents, preflight, sites, tuning
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
@@ -45,7 +45,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     Raises `SpecError` for settings that PostgreSQL would not accept.
     """
     session.must_have_state()
+    sites.read_other(session)
     tuning.measure(session)
+    sites.inherit(session)
     desired = session.desired  # first: it settles the machines' addresses
     check_written(session)
     made = leave_out(

@@ -110,6 +110,8 @@ class Session:
     """What keeps the state with the cluster, if it is kept there."""
     is_measured: bool = field(default=False, init=False)
     """Whether the machines were asked for their sizes (`operations.tuning`)."""
+    has_read_site: bool = field(default=False, init=False)
+    """Whether the record of the other site is as new as it gets (`operations.sites`)."""
     _are_addresses_settled: bool = field(default=False, init=False)
 
     def __post_init__(self) -> None:
@@ -173,7 +175,7 @@ class Session:
             self.facts,
             self.materials,
             backups=self.backups,
-            look=self._look,
+            look=self.read,
             recorded=self._status,
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
@@ -199,7 +201,7 @@ class Session:
         in_user_data = getattr(self.stack.platform, "delivery", None) == "user_data"
         return Backups(settings, f"{repository.path}/{own}", in_user_data)
 
-    def _look(self, machine: str, path: str) -> str | None:
+    def read(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""
         with suppress(PlatformError):
             return self.platform.reach(machine).read(path)
@@ -294,6 +296,10 @@ class Session:
             *self.unadopted,
             *filter(None, self.tried.values()),
         )
+
+    def warn(self, words: str) -> None:
+        """Add a sentence to `warnings`."""
+        self.tried[words] = words
 
     def _sharing_warnings(self) -> Iterator[str]:
         if self.sharing is None or not self.state.recorded():

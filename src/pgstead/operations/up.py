@@ -19,7 +19,7 @@ from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
-from pgstead.operations import agents
+from pgstead.operations import agents, other_site, sites
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
@@ -70,25 +70,33 @@ def up(
     saved = planning.read(file)
     with open_session(saved.file if saved else file, command="up", check=require) as session:
         made = planning.make(session, recreate=saved.recreate if saved else recreate)
+        shown = other_site.with_other_site(session, made)
         asking.warn(session.warnings)
         if made.refused:
             raise refusal(made)
         if saved:
-            planning.check(session, made, saved)
+            planning.check(session, shown, saved)
         if uses := planning.footprint(session):
             announce(uses)
         asked = time.monotonic()
-        if not asking.accept(made):
+        if not asking.accept(shown):
             return Up(session.stack.name, session.file, (), "nothing was changed", accepted=False)
         if made.pending and _claim_addresses(session):
             made = planning.make(session, recreate=recreate)
         began += time.monotonic() - asked
+        at_other_site = [one.address for one in shown.pending if one.kind == other_site.KIND]
+        if at_other_site:
+            other_site.prepare(session, asking, apply_plan)
         has_backups = planning.concerns_backups(session)
         if has_backups:
             repository_change.prepare(session, made)
         done = _carried_out(session, made, asking, began)
         if session.materials.goes_on():
             done = _with_internal_authority(session, made, asking, began, done)
+        untold = other_site.finish(session, asking, apply_plan, is_shown=bool(at_other_site))
+        done = replace(
+            done, changed=(*done.changed, *at_other_site), left_to_do=(*done.left_to_do, *untold)
+        )
         if session.spared:
             from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
 
@@ -96,6 +104,13 @@ def up(
         told = _about_backups(session, made, asking) if has_backups else ()
         told = (*told, *about_sharing(session), *after_resizing(session, made))
         return replace(done, left_to_do=(*done.left_to_do, *told), uses=uses)
+
+
+def apply_plan(session: Session, made: Plan, asking: Asking) -> None:
+    """Carry out a plan that the user has accepted as a part of another stack's."""
+    _carried_out(session, made, asking, time.monotonic())
+    if session.stack.backup is not None:
+        asking.warn(store(session))
 
 
 def _about_backups(session: Session, made: Plan, asking: Asking) -> tuple[str, ...]:
@@ -328,6 +343,8 @@ def _look_again(session: Session) -> Plan:
 
 def _first_write(session: Session, made: Plan, began: float) -> FirstWrite | None:
     """Prepare to measure the first write, if this plan creates a PostgreSQL."""
+    if sites.follow_of(session.stack) is not None:
+        return None
     found = for_first_write(session) if any(map(is_awaited, made.pending)) else None
     return FirstWrite(found, began) if found else None
 

@@ -17,6 +17,7 @@ from pgstead.spec import databases, scalars
 from pgstead.spec.access import AccessRule, shut_out
 from pgstead.spec.backup import PauseOrNever, seconds
 from pgstead.spec.databases import Databases, Roles, Slots
+from pgstead.spec.follow import Follow
 from pgstead.spec.machines import (
     BalancerMachine,
     Download,
@@ -268,6 +269,13 @@ class Postgres(Model):
         description=(
             "Where packages for virtual machines come from: the distribution, or"
             " PostgreSQL's own apt repository."
+        ),
+    )
+    follow: Follow | Literal[False] | None = Field(
+        None,
+        description=(
+            "Makes a new cluster a read-only copy of another, which it follows until `pgstead"
+            " promote`. false makes a cluster forget another site that is lost."
         ),
     )
 

@@ -15,7 +15,7 @@ from pgstead.clusters import condition
 from pgstead.clusters.backups import full_wal
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups, PatroniScope, api, status_of, those_made
-from pgstead.clusters.patroni import bootstrap, own_settings, rebuild_steps, settings, slots
+from pgstead.clusters.patroni import bootstrap, own_settings, rebuild_steps, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import parameters as in_effect
@@ -56,6 +56,7 @@ def resource_of(scope: PatroniScope) -> Resource:
         for name, value in settings.flatten(scope.first.settings).items()
     }
     attributes |= slots.to_drop(scope.access) | dict(own_settings.attributes(scope))
+    attributes |= sites.attributes(scope)
     if slots.possible(scope.first.settings):
         label = "replication slots that the standbys do not keep yet"
         attributes[UNKEPT] = Attribute(NONE, OnChange.RESTART, label)
@@ -110,6 +111,7 @@ class PatroniProvider(ClusterProvider):
         full = full_wal.found(self.platform, self.groups.machines, scope, answers)
         names = ", ".join(scope.members[machine].name for machine in full)
         state = {RESTARTS: waits, DAMAGED: damaged or NONE, FULL: names or NONE}
+        state |= sites.values(scope, config)
         if slots.possible(scope.first.settings):
             found = slots.look(scope, config)
             state[UNKEPT] = ", ".join(found.unsafe) or NONE
@@ -133,6 +135,10 @@ class PatroniProvider(ClusterProvider):
         scope = self.scopes[resource.address]
         if recorded is not None:
             yield from bootstrap.correct_settings(self.platform, self.groups, scope, self.previous)
+        if other := scope.first.other_site:
+            yield from sites.correct(scope)
+            copy = partial(sites.wait_copied, self.platform, scope)
+            yield Step(f"copy the data of {other.name}", copy)
         yield Step(
             f"wait until Patroni cluster {scope.name} is complete",
             partial(
@@ -144,7 +150,7 @@ class PatroniProvider(ClusterProvider):
         )
         yield from patroni_steps.flush(self.platform, scope.members, "write all data to disk")
         yield from self.converge(scope)
-        if scope.first.settings.get("slots"):
+        if any(not one.drop for one in scope.access.slots) and not sites.follows(scope):
             yield Step("wait for the replication slots", partial(self._wait_slots, scope))
 
     def _wait_slots(self, scope: PatroniScope) -> None:
@@ -177,6 +183,7 @@ class PatroniProvider(ClusterProvider):
         for name in (one.name for one in scope.access.slots if one.drop):
             if slots.look(scope).has(name):
                 yield Step(f"drop replication slot {name}", partial(slots.drop, scope, name))
+        yield from sites.correct(scope)
         yield from slots.keep(scope)
         own = own_settings.found(self.platform, scope, self.recorded)
         yield from own_settings.steps(self.platform, scope, own, _rounds(scope))

@@ -25,7 +25,7 @@ from pgstead.clusters.postgres.content import DROPPED, password_key
 from pgstead.engine.resource import Attribute, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import OnChange
-from pgstead.membership import PatroniMember, PostgresAccess
+from pgstead.membership import SITE_SLOT, PatroniMember, PostgresAccess
 from pgstead.parallel import together
 from pgstead.spec.parameters import values
 from pgstead.waiting import wait
@@ -304,7 +304,7 @@ def _keep(found: Found) -> None:
 
 def wait_made(scope: PatroniScope, seconds: float) -> None:
     """Wait for the declared slots on all members; `notes` tells if one has no database."""
-    names = set(scope.first.settings.get("slots", ()))
+    names = set(scope.first.settings.get("slots", ())) - {SITE_SLOT}
     with suppress(NotReady):
         wait(
             lambda: names <= {slot.name for slot in look(scope).primary},

@@ -13,7 +13,7 @@ from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import settings
 from pgstead.clusters.patroni.rolling_restart import Node, View
 from pgstead.errors import ClientError
-from pgstead.membership import PatroniMember
+from pgstead.membership import PatroniMember, is_following
 from pgstead.parallel import first_answer, together
 from pgstead.spec.parameters.known import may_need_restart
 
@@ -76,7 +76,7 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
     cluster, dynamic = asked
     telling = {member.name for member in cluster.members if member.serves or member.failed}
     by_name = together(_answer, {m.name: m for m in scope.members.values() if m.name in telling})
-    mode = switch_text(dynamic.get("synchronous_mode"))
+    mode = "off" if is_following(dynamic) else switch_text(dynamic.get("synchronous_mode"))
     return View(
         tuple(_node(member, by_name.get(member.name)) for member in cluster.members),
         expected or frozenset(member.name for member in scope.members.values()),

@@ -16,7 +16,14 @@ from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres.content import HOME, NONE, listed
-from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary, targets
+from pgstead.clusters.postgres.provider import (
+    Target,
+    changing,
+    connected,
+    find_primary,
+    is_following,
+    targets,
+)
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.plan import POOLING
 from pgstead.engine.resource import (
@@ -97,6 +104,8 @@ class PoolerProvider(ClusterProvider):
         if target is None:
             return None
         primary = find_primary(target)
+        if primary is None and is_following(target):
+            return Present({FUNCTION: READY, COPIES: listed(())})
         if primary is None:
             made = self._was_made(target.address)
             return Unknown(f"{target.address} has no primary that answers") if made else None
@@ -124,6 +133,8 @@ class PoolerProvider(ClusterProvider):
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Repair the function, or remove its copies."""
         target = self.targets[resource.address]
+        if is_following(target):
+            return
         if FUNCTION in changed:
             yield Step("the connection pooler's function", partial(self._make, target))
         if COPIES in changed:

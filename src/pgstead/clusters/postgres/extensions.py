@@ -15,7 +15,14 @@ from pgstead.clusters.groups import Groups
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.postgres import grants
 from pgstead.clusters.postgres.content import listed
-from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary, targets
+from pgstead.clusters.postgres.provider import (
+    Target,
+    changing,
+    connected,
+    find_primary,
+    is_following,
+    targets,
+)
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.engine.resource import (
     Attribute,
@@ -80,10 +87,13 @@ class ExtensionsProvider(ClusterProvider):
 
     def _observe(self, address: str) -> Observed:
         target = self.targets.get(address)
-        if target is None or resource_of(target) is None:
+        wanted = resource_of(target) if target else None
+        if target is None or wanted is None:
             return None  # those that left the stack file stay in their databases
         made = self._was_made(target.address)
         primary = find_primary(target)
+        if primary is None and is_following(target):
+            return Present(wanted.values)
         if primary is None:
             return Unknown(f"{target.address} has no primary that answers") if made else None
         try:
@@ -115,6 +125,8 @@ class ExtensionsProvider(ClusterProvider):
     def update(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
         """Create missing extensions and update old ones, in the databases that changed."""
         target = self.targets[resource.address]
+        if is_following(target):
+            return
         for name, wanted in _wanted(target).items():
             if name in changed:
                 yield Step(

@@ -22,7 +22,7 @@ from pgstead.clients.postgres import (
 )
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups, PatroniScope, api, those_made
-from pgstead.clusters.patroni import own_settings, settings, slots
+from pgstead.clusters.patroni import own_settings, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
@@ -52,6 +52,8 @@ RELOAD_SECONDS = 20.0
 
 SETTINGS_SECONDS = 5.0
 """For a server to apply its settings, in addition to two rounds of Patroni's loop."""
+
+FOLLOWS = "follows another site: roles and databases are applied at the site that leads"
 
 LOGIN_FILES = ("/patroni.yml", "/pg_hba.conf")
 """Files that say how roles may log in."""
@@ -140,13 +142,14 @@ def resource_of(target: Target, digest: Digest) -> Resource:
     """The resource of one target."""
     alone = next(iter(target.servers)) if target.scope is None else None
     dropped = {} if alone is None else slots.to_drop(target.access)
+    copied = (target.scope.address,) if target.scope and target.scope.first.other_site else ()
     return Resource(
         target.address,
         KIND,
         content.attributes(target.access, digest, parameters=target.parameters, alone=alone)
         | grants.attributes(target.access)
         | dropped,
-        tuple(f"machine.{name}" for name in target.servers),
+        (*(f"machine.{name}" for name in target.servers), *copied),
         body=target,
     )
 
@@ -206,6 +209,8 @@ class PostgresProvider(ClusterProvider):
         with ThreadPoolExecutor(1) as pool:
             given = pool.submit(given_parameters, target)
             primary = find_primary(target)
+        if primary is None and is_following(target):
+            return self._following(target, given.result())
         if primary is None:
             shut = shut_out(target, self.previous) if made else None
             nobody = Unknown(f"{address} has no primary that answers") if made else None
@@ -229,6 +234,17 @@ class PostgresProvider(ClusterProvider):
         labels = {key: content.label(key) for key in values if content.is_guc(key)}
         labels |= obstacles.labels(values) | granted.labels
         return Present(values, (*found.notes, *granted.notes), labels, tuple(granted.outgrown))
+
+    def _following(self, target: Target, given: Mapping[str, object] | None) -> Observed:
+        """Only the settings of a cluster that follows: its content is the other site's."""
+        there = those_made(target.servers, self.recorded)
+        seen = together(
+            partial(self._look, target, ""), {m: m for m in target.servers if m in there}
+        )
+        values: dict[str, Value | Unknown] = {**resource_of(target, self.digest).values}
+        values |= _settings(target, seen, given, self._own(target))
+        labels = {key: content.label(key) for key in values if content.is_guc(key)}
+        return Present(values, (FOLLOWS,), labels)
 
     def _own(self, target: Target) -> Mapping[str, Collection[str]]:
         """The parameters that members have, or still have, of their own."""
@@ -289,6 +305,8 @@ class PostgresProvider(ClusterProvider):
         """Wait for the primary, then create roles and databases."""
         del recorded
         target = self.targets[resource.address]
+        if target.scope and target.scope.first.other_site and is_following(target):
+            return
         yield Step(f"wait for the primary of {target.address}", partial(self._wait, target))
         yield Step("roles and databases", partial(self._fill, target))
 
@@ -305,13 +323,19 @@ class PostgresProvider(ClusterProvider):
         """Update passwords, roles and databases, then undo settings made by hand."""
         target = self.targets[resource.address]
         role = target.access.superuser
-        if (
+        if is_following(target):
+            changed = {
+                key: how
+                for key, how in changed.items()
+                if content.is_by_hand(key) or content.is_in_use(key)
+            }
+        elif (
             content.password_key(role.name) in changed
             and shut_out(target, self.previous) is not None
         ):
             title = f"let role {role.name} log in again, through the server's local socket"
             yield Step(title, partial(self._regain, target))
-        if any(not content.is_by_hand(key) for key in changed):
+        if any(not content.is_by_hand(key) for key in changed) and not is_following(target):
             yield Step("roles and databases", partial(self._converge, target))
         waits: PatroniScope | None = None
         for machine in target.servers:
@@ -543,6 +567,11 @@ def find_primary(target: Target) -> str | None:
         return next(iter(target.servers))
     leads = together(_leads, target.scope.members)
     return next((machine for machine, yes in leads.items() if yes), None)
+
+
+def is_following(target: Target) -> bool:
+    """Whether it follows another site, so that nothing can be changed inside it."""
+    return target.scope is not None and bool(sites.follows(target.scope))
 
 
 def _leads(member: PatroniMember) -> bool:

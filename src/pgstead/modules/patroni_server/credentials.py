@@ -20,6 +20,9 @@ FOLDER = "/etc/patroni/tls"
 ROLES, INTERNAL = "roles-ca.crt", "internal-ca.crt"
 """Whose clients PostgreSQL accepts, and whose the API and the exporter do, where these differ."""
 
+SITES = "sites-ca.crt"
+"""The authorities of both sites. It only verifies servers: no client is admitted by it."""
+
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
@@ -70,6 +73,8 @@ def _issued(variables: PatroniServer, context: Context, address: str) -> Credent
         # Servers of both authorities are checked against ca.crt: a running Patroni does not take
         # another path for etcd's (`reload_config` in its dcs/etcd.py).
         texts |= {"ca.crt": server.ca + client.ca, ROLES: server.ca, INTERNAL: client.ca}
+    if context.other_site and context.other_site.ca:
+        texts[SITES] = server.ca + context.other_site.ca
     return _credentials(texts, paths, operator(context, variables, server))
 
 
@@ -107,6 +112,7 @@ def _credentials(
     api = f"api-{sha256(texts[clients].encode()).hexdigest()[:8]}-ca.crt"
     server: dict[str, str | None] = {
         "ca": _path("ca.crt"),
+        "sites_ca": _path(SITES if SITES in texts else "ca.crt"),
         "roles_ca": _path(roles),
         "api_ca": _path(api),
         "server_certificate": _path("server.crt"),

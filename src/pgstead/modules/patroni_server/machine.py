@@ -24,7 +24,7 @@ from pgstead.machine import (
     directory_of,
     path,
 )
-from pgstead.membership import API_PORT, NUMBERS_PORT, PatroniMember
+from pgstead.membership import API_PORT, NUMBERS_PORT, STANDBY_CLUSTER, PatroniMember
 from pgstead.modules.backups.pgbackrest import (
     Server,
     archive_command,
@@ -306,6 +306,8 @@ def _files(
     settings = dynamic(variables, archives=context.backups is not None)
     # Slots come once the standbys are there: these have no WAL from before their first copy.
     settings.pop("slots", None)
+    if context.other_site and context.starts_following:
+        settings[STANDBY_CLUSTER] = context.other_site.standby_cluster
     bootstrap = {"dcs": settings, "initdb": _initdb(variables, locale)}
     local = _local_values(variables, context, address, tls)
     own = context.own_parameters.get(variables.name)
@@ -363,6 +365,7 @@ def _local_values(
         ),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
+        "sites_sslmode": context.other_site.sslmode if context.other_site else "verify-full",
         "never_leads": patroni.never_leads,
         "watchdog": _has_watchdog(variables, context),
         "watchdog_mode": patroni.watchdog_mode,
@@ -403,12 +406,13 @@ def _hba(variables: PatroniServer, context: Context, address: str) -> list[str]:
     postgres, patroni, facts = variables.postgres, variables.patroni, context.facts
     members = context.patroni_members.get((patroni.namespace, patroni.scope), (address,))
     networks, hosts = postgres.allowed_networks, (*members, *context.balancer_addresses)
+    other = context.other_site
     return hba_lines(
         facts,
         None if networks is None else with_private(facts, networks, hosts),
         replication="replicator",
         rewind=None if postgres.rewind_password is None else "rewind",
-        members=[facts.peer_address(one) for one in members],
+        members=[*map(facts.peer_address, members), *(other.admitted if other else ())],
         own=postgres.pg_hba,
         rules=postgres.access,
         balancers=[facts.peer_address(one) for one in postgres.balancers],
@@ -472,7 +476,7 @@ def _membership(
         name=variables.member,
         address=address,
         operator=tls.operator,
-        settings=dynamic(variables, archives=context.backups is not None),
+        settings=dynamic(variables, archives=context.backups is not None, other=context.other_site),
         access=access(variables, context),
         api_port=API_PORT,
         port=PORT,
@@ -481,6 +485,7 @@ def _membership(
         sync_path=DATA if variables.patroni.bootstrap_without_sync else None,
         never_leads=variables.patroni.never_leads,
         own_parameters=context.own_parameters.get(variables.name, {}),
+        other_site=context.other_site,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from pgstead.membership import POOLER, Database, PostgresAccess, Role
+from pgstead.membership import POOLER, SITE_SLOT, Database, OtherSite, PostgresAccess, Role
 from pgstead.modules.backups.pgbackrest import ARCHIVING
 from pgstead.modules.base import Context
 from pgstead.modules.parts.databases import declared_slots, with_declared
@@ -25,7 +25,9 @@ to synchronous standbys as well (patroni.ha, `is_lagging`): under load no standb
 although it has every confirmed write."""
 
 
-def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, Any]:
+def dynamic(
+    variables: PatroniServer, *, archives: bool = False, other: OtherSite | None = None
+) -> dict[str, Any]:
     """The dynamic configuration, in Patroni's own shape."""
     patroni = variables.patroni
     return {
@@ -36,7 +38,7 @@ def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, An
         "primary_stop_timeout": patroni.master_stop_timeout,
         "failsafe_mode": patroni.failsafe_mode,
         **_replication(patroni),
-        **_slots(variables.postgres),
+        **_slots(variables.postgres, other),
         "postgresql": {
             "use_pg_rewind": patroni.use_pg_rewind,
             "use_slots": True,
@@ -45,13 +47,15 @@ def dynamic(variables: PatroniServer, *, archives: bool = False) -> dict[str, An
     }
 
 
-def _slots(postgres: Postgres) -> dict[str, Any]:
+def _slots(postgres: Postgres, other: OtherSite | None) -> dict[str, Any]:
     """Patroni's permanent slots, which it copies to the standbys."""
     kept = {
         name: {"type": "logical", "database": slot.database, "plugin": slot.plugin}
         for name, slot in postgres.slots.items()
         if not slot.drop
     }
+    if other is not None and other.stack_id:  # Patroni makes it only while this site leads
+        kept[SITE_SLOT] = {"type": "physical", "cluster_type": "primary"}
     return {"slots": kept} if kept else {}
 
 

@@ -1,0 +1,108 @@
+"""A Patroni cluster that follows another site: Patroni's standby cluster.
+
+Whether it follows is a fact of its dynamic configuration. Nothing here adds or removes that key.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from pgstead.clusters.groups import PatroniScope, patch_config, status_of
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, LOOKS
+from pgstead.clusters.postgres import server_log
+from pgstead.engine.resource import Attribute, Step, Steps
+from pgstead.errors import NotReady
+from pgstead.machine import OnChange
+from pgstead.membership import STANDBY_CLUSTER, is_following
+from pgstead.parallel import together
+from pgstead.platforms.base import Platform
+from pgstead.waiting import wait
+
+__all__ = ["attributes", "correct", "follows", "is_following", "values", "wait_copied"]
+
+SOURCE = "other_site"
+COPY_SECONDS = 7 * 24 * 3600.0
+"""For the first copy, as long as a member is at it."""
+
+_COPYING = ("creating replica", "starting")
+_FAILED = "pg_basebackup: error"
+_ATTEMPTS = 3
+"""Patroni tries twice in each of its attempts."""
+
+
+def follows(scope: PatroniScope) -> bool | None:
+    """Whether the cluster follows; None if no member answers."""
+    config = patroni_view.config(scope)
+    return None if config is None else is_following(config)
+
+
+def attributes(scope: PatroniScope) -> dict[str, Attribute]:
+    """Where it streams from whenever it follows."""
+    if (other := scope.first.other_site) is None:
+        return {}
+    label = f"servers of the other site, {other.name}"
+    return {SOURCE: Attribute(_words(other.standby_cluster), OnChange.RELOAD, label)}
+
+
+def values(scope: PatroniScope, config: Mapping[str, Any]) -> dict[str, str]:
+    """The values of `attributes`; a cluster that leads has nothing that could be wrong."""
+    if (other := scope.first.other_site) is None:
+        return {}
+    there = config[STANDBY_CLUSTER] if is_following(config) else other.standby_cluster
+    return {SOURCE: _words(there)}
+
+
+def _words(source: Mapping[str, Any]) -> str:
+    hosts = ", ".join(dict.fromkeys(str(source.get("host")).split(",")))
+    return f"{hosts}, port {source.get('port')}, slot {source.get('primary_slot_name') or 'none'}"
+
+
+def correct(scope: PatroniScope) -> Steps:
+    """The step that gives a cluster that follows the other site's present addresses."""
+    if (other := scope.first.other_site) is None:
+        return
+    wanted = other.standby_cluster
+    if values(scope, patroni_view.config(scope) or {})[SOURCE] != _words(wanted):
+        patch = {STANDBY_CLUSTER: {"primary_slot_name": None, **wanted}}
+        yield Step(f"follow {other.name} at {_words(wanted)}", partial(patch_config, scope, patch))
+
+
+def wait_copied(platform: Platform, scope: PatroniScope) -> None:
+    """Return once all members of a new cluster have the data, and stream.
+
+    Raises `NotReady` with the servers' words if copies fail, or if nobody makes one.
+    """
+    names = {name: name for name in scope.members}
+    read = partial(server_log.read, platform, service="patroni")
+    hint = (
+        "every member must reach the other site's PostgreSQL servers at their own addresses;"
+        " `pgstead logs` shows more, and `pgstead up` continues"
+    )
+
+    def failures() -> list[str]:
+        logs = together(read, names).values()
+        return [line for log in logs for line in log if _FAILED in line]
+
+    known, busy = len(failures()), time.monotonic()
+
+    def copied() -> bool:
+        nonlocal busy, known
+        answers = together(status_of, scope.members).values()
+        if all(one and one.streams for one in answers) or follows(scope) is False:
+            return True
+        if any(one and one.state in _COPYING for one in answers):
+            busy = time.monotonic()
+        failed = failures()
+        known = min(known, len(failed))
+        if len(failed) >= known + _ATTEMPTS:
+            raise NotReady(f"the copy for {scope.name} fails: {failed[-1].strip()}", hint=hint)
+        if time.monotonic() > busy + FIRST_START_SECONDS:
+            raise NotReady(f"{scope.name} does not stream from the other site", hint=hint)
+        return False
+
+    what = f"{scope.name} to copy the other site's data"
+    wait(copied, deadline=COPY_SECONDS, what=what, interval=(0.5, LOOKS))

@@ -1,0 +1,29 @@
+"""`cluster.postgres.follow`: the PostgreSQL that a new cluster starts as a copy of."""
+
+from __future__ import annotations
+
+from pydantic import Field, model_validator
+
+from pgstead.spec.models import Line, Model, Secret
+
+AT = ("cluster", "postgres", "follow")
+
+
+class Follow(Model):
+    """The other site: one of `stack` and `url`."""
+
+    stack: Line | None = Field(
+        None,
+        min_length=1,
+        description="Path of the other site's stack file, from this file's folder.",
+    )
+    url: Secret | None = Field(
+        None,
+        description="URL of any PostgreSQL of the same major version, e.g. ${env:OLD}.",
+    )
+
+    @model_validator(mode="after")
+    def _one(self) -> Follow:
+        if (self.stack is None) == (self.url is None):
+            raise ValueError("needs either stack or url")
+        return self
