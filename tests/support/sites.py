@@ -1,13 +1,23 @@
-"""Two stacks on this computer, of which the second follows the first."""
+"""Two stacks, of which the second follows the first."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import psycopg
+
+from pgstead.clusters.groups import PatroniScope
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.operations import sites
+from pgstead.operations.session import open_session
+from pgstead.waiting import wait
 from support.stack import SMALL, Stack, stack_in
+
+SLOT = "select active from pg_replication_slots where slot_name = 'pgstead_site'"
 
 
 def following(first: Stack, cluster: dict[str, Any] = SMALL) -> dict[str, Any]:
@@ -17,14 +27,14 @@ def following(first: Stack, cluster: dict[str, Any] = SMALL) -> dict[str, Any]:
 
 
 @contextmanager
-def two_stacks(folder: Path, name: str) -> Iterator[tuple[Stack, Stack]]:
+def two_stacks(folder: Path, name: str, **options: Any) -> Iterator[tuple[Stack, Stack]]:
     """Two stacks of one user, without files yet; both are gone at the end."""
     (folder / "a").mkdir()
     (folder / "b").mkdir()
     (folder / "b" / "home").symlink_to(folder / "a" / "home")
     with (
-        stack_in(folder / "a", f"{name}-a") as first,
-        stack_in(folder / "b", f"{name}-b") as second,
+        stack_in(folder / "a", f"{name}-a", **options) as first,
+        stack_in(folder / "b", f"{name}-b", **options) as second,
     ):
         yield first, second
 
@@ -40,3 +50,58 @@ def two_sites(
         second.write(following(first, cluster), **others)
         second.up()
         yield first, second
+
+
+def scope_of(stack: Stack) -> PatroniScope:
+    """Its cluster; this process must have the stack's HOME."""
+    with open_session(stack.file) as session:
+        return sites.scope_of(session)
+
+
+def ask(stack: Stack, sql: str) -> list[tuple[Any, ...]]:
+    """Ask the leader as the application, with the password that this stack has for it."""
+    return _ask(scope_of(stack), sql)
+
+
+def _ask(scope: PatroniScope, sql: str, machine: str | None = None) -> list[tuple[Any, ...]]:
+    machine = machine or scope.machine_of(patroni_view.leader(scope) or "")
+    if machine is None:
+        raise psycopg.OperationalError("nobody leads")
+    database = scope.access.databases[0]
+    role = next(one for one in scope.access.roles if one.name == database.owner)
+    with psycopg.connect(
+        host=scope.members[machine].address,
+        user=role.name,
+        password=role.password,
+        dbname=database.name,
+        autocommit=True,
+        connect_timeout=5,
+    ) as connection:
+        found = connection.execute(sql.encode())
+        return found.fetchall() if found.description else []
+
+
+def arrives(writer: Stack, reader: Stack, number: int, *, machine: str | None = None) -> None:
+    """Write a row to the table orders, and wait for it on all members, or on that one."""
+    source, copy = scope_of(writer), scope_of(reader)
+
+    def has_rows(scope: PatroniScope, sql: str, machine: str | None = None) -> None:
+        def answers() -> bool:
+            with suppress(psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+                return bool(_ask(scope, sql, machine))
+            return False
+
+        wait(answers, deadline=180, what=f"{scope.name}: {sql}", interval=(0.2, 1.0))
+
+    has_rows(source, f"insert into orders values ({number}) returning id")
+    for name in [machine] if machine else copy.members:
+        has_rows(copy, f"select 1 from orders where id = {number}", name)
+
+
+def lead_from(stack: Stack, machine: str | None = None) -> None:
+    """Switch over to that member, unless it leads; without one, to any other."""
+    scope = scope_of(stack)
+    leader = patroni_view.leader(scope) or ""
+    candidate = scope.members[machine].name if machine else ""
+    if leader != candidate:
+        patroni_steps.switch_over(scope, leader, candidate)
