@@ -97,6 +97,7 @@ FEATURES = {
     "project": Feature("docs, examples, set-up and the rules of the code", "project"),
     "slots": Feature("replication slots and subscribers", "slot|subscriber"),
     "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
+    "sites": Feature("a second site, and promotion", "second_site|sites(?![a-z])"),
     "state": Feature(
         "the state: its formats, lock, export and adoption",
         "adopt|colleague|team",

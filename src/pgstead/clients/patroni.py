@@ -11,7 +11,8 @@ from pgstead.clients.http import TIMEOUT, Https, Unreachable
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
 
-LEADER = ("leader", "standby_leader")
+STANDBY_LEADER = "standby_leader"
+LEADER = ("leader", STANDBY_LEADER)
 SYNCHRONOUS = ("sync_standby", "quorum_standby")
 FAILED = ("start failed", "restart failed")
 """States of a member whose PostgreSQL started and ended; Patroni tries again each round."""
@@ -55,7 +56,12 @@ class ClusterMember:
 
     @property
     def serves(self) -> bool:
-        """Whether it runs: a leader, or a standby that streams."""
+        """Whether it runs: a leader, or a standby that streams.
+
+        A standby leader serves also while the site that it follows is gone.
+        """
+        if self.role == STANDBY_LEADER:
+            return self.state in ("running", "streaming", "in archive recovery")
         return self.state == "running" if self.is_leader else self.state == "streaming"
 
     @property
@@ -93,6 +99,11 @@ class ClusterView:
     def leader(self) -> ClusterMember | None:
         """The member that holds the leader's lock."""
         return next((member for member in self.members if member.is_leader), None)
+
+    @property
+    def follows(self) -> bool:
+        """Whether its leader is a standby of another site; false while it has no leader."""
+        return any(member.role == STANDBY_LEADER for member in self.members)
 
     def member(self, name: str) -> ClusterMember | None:
         """The member of that name."""
@@ -215,6 +226,10 @@ class PatroniClient:
     def leads(self) -> bool:
         """Whether it is the primary and holds the leader lock."""
         return self._yes("/primary")
+
+    def holds_lock(self) -> bool:
+        """Whether it holds the leader lock, as the primary or as a standby leader."""
+        return self._yes("/leader")
 
     def config(self) -> dict[str, Any]:
         """The dynamic configuration."""
