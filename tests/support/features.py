@@ -95,7 +95,7 @@ FEATURES = {
     ),
     "pooler": Feature("the connection pooler", "pooler|pgbouncer"),
     "project": Feature("docs, examples, set-up and the rules of the code", "project"),
-    "slots": Feature("replication slots and subscribers", "slot|subscriber"),
+    "slots": Feature("replication slots and subscribers", "slot|subscri"),
     "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
     "sites": Feature("a second site, and promotion", "second_site|sites(?![a-z])"),
     "state": Feature(

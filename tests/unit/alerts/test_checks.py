@@ -60,12 +60,19 @@ def slot(kept: float = 0, **other: object) -> dict[str, object]:
     return {**usual, "kept": kept, **other}
 
 
+def subscribed(**other: object) -> dict[str, object]:
+    who = {"name": "feed", "database": "app", "slot": "feed", "mark": "pgstead_whole_7_1"}
+    state = {"enabled": True, "receives": True, "errors": None, "failed_over": False}
+    return {"subscriptions": [{**who, **state, "commit": "on", "synchronous": True, **other}]}
+
+
 def users(count: int) -> list[dict[str, object]]:
     return [{"role": "app", "database": "app", "count": count, "idle": 0}]
 
 
 def facts(**other: Any) -> dict[str, Any]:
     usual = {"standby": False, "read_only": None, "member_files": 1, "contents": {}}
+    usual |= {"subscribes": False, "subscriptions": []}
     settings = {**SETTINGS, **other.pop("settings", {})}
     empty: dict[str, Any] = {one: [] for one in LISTS}
     return {**empty, **usual, "databases": [database()], "settings": settings, **other}
@@ -104,6 +111,12 @@ LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}
         ({"slots": [slot(lost=True, logical=False)]}, "note db: replication slot cdc has lost"),
         ({"temporary": [{"pid": 7, "size": 2 * GB}]}, "note db: temporary files take 2 GB"),
         ({"temporary": [{"pid": 7, "size": 11 * GB}]}, "problem db: temporary files take 11 GB"),
+        (subscribed(commit="off"), "problem db: subscription feed of database app confirms rows"),
+        (subscribed(failed_over=True), "problem db: subscription feed of database app may have"),
+        (subscribed(receives=False), "problem db: subscription feed of database app cannot"),
+        (subscribed(enabled=False), "note db: subscription feed of database app is disabled"),
+        (subscribed(enabled=False, errors={"apply": 1}), "problem db: subscription feed"),
+        (subscribed(name="pgstead_import", commit="off", receives=False), "problem db: subscr"),
         (LAGGING, "problem db: its replay of WAL is 10 minutes behind"),
     ],
 )
@@ -193,7 +206,7 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
 
         def ask(sql: str) -> str:
             said = {"indexes": answer["indexes"]} if "indisvalid" in sql else answer
-            return json.dumps(said).encode().hex()
+            return json.dumps({"uncopied": []} if "srsubstate" in sql else said).encode().hex()
 
         yield ask
 

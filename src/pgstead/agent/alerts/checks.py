@@ -53,6 +53,9 @@ _ALL_MEMBER_FILES, _MANY_MEMBERS = 82040, 0.75
 STANDBY_LAG = 256 * 2**20
 _MUCH_TEMPORARY, _LEAST_TEMPORARY = 2**30, 64 * 2**20
 _PASSWORD_NOTICE = 14 * A_DAY
+_NO_WORKER = "cannot connect or keeps failing, and its publisher keeps WAL for it"
+_UNREPLICATED = ("off", "local", "false", "no", "0")
+"""Values of synchronous_commit that wait for no standby."""
 _INVALID_DATABASE = -2
 """In pg_database.datconnlimit."""
 
@@ -361,6 +364,54 @@ def _check_contents(database: str, contents: Row) -> Iterator[Problem]:
         )
 
 
+def _check_subscriptions(server: CheckedServer) -> Iterator[Problem]:
+    """A publisher never sends again what was confirmed to it, even if no standby here has it."""
+    for one in server.facts["subscriptions"]:
+        name = shown_name(one["name"])
+        who = f"subscription {name} of database {shown_name(one['database'])}"
+        if one["name"].startswith("pgstead_"):  # the command that made it compares the rows
+            if one["name"].startswith("pgstead_import") and one["enabled"] and not one["receives"]:
+                yield Problem(f"{who} {_NO_WORKER}; `pgstead import {server.file}` shows why", who)
+            continue
+        if one["failed_over"]:
+            yield Problem(
+                f"{who} may have lost rows in a failover or restore; compare its tables with the"
+                " publisher's, or copy them again, then run"
+                f" SELECT pg_replication_origin_drop('{one['mark']}')",
+                f"rows of {who}",
+            )
+        if one["enabled"] and one["synchronous"] and one["commit"].lower() in _UNREPLICATED:
+            yield Problem(
+                f"{who} confirms rows before a standby has them, so a failover loses some; run"
+                f" ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)",
+                f"commits of {who}",
+            )
+        yield from _check_progress(server, one, who)
+
+
+def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Problem]:
+    """A worker that fails is started again every few seconds, and lives for a moment."""
+    errors = one["errors"] or {}
+    log = f"`pgstead logs {server.file} {server.machine}` shows why"
+    contents = server.facts["contents"].get(one["database"]) or {}
+    tables = [
+        harmless(table["name"])
+        for table in contents.get("uncopied", ())
+        if table["subscription"] == one["name"]
+    ]
+    if not one["enabled"]:
+        if one["slot"]:
+            after = f" after an error ({log})" if any(errors.values()) else ""
+            yield (Problem if after else Notice)(
+                f"{who} is disabled{after}, and its publisher keeps WAL for it; enable or drop it",
+                who,
+            )
+    elif not one["receives"]:
+        yield Problem(f"{who} {_NO_WORKER}; {log}", who)
+    elif tables and errors.get("copy"):
+        yield Problem(f"{who} has failed to copy {_first_names(tables)}; {log}", who)
+
+
 def _check_checksums(server: CheckedServer) -> Iterator[Problem]:
     """The count stays after a repair, so only recent failures are a problem."""
     step = "restore the table from a backup, or switch over and rebuild this server"
@@ -421,6 +472,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_settings,
     _check_passwords,
     _check_databases,
+    _check_subscriptions,
 )
 _OF_A_STANDBY: Sequence[Check] = (_check_replay,)
 

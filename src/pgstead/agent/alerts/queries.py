@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.postgres.subscriptions import MARKS_QUERY
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
 SqlAsker = Callable[[str], str]
@@ -54,7 +55,7 @@ SELECT pg_is_in_recovery() AS standby,
   (SELECT json_object_agg(name, coalesce(current_setting(name, true), '0')) FROM unnest(ARRAY[
     'max_connections', 'superuser_reserved_connections', 'reserved_connections', 'autovacuum',
     'track_counts', 'autovacuum_freeze_max_age', 'autovacuum_multixact_freeze_max_age',
-    'recovery_min_apply_delay']) name) AS settings,
+    'recovery_min_apply_delay', 'server_version_num']) name) AS settings,
   (SELECT setting FROM pg_file_settings WHERE lower(name) = 'default_transaction_read_only'
     ORDER BY seqno DESC LIMIT 1) AS read_only,
   ARRAY(SELECT one FROM (
@@ -87,6 +88,7 @@ SELECT pg_is_in_recovery() AS standby,
       extract(epoch FROM now() - checksum_last_failure) AS seconds
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
+  EXISTS (SELECT FROM pg_subscription) AS subscribes,
   (SELECT count(*) FROM pg_ls_dir('pg_multixact/members')) AS member_files,
   (SELECT one FROM (
     SELECT coalesce(pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn(), 0) AS behind,
@@ -109,6 +111,27 @@ WITH RECURSIVE folders AS (
 SELECT ARRAY(SELECT one FROM (
   SELECT substring(path FROM '/pgsql_tmp([0-9]+)')::int AS pid, sum(size) AS size
   FROM files WHERE NOT isdir GROUP BY 1 ORDER BY 2 DESC) one) AS temporary"""
+
+_SUBSCRIPTIONS_QUERY = f"""
+SELECT ARRAY(SELECT one FROM (
+  SELECT subname AS name, datname AS database, subenabled AS enabled, subslotname AS slot,
+    subsynccommit AS commit, ERRORS AS errors, failed_over, mark,
+    current_setting('synchronous_standby_names') <> '' AS synchronous,
+    EXISTS (SELECT FROM pg_stat_subscription
+      WHERE subid = s.oid AND relid IS NULL AND received_lsn IS NOT NULL) AS receives
+  FROM pg_subscription s JOIN pg_database d ON d.oid = subdbid
+    LEFT JOIN ({MARKS_QUERY}) marks ON marks.oid = s.oid
+  ORDER BY 2, 1) one) AS subscriptions"""
+
+_ERRORS_SINCE_15 = """(
+  SELECT json_build_object('apply', apply_error_count, 'copy', sync_error_count)
+  FROM pg_stat_subscription_stats WHERE subid = s.oid)"""
+
+_UNCOPIED_QUERY = """
+SELECT ARRAY(SELECT one FROM (
+  SELECT subname AS subscription, srrelid::regclass::text AS name
+  FROM pg_subscription_rel JOIN pg_subscription ON oid = srsubid
+  WHERE srsubstate IN ('i', 'd') ORDER BY 2) one) AS uncopied"""
 
 # While an index is built or dropped concurrently, it is invalid and its table has this lock. One
 # of a partitioned table is invalid until each partition has its part.
@@ -180,6 +203,13 @@ class ServerReader:
                 found.update(_document(ask, _TEMPORARY_QUERY))
             except OSError as error:
                 found.update(temporary=[], temporary_error=str(error))
+            found["subscriptions"] = []
+            if found["subscribes"] and not found["standby"]:
+                counts = int(found["settings"]["server_version_num"]) >= 150000  # noqa: PLR2004
+                query = _SUBSCRIPTIONS_QUERY.replace(
+                    "ERRORS", _ERRORS_SINCE_15 if counts else "NULL"
+                )
+                found.update(_document(ask, query))
         used = [one for one in found["databases"] if one["used"] and one["most"] >= -1]
         names = [] if found["standby"] else [one["name"] for one in used]
         # A login waits for a lock on a catalog whatever lock_timeout says, and keeps its slot.
@@ -217,4 +247,5 @@ def _contents_of(ask: SqlAsker) -> dict[str, Any]:
         batch = _document(ask, _SEQUENCES_QUERY.format(after=after, share=SEQUENCE_NOTICE))
         sequences += batch["sequences"]
         after = batch["last"]
-    return {**_document(ask, _INDEXES_QUERY), "sequences": sequences}
+    uncopied = _document(ask, _UNCOPIED_QUERY)
+    return {**_document(ask, _INDEXES_QUERY), **uncopied, "sequences": sequences}

@@ -47,6 +47,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     upkeep.lost_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,
+    upkeep.subscriptions_task,
     repair_task,
 )
 """Each gives a machine's task, or None if it has no need of it."""

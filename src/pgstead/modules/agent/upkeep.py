@@ -43,6 +43,15 @@ def lost_slots_task(site: Site) -> Task | None:
     return Task(LOST_SLOTS, "patroni/dropped_slots.py")
 
 
+def subscriptions_task(site: Site) -> Task | None:
+    """It is worth neither a replaced machine, nor an agent of its own on one computer."""
+    if not isinstance(site.variables, PatroniServer) or site.context.unreachable:
+        return None
+    if site.context.facts.shares_kernel and lost_slots_task(site) is None:
+        return None
+    return Task("subscriptions", "postgres/subscriptions_task.py")
+
+
 def orphans_task(site: Site) -> Task | None:
     """Where machines share a kernel, pgstead's own supervisor does its work."""
     facts = site.context.facts
