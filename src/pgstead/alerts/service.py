@@ -81,7 +81,8 @@ def _member(member: Membership) -> Membership:
     if isinstance(member, PatroniMember):
         synchronous = {"synchronous_mode": member.settings.get("synchronous_mode")}
         access = PostgresAccess(member.access.roles[:1])
-        return replace(member, settings=synchronous, access=access, client=())
+        other = member.other_site and replace(member.other_site, values={})  # without passwords
+        return replace(member, settings=synchronous, access=access, client=(), other_site=other)
     if isinstance(member, StandaloneServer):
         access = PostgresAccess((member.access.superuser,))
         return replace(member, access=access, parameters={})

@@ -13,7 +13,7 @@ from rich.text import Text
 
 from pgstead.clusters.condition import Condition, in_words
 from pgstead.operations.agents import READY
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 
 SOON = 30
 """Certificates that expire within so many days are shown in yellow."""
@@ -38,6 +38,8 @@ def table(status: Status) -> Group:
 
 
 def _below(status: Status) -> Iterator[Text]:
+    for link in status.sites:
+        yield Text(str(link), style="" if link.streaming else "red")
     for problem in status.problems:
         yield Text.assemble(("! ", "bold red"), problem)
     for notice in status.notices:
@@ -88,7 +90,7 @@ def _row(member: MemberStatus) -> list[Text]:
     state += ", never leads" if member.never_leads else ""
     return [
         Text(member.machine, style="bold"),
-        Text(member.role, style="green" if member.role == "leader" else ""),
+        Text(member.role, style="green" if member.role in ("leader", STANDBY_LEADER) else ""),
         Text(state, style="" if member.healthy else "red"),
         Text(member.address),
         Text("" if member.lag is None else in_words(member.lag)),
@@ -134,6 +136,8 @@ def as_json(status: Status) -> dict[str, Any]:
         "versions": list(status.versions),
         "upgrade": list(status.upgrade),
         "postgresql": list(status.postgresql),
+        "follows": status.follows,
+        "sites": [asdict(link) for link in status.sites],
     }
 
 

@@ -10,7 +10,7 @@ from pgstead.clients.postgres import Login
 from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady
-from pgstead.membership import StandaloneServer
+from pgstead.membership import StandaloneServer, is_following
 from pgstead.spec.backup import Backup
 
 if TYPE_CHECKING:
@@ -54,6 +54,11 @@ def leading(target: Servers) -> str:
     if machine is None:
         raise NotReady(f"no member of {target.name} leads", hint="see `pgstead status`")
     return machine
+
+
+def follows(target: Servers) -> bool:
+    """Whether it is a cluster that follows another site now; false if no member answers."""
+    return target.scope is not None and is_following(patroni_view.config(target.scope) or {})
 
 
 def login_to(target: Servers) -> Login:

@@ -13,7 +13,7 @@ from itertools import groupby
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.operations.poller import Look
-from pgstead.operations.results import Status
+from pgstead.operations.results import STANDBY_LEADER, Status
 
 POINTS = 1000
 """With more points, one for each second, neighbours are joined: no curve shows that many."""
@@ -28,7 +28,7 @@ SOON = 10.0
 """Seconds after an outage in which a look shows who leads instead."""
 
 BALANCER = "load balancer"
-WRITERS = ("leader", "standalone")
+WRITERS = ("leader", "standalone", STANDBY_LEADER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class _Succession:
 
 
 def leader(status: Status) -> str:
-    """The machine that takes writes; empty if none does."""
+    """The machine that takes writes, or that follows another site; empty if none does."""
     return next((one.machine for one in status.members if one.role in WRITERS and one.healthy), "")
 
 
@@ -120,8 +120,12 @@ class Record:
             if now and self._leader and now != self._leader:
                 self._successions.append(_Succession(look.at, (self._leader, now)))
             self._leader = now or self._leader
-            works = takes_writes(look.status)
-            self._worked |= works
+            # A site that follows takes no writes on purpose: an outage ends there, and none begins.
+            works, follows = takes_writes(look.status), look.status.follows
+            self._worked = (self._worked or works) and not follows
+            if follows and (lasting := self._lasting()):
+                seconds = (look.at - lasting.began).total_seconds()
+                self._outages[-1] = replace(lasting, seconds=seconds)
             if not self._measures:
                 self._conclude(look, works=works)
             self._last = look

@@ -52,7 +52,7 @@ STANDBYS = {
 }
 """What Patroni's roles are called here."""
 
-POSTGRES = (*WRITERS, *STANDBYS, "primary", "standby leader")
+POSTGRES = (*WRITERS, *STANDBYS, "primary")
 
 STATES = {"running": "takes writes", "streaming": "follows the leader"}
 """What healthy servers do, by Patroni's state."""
@@ -268,7 +268,10 @@ def _leads(status: Status, first: str) -> str:
         return f"{first} leads, but writes wait for a standby."
     follow = sum(one.healthy for one in servers if one.machine != first)
     behind = {0: "", 1: "; one standby follows it"}.get(follow, f"; {follow} standbys follow it")
-    return f"{first} takes writes{behind}."
+    if status.follows:
+        link = next((str(one) for one in status.sites), "follows another site, read-only")
+        return f"{first} {link}{behind}."
+    return " ".join((f"{first} takes writes{behind}.", *(_sentence(str(s)) for s in status.sites)))
 
 
 def _sentence(text: str) -> str:
@@ -341,6 +344,8 @@ def _card(
     tone: Tone = "good" if member.healthy else "busy" if settling else "bad"
     serves = member.healthy and member.role in POSTGRES
     state = STATES.get(member.state, member.state) if serves else member.state
+    if leads and status.follows:
+        state = "follows the other site" if member.state == "streaming" else "receives no WAL"
     if member.primaries > 1:
         state = "checks which server leads"
     if leads and status.writes_wait:

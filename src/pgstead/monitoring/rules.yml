@@ -15,6 +15,7 @@ groups:
         # which the leader is asked, the others know that there is a leader.
         expr: |
           (sum by (stack) (patroni_primary) or sum by (stack) (0 * up{job="patroni"})) == 0
+          unless on (stack) patroni_standby_leader == 1
           and on (stack) max by (stack) (up{job="haproxy"}) == 1
           unless on (stack) haproxy_backend_active_servers{proxy="primary"} > 0
         for: 30s
@@ -116,6 +117,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.stack }} does not follow the leader"
           description: "`pgstead logs {{ $labels.instance }}` says why; `pgstead rebuild {{ $labels.instance }}` recreates it."
+      - alert: SiteDoesNotFollow
+        expr: patroni_standby_leader == 1 and patroni_postgres_streaming == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.stack }} receives no WAL from the site that it follows"
+          description: "`pgstead logs {{ $labels.instance }}` says why. If the other site is lost, `pgstead promote` lets this one take writes."
+      - alert: SiteFallsBehind
+        expr: |
+          pg_replication_lag_seconds > 300 and on (stack, instance) patroni_standby_leader == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.stack }} is {{ $value | humanizeDuration }} behind the site that it follows"
+          description: "Look for a slow disk or long queries on {{ $labels.instance }}."
+      - alert: FollowerGone
+        expr: |
+          pg_replication_slots_active{slot_name="pgstead_site"} == 0
+          and on (stack, instance) pg_replication_is_replica == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The second site of {{ $labels.stack }} does not follow it"
+          description: "WAL is kept for it meanwhile. See `pgstead status` of both sites."
       - alert: SlotNotRead
         expr: |
           (pg_replication_slots_pg_wal_lsn_diff > 1024 * 1024 * 1024 and pg_replication_slots_active == 0)

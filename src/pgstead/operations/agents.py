@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from pgstead.agent.daemon.keys import ALERTS_TASK
+from pgstead.agent.failover.cluster import FOLLOWS
 from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
 from pgstead.clusters import agents
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
@@ -133,7 +134,9 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
         problems=(*status.problems, *problems),
         lasting=(*status.lasting, *problems),
         agent_events=seen.events[-last:],
-        fast_failover=tuple(_readiness(session, seen)) if healthy and real else (),
+        fast_failover=tuple(_readiness(session, seen, follows=status.follows))
+        if healthy and real
+        else (),
     )
 
 
@@ -149,12 +152,12 @@ def _problems(session: Session, seen: Seen, machines: Collection[str]) -> Iterat
             yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
 
 
-def _readiness(session: Session, seen: Seen) -> Iterator[str]:
+def _readiness(session: Session, seen: Seen, *, follows: bool = False) -> Iterator[str]:
     clusters = session.blueprint.timings if _may_fail_over(session) else ()
     for cluster in clusters:
         name = f"{cluster.scope}: " if len(clusters) > 1 else ""
         members = _groups(session).patroni[cluster.scope].members
-        if why := obstacle(cluster.settings):
+        if why := FOLLOWS if follows else obstacle(cluster.settings):
             yield f"{name}no fast failover: {why}"
         elif not any(one in seen.agents for one in members):
             yield f"{name}no fast failover yet: `pgstead up {session.file}` adds the agents"

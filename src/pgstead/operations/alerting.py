@@ -31,6 +31,7 @@ from pgstead.clusters.condition import Condition, Problem
 from pgstead.clusters.groups import EtcdCluster, Groups, group, never
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.postgres import site_links
 from pgstead.clusters.postgres.checks import Readers
 from pgstead.clusters.servers import StackView
 from pgstead.clusters.upgrades import fallback
@@ -212,6 +213,7 @@ def of_conditions(
         *alike(seen.members, warnings),
         *seen.overdue,
         *seen.expiring,
+        *site_links.look(groups, seen.patroni, view.file)[1],
         *(one for one in checked(seen.members, answers, view.file) if not isinstance(one, Notice)),
         *limits.running_out(view.machines, view.file),
         *limits.uncopied(groups, answers, view.file),

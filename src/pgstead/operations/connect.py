@@ -19,6 +19,7 @@ from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.site_refusals import is_following
 from pgstead.passwords import is_one_line
 from pgstead.spec.nearest import suggestion
 
@@ -351,6 +352,8 @@ def psql(
     """
     with watching(), open_session(file) as session:
         found = chosen(session, target, admin=admin, role=role, database=database)
+        if found.endpoint.session == "primary" and is_following(session):
+            found = replace(found, endpoint=replace(found.endpoint, session="prefer-standby"))
     uri = connection_string(found, Driver.DUMP, with_password=False)
     program = shutil.which("psql") or _packaged()
     if not is_one_line(found.password):

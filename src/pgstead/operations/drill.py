@@ -31,6 +31,7 @@ from pgstead.operations import drill_reports, sentinel_events
 from pgstead.operations.connect import connections
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import DRILL, Session, open_session
+from pgstead.operations.site_refusals import refuse_following
 from pgstead.operations.status import status
 from pgstead.sentinel.events import Kind
 from pgstead.waiting import wait
@@ -217,6 +218,7 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
     Raises `Refused` unless the stack is healthy, or was just repaired after an earlier drill.
     """
     session.must_exist()
+    refuse_following(session, "it takes none of the writes that a drill measures")
     groups = group(session.machines, session.materials.server_passwords)
     agents = DrilledAgents(groups, scope_of(groups))
     stop = Stop()

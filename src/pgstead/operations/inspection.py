@@ -19,6 +19,7 @@ from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.membership import LoadBalancer
 from pgstead.operations.session import Session
+from pgstead.operations.site_refusals import is_following
 
 __all__ = ["activity", "cancel", "queries", "tables", "terminate"]
 
@@ -172,15 +173,18 @@ def tables(
     _must_fit(order, _tables.ORDERS, limit)
     servers = _servers(session, None)
     _must_know(servers, database)
-    ask = partial(_tables.read, order=order, limit=limit, database=database)
+    follows = is_following(session)
+    ask = partial(_tables.read, order=order, limit=limit, database=database, follows=follows)
     stored, missing = ask_all(servers, ask, _TABLES_SECONDS)
-    if all(one.standby for one in stored.values()):
+    if not follows and all(one.standby for one in stored.values()):
         raise NotReady(
             "; ".join(("no leader answers, and only it knows the dead rows", *map(str, missing))),
             hint=f"see `pgstead status {session.file}`",
         )
     clusters = {one.target.address: tuple(one.target.servers) for one in servers}
-    found = _tables.combined(tuple(clusters.values()), stored, order=order, limit=limit)
+    found = _tables.combined(
+        tuple(clusters.values()), stored, order=order, limit=limit, follows=follows
+    )
     return replace(found, unanswered=missing)
 
 

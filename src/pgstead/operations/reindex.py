@@ -9,6 +9,7 @@ from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import collations
 from pgstead.clusters.postgres.provider import targets
 from pgstead.operations.session import open_session
+from pgstead.operations.site_refusals import refuse_following
 
 
 def reindex(
@@ -23,6 +24,7 @@ def reindex(
     """
     with open_session(file, command="reindex") as session:
         session.must_exist()
+        refuse_following(session, "its indexes are those of that site")
         previous = session.materials.server_passwords
         servers = targets(group(session.machines, previous)).values()
         found = [(one, each) for one in servers for each in collations.outdated(one, previous)]

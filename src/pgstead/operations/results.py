@@ -9,15 +9,19 @@ from pathlib import Path
 from pgstead.clients.pgbouncer import Pools
 from pgstead.clusters.agents import AgentEvent, AgentStatus
 from pgstead.clusters.condition import Condition
+from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.sentinel.events import Event
+
+STANDBY_LEADER = "standby leader"
 
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
     """One machine as `status` shows it.
 
-    `role` is one of leader, sync standby, quorum standby, replica, etcd leader, etcd follower,
-    learner, load balancer, standalone. `lag` is in bytes. `reason` explains the state, if there is
+    `role` is one of leader, standby leader, sync standby, quorum standby, replica, etcd leader,
+    etcd follower, learner, load balancer, standalone. `lag` is in bytes: behind the leader, and for
+    a standby leader behind the site that it follows. `reason` explains the state, if there is
     more to say. `condition` is None if the machine holds no data, or did not answer in time.
     `primaries` is the number of servers to which a load balancer sends writes, if it tells.
     `agent` is None for a machine without one, and `pools` for one without a pooler that answers.
@@ -53,6 +57,7 @@ class Status:
     is at work, or can be rolled back. `postgresql` are the versions that its servers say they run.
     `agent_events` are the last of its agents', the oldest first. `fast_failover` is a sentence for
     each cluster whose agents have that task. `notices` are worth knowing, and no problems.
+    `sites` are the one that it follows, or those that follow it.
     """
 
     name: str
@@ -70,6 +75,12 @@ class Status:
     agent_events: tuple[AgentEvent, ...] = ()
     fast_failover: tuple[str, ...] = ()
     notices: tuple[str, ...] = ()
+    sites: tuple[SiteLink, ...] = ()
+
+    @property
+    def follows(self) -> bool:
+        """Whether its leader is a standby of another site."""
+        return any(one.role == STANDBY_LEADER for one in self.members)
 
     @property
     def title(self) -> str:

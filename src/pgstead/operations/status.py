@@ -33,6 +33,7 @@ from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.postgres import site_links
 from pgstead.clusters.postgres.checks import Answers, Readers
 from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
@@ -50,7 +51,7 @@ from pgstead.membership import (
 )
 from pgstead.operations import agents, sentinel_events
 from pgstead.operations.disks import disk_problems, missing_disk
-from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import Session
 from pgstead.operations.switchover import NEVER, view_of
 from pgstead.parallel import together
@@ -134,7 +135,8 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         for one in found
         if not isinstance(one, Notice) and about(one).split(" ", 2)[-1] not in told
     ]
-    lasting = (*failing, *seen.expiring, *wrong, *seen.overdue, *unsent)
+    links, apart = site_links.look(groups, seen.patroni, session.file) if real else ((), ())
+    lasting = (*apart, *failing, *seen.expiring, *wrong, *seen.overdue, *unsent)
     programs = asking.result() if asking else {}
     runs = {
         one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
@@ -142,7 +144,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     now = Status(
         session.stack.name,
         session.platform.kind,
-        seen.members,
+        _with_site_lag(seen.members, links),
         (*_own(session), *seen.problems, *lasting),
         sentinel_events.events(session, SHOWN_EVENTS),
         seen.backups,
@@ -153,10 +155,18 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         upgrade.result() if upgrade else (),
         tuple(sorted(filter(None, runs))),
         notices=tuple(one for one in found if isinstance(one, Notice)),
+        sites=links,
     )
     if reported:
         now = agents.added(session, now, reported.result(), SHOWN_EVENTS)
     return now if earlier is None else _with_earlier(now, earlier)
+
+
+def _with_site_lag(
+    members: Iterable[MemberStatus], links: Iterable[site_links.SiteLink]
+) -> tuple[MemberStatus, ...]:
+    lag = next((one.lag for one in links if one.follows), None)
+    return tuple(replace(one, lag=lag) if one.role == STANDBY_LEADER else one for one in members)
 
 
 def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> list[Problem]:
@@ -205,12 +215,14 @@ def _made(session: Session) -> StackView:
 def _with_earlier(now: Status, earlier: Status) -> Status:
     """What was seen now, with an earlier look's settings, backups, versions and agents."""
     known = {one.machine: one.agent for one in earlier.members if one.healthy}
+    links = tuple(one for one in earlier.sites if one.follows == now.follows)
     return replace(
         now,
         members=tuple(
             replace(one, agent=known.get(one.machine)) if one.healthy else one
-            for one in now.members
+            for one in _with_site_lag(now.members, links)
         ),
+        sites=links,
         agent_events=earlier.agent_events,
         fast_failover=earlier.fast_failover,
         problems=(*dict.fromkeys((*now.problems, *earlier.lasting)),),
@@ -492,7 +504,8 @@ def _asked(machine: Machine, clusters: Clusters, view: StackView) -> MemberStatu
     if isinstance(member, PatroniMember):
         return _patroni(machine, member, clusters.patroni)
     if isinstance(member, LoadBalancer):
-        return _balancer(machine, member, view)
+        follows = clusters.patroni is not None and clusters.patroni.follows
+        return _balancer(machine, member, view, STANDBY_LEADER if follows else "leader")
     if isinstance(member, Watcher):
         return MemberStatus(machine.name, "sentinel", "running", "")
     if isinstance(member, AlertSender):
@@ -538,7 +551,9 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     )
 
 
-def _balancer(machine: Machine, member: LoadBalancer, view: StackView) -> MemberStatus:
+def _balancer(
+    machine: Machine, member: LoadBalancer, view: StackView, leader: str = "leader"
+) -> MemberStatus:
     """A load balancer; where its `allow_from` shuts us out, it is asked on its machine."""
     state, healthy, up, pools = "running", True, 0, None
     closed = balancer.shut_out(member) is not None
@@ -551,7 +566,9 @@ def _balancer(machine: Machine, member: LoadBalancer, view: StackView) -> Member
             closed = closed or bool(servers)
         up = sum(server.up for server in servers if server.proxy == PRIMARY)
         healthy = up == 1
-        state = "to the leader" if healthy else f"{up} servers take writes" if servers else SILENT
+        state = (
+            f"to the {leader}" if healthy else f"{up} servers take writes" if servers else SILENT
+        )
     if member.pooler_port is not None:
         place = (member.address, member.pooler_port, POOLER, member.pooler_password)
         try:
@@ -619,7 +636,7 @@ def _problems(
         yield Problem(NO_LEADER, LEADERLESS)
     if patroni.paused:
         yield IS_PAUSED
-    synchronous = _set(view.machines, "synchronous_mode")
+    synchronous = _set(view.machines, "synchronous_mode") and not patroni.follows
     if synchronous and not any(member.is_synchronous for member in patroni.members):
         yield NO_STANDBY
 
@@ -656,7 +673,7 @@ def _writes_wait(
     machines: Collection[Machine], patroni: ClusterView | None, seen: Iterable[MemberStatus]
 ) -> bool:
     """Whether there is a leader in strict mode, and nobody to confirm what it writes."""
-    if patroni is None or patroni.leader is None:
+    if patroni is None or patroni.leader is None or patroni.follows:
         return False
     strict = _set(machines, "synchronous_mode") and _set(machines, "synchronous_mode_strict")
     if not strict or any(one.serves for one in patroni.members if not one.is_leader):

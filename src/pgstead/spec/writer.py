@@ -89,8 +89,15 @@ def expand(stack: Stack) -> str:
 
 
 def renamed(stack: Stack, name: str) -> str:
-    """The stack file, as YAML, for another stack with the same content. References stay."""
-    return _dump({**stack.written, "name": name})
+    """The stack file, as YAML, for another stack with the same content. References stay.
+
+    It follows no site: it has data of its own.
+    """
+    written: dict[str, Any] = {**stack.written, "name": name}
+    if postgres := (written.get("cluster") or {}).get("postgres"):
+        own = {key: one for key, one in postgres.items() if key != "follow"}
+        written["cluster"] = {**written["cluster"], "postgres": own}
+    return _dump(written)
 
 
 def _as_written(written: Tree, names: Mapping[str, Any]) -> dict[str, Tree]:

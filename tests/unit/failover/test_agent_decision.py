@@ -33,6 +33,7 @@ HINDRANCES: dict[str, Keys] = {
     "replication is asynchronous": config(synchronous_mode=False),
     "synchronous replication is not strict": config(synchronous_mode_strict=False),
     "Patroni is paused": config(pause=True),
+    "the cluster follows another site": config(standby_cluster={"host": "a"}),
     "pgstead up is changing the cluster": {HOLD_KEY: stored("pgstead up")},
     "a command is changing the cluster": {HOLD_KEY: stored("")},
     "too few standbys run for a new leader to write": member("c", state="stopped"),

@@ -19,6 +19,7 @@ import yaml
 
 from pgstead.agent.alerts.checks import NEARLY_ALL, OLD_IDS, OLD_TRANSACTION, STANDBY_LAG
 from pgstead.agent.alerts.problems import UNREAD
+from pgstead.membership import SITE_SLOT
 from support import prometheus
 
 RULES = resources.files("pgstead.monitoring").joinpath("rules.yml")
@@ -167,6 +168,27 @@ CASES = [
         OF_A,
         "a of shop does not follow the leader",
         at="15m",
+    ),
+    Case(
+        "SiteDoesNotFollow",
+        {of("a", "patroni_standby_leader"): "1x99", of("a", "patroni_postgres_streaming"): "0x99"},
+        OF_A,
+        "shop receives no WAL from the site that it follows",
+    ),
+    Case(
+        "SiteFallsBehind",
+        {
+            of("a", "patroni_standby_leader"): "1x99",
+            of("a", "pg_replication_lag_seconds"): "600x99",
+        },
+        OF_A,
+        "shop is 10m 0s behind the site that it follows",
+    ),
+    Case(
+        "FollowerGone",
+        {**LEADS, of("a", "pg_replication_slots_active", slot_name=SITE_SLOT): "0x99"},
+        {**OF_A, "slot_name": SITE_SLOT},
+        "The second site of shop does not follow it",
     ),
     Case(
         "SlotNotRead",

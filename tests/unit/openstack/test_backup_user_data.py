@@ -134,7 +134,7 @@ def globals_used(table: symtable.SymbolTable) -> Iterator[str]:
 
 
 def test_the_resident_program_has_all_that_a_machine_calls_by_itself() -> None:
-    text = resident(program())
+    text = resident(program(), also=("relay",))
     defined: dict[str, object] = {"__name__": __name__, "__file__": "backups.py"}
     exec(compile(text, "backups.py", "exec"), defined)
     used = set(globals_used(symtable.symtable(text, "backups.py", "exec")))
@@ -144,4 +144,4 @@ def test_the_resident_program_has_all_that_a_machine_calls_by_itself() -> None:
     code = re.sub(r"(?m)^\s*#.*", "", script)
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}
     called |= {"look", *re.findall(r'verb="(\w+)', text)}
-    assert called - {"verify"} == set(VERBS) == set(defined["VERBS"])
+    assert called - {"verify"} == {*VERBS, "relay"} == set(defined["VERBS"])

@@ -46,17 +46,22 @@ def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
 
 
 def backup_problems(
-    found: Mapping[str, Any], limits: Mapping[str, Any]
+    found: Mapping[str, Any], limits: Mapping[str, Any], *, follows: bool = False
 ) -> Iterator[tuple[str, str]]:
-    """A word that stays the same, and a sentence. `limits` are from `spec.backup.backup_limits`."""
+    """A word that stays the same, and a sentence. `limits` are from `spec.backup.backup_limits`.
+
+    A cluster that `follows` another site takes no backups, so only its archive can be late.
+    """
     taken, holes, verified = found["taken"], found["holes"], found["verified"]
-    if found["failed"]:
+    if found["failed"] and not follows:
         yield "failed", f"the last one failed: {found['failed'].splitlines()[0]}"
     if found["behind"]:
         limit = f"{limits['queue']} MiB" if limits["small_queue"] else "the free disk space"
         words = f"{found['waiting']} files of WAL wait for the repository, the oldest for"
         minutes = found["waiting_seconds"] // 60
         yield "archive", f"{words} {minutes} minutes; beyond {limit}, WAL is dropped"
+    if follows:
+        return
     gap = "a gap in the WAL archive: a full backup is due"
     if found["hole"]:
         yield "hole", f"WAL was dropped to keep the disk from filling, which left {gap}"

@@ -138,7 +138,7 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
     except SqlError:
         return None
     slots = [json.loads(one) for (one,) in rows]
-    found = list(_backup_findings(agent, settings["backups"]))
+    found = list(backup_findings(agent, settings["backups"]))
     # Also where there is no room for the task `checks`.
     found += slot_findings(name, slots, least_free(member))
     problems = by_subject(one for one in found if not isinstance(one, Notice))
@@ -146,7 +146,9 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
     return {"machine": name, "problems": problems, "subscribers": logical}
 
 
-def _backup_findings(agent: Agent, backups: Mapping[str, Any] | None) -> Iterator[str]:
+def backup_findings(
+    agent: Agent, backups: Mapping[str, Any] | None, *, follows: bool = False
+) -> Iterator[str]:
     if backups is None:
         return
     target = agent.member.cluster
@@ -159,7 +161,7 @@ def _backup_findings(agent: Agent, backups: Mapping[str, Any] | None) -> Iterato
         yield Problem(f"the backups of {target} cannot be listed: {why}", f"{target} backups")
     if answer:
         facts = backup_facts(answer, backups["limits"]["queue"])
-        for what, words in backup_problems(facts, backups["limits"]):
+        for what, words in backup_problems(facts, backups["limits"], follows=follows):
             yield Problem(f"backups of {target}: {words}", f"{target} backups {what}")
 
 

@@ -78,12 +78,12 @@ _TOLD_TASKS = ("failover", "repair")
 @task("alerts")
 def run_alerts(agent: Agent, settings: Mapping[str, Any]) -> None:
     if agent.member.etcd is None:
-        _keep_looking(agent, ServerAlerts(agent, settings))
+        keep_looking(agent, ServerAlerts(agent, settings))
     with closing(agent.etcd(timeout=2.0)) as etcd:
-        _keep_looking(agent, ClusterAlerts(agent, settings, etcd))
+        keep_looking(agent, ClusterAlerts(agent, settings, etcd))
 
 
-def _keep_looking(agent: Agent, alerts: ServerAlerts | ClusterAlerts) -> None:
+def keep_looking(agent: Agent, alerts: ServerAlerts | ClusterAlerts) -> None:
     while True:
         began = time.monotonic()
         alerts.look()
@@ -100,12 +100,15 @@ class _AgentAlerts:
         filling = Filling()
         certificates: dict[str, Validity] = {}
         self.own = Seldom(lambda: machine_findings(agent, settings, filling), agent.log)
-        self.leading = Seldom(lambda: primary_findings(agent, settings), agent.log)
+        self.leading = Seldom(self._as_leader, agent.log)
         self.ending = Seldom(lambda: ending_soon(agent.member, settings, certificates), agent.log)
         # The agent starts with its host or its stack, and the servers take a while then.
         self.began = time.time()
         self.excused_until = self.began + ALERT_DELAY / 2
         self.unmet: set[str] = set()
+
+    def _as_leader(self) -> dict[str, Any] | None:
+        return primary_findings(self.agent, self.settings)
 
     def tell(self, problems: Sequence[str], events: Mapping[str, Any], checked: set[str]) -> None:
         """`checked` are the subjects that were looked at, whether they have a problem or not."""
@@ -390,7 +393,9 @@ class ClusterAlerts(_AgentAlerts):
             yield Problem(NO_LEADER, LEADERLESS)
         if config.get("pause"):
             yield IS_PAUSED
-        waived = resting and not config.get("synchronous_mode_strict")
+        waived = config.get("standby_cluster") or (
+            resting and not config.get("synchronous_mode_strict")
+        )
         if config.get("synchronous_mode") and not (
             waived or self._json("sync").get("sync_standby")
         ):

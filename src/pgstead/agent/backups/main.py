@@ -26,6 +26,7 @@ from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.member import copy_member, prepare_standby, standby_room
 from pgstead.agent.backups.preview import open_preview
+from pgstead.agent.backups.relay import relay_duty
 from pgstead.agent.backups.replacement import (
     clean_up_restore,
     clear_data,
@@ -89,6 +90,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "probe": probe_repository,
     "ready": prepare_stanza,
     "recover": recover_copy,
+    "relay": relay_duty,
     "replace": replace_data,
     "restore": restore_copy,
     "room": restore_room,

@@ -37,6 +37,7 @@ class Server:
     `place` is the stack's folder in the repository, and `cluster` this server's below it. `kind` is
     `folder`, `s3` or `sftp`. `full`, `incremental` and `verify` are seconds; 0 is never. `queue` is
     in MiB. A new field needs a default: the file on a machine may be older than the program.
+    `api` is Patroni's URL, authority, certificate and key, in a cluster that has a second site.
     `pause` are the seconds between two looks of the schedule.
     `stanza_of` is set to read another cluster's backups, `job` while pgstead shows the progress.
     If `conf` is a former repository's, `then_conf` is that of the one with the WAL that follows.
@@ -60,6 +61,7 @@ class Server:
     incremental: int = 0
     verify: int = 0
     processes: int = 0
+    api: Sequence[str] = ()
     pause: float = 30
     stanza_of: str = ""
     then_conf: str = ""

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Protocol
 
+FOLLOWS = "the cluster follows another site"
+
 PATRONIS_LAG = 1048576
 """Patroni's `maximum_lag_on_failover` where none is given (patroni.global_config)."""
 
@@ -58,7 +60,8 @@ class ClusterState:
     for, `failsafe` who takes part in failsafe mode (None where it is off), `timeline` the last one
     that the history knows of (0 for none). `position` is how far the leader was when it last told,
     and `most_lag` how much of that a candidate may lack, in bytes. A commit waits for `node_count`
-    standbys; with `strict`, also while there are none.
+    standbys; with `strict`, also while there are none. A cluster that `follows` another site has
+    no commits, and Patroni ignores its synchronous mode.
     """
 
     leader: LeaderKey | None = None
@@ -74,6 +77,7 @@ class ClusterState:
     ttl: int = 30
     strict: bool = False
     node_count: int = 1
+    follows: bool = False
 
 
 @dataclass(frozen=True)
@@ -133,6 +137,7 @@ def cluster_state(patroni: Mapping[str, Stored]) -> ClusterState | None:
         ttl=_whole_number(config.get("ttl"), 30),
         strict=switch_text(config.get("synchronous_mode_strict")) == "on",
         node_count=max(_whole_number(config.get("synchronous_node_count"), 1), 1),
+        follows=bool(config.get("standby_cluster")),
     )
 
 

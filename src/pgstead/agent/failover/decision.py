@@ -7,7 +7,7 @@ from it and says so. From then on it can confirm no write, so its key may go, an
 from __future__ import annotations
 
 from pgstead.agent.daemon.keys import HOLD_KEY, VOTE_KEYS
-from pgstead.agent.failover.cluster import Mode
+from pgstead.agent.failover.cluster import FOLLOWS, Mode
 from pgstead.agent.failover.observation import (
     REVOKED,
     SUSPECTS,
@@ -68,6 +68,7 @@ def lasting_hindrance(view: EtcdView) -> str:
     cluster = view.cluster
     reasons = (
         (not view.leader, "there is no leader"),
+        (cluster.follows, FOLLOWS),
         (cluster.mode is Mode.ASYNCHRONOUS, "replication is asynchronous"),
         (not cluster.strict, "synchronous replication is not strict"),
         (cluster.paused, "Patroni is paused"),

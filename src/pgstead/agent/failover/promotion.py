@@ -15,11 +15,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from pgstead.agent.failover.cluster import ClusterState, Member, Mode, Sync
+from pgstead.agent.failover.cluster import FOLLOWS, ClusterState, Member, Mode, Sync
 
 
 def promotion_obstacle(dcs: ClusterState, others: Iterable[Member]) -> str:
     """Why Patroni would promote none of the members besides the leader; empty if it would."""
+    if dcs.follows:
+        return FOLLOWS
     if dcs.mode is Mode.ASYNCHRONOUS:
         return "replication is not synchronous, so data could be lost"
     if dcs.sync is None:

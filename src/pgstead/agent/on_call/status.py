@@ -11,7 +11,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -80,16 +80,18 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
     leaders = [
         name
         for name, one in told.items()
-        if one.get("role") == "primary" and one.get("state") == "running"
+        if one.get("role") in ("primary", "standby_leader") and one.get("state") == "running"
     ]
     leader = told[leaders[0]] if len(leaders) == 1 else {}
     streams = {one["application_name"]: one for one in leader.get("replication", ())}
     confirming = {name for name, one in streams.items() if one["sync_state"] in ("sync", "quorum")}
-    found = Section()
+    follows, found = leader.get("role") == "standby_leader", Section()
     if len(leaders) != 1:
         several = f"several members take writes: {', '.join(leaders)}"
         found.problems.append(several if leaders else "no member that answers is the leader")
-    elif card.strict and not confirming:
+    elif follows and leader.get("replication_state") != "streaming":
+        found.problems.append(f"{leaders[0]} receives no WAL from the site that it follows")
+    elif card.strict and not (confirming or follows):
         found.problems.append("no standby confirms writes, so commits wait")
     if any(one.get("pause") for one in told.values()):
         found.problems.append("Patroni is paused, so there is no failover")
@@ -100,6 +102,7 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
             continue
         leads = peer.name in leaders
         role = "leader" if leads else "sync standby" if peer.name in confirming else "standby"
+        role = "standby leader" if leads and follows else role
         state = str(said.get("replication_state") or said.get("state"))
         timeline = f"timeline {said['timeline']}" if "timeline" in said else ""
         end = leader.get("xlog", {}).get("location")
@@ -221,7 +224,18 @@ def _backups(card: Card) -> Section:
         slow = f"the repository did not answer within {BACKUP_SECONDS:g} s"
         raise Failure(slow if done.returncode == TIMED_OUT else reason_of(done))
     leads = not os.path.exists(f"{card.folders[0]}/standby.signal")
-    return backups_section(json.loads(done.stdout.splitlines()[-1])["answer"], leads=leads)
+    survey = json.loads(done.stdout.splitlines()[-1])["answer"]
+    if not (leads or survey["error"]) and _follows(card):
+        return Section([("none are taken while the cluster follows another site",)])
+    return backups_section(survey, leads=leads)
+
+
+def _follows(card: Card) -> bool:
+    member = _agent_member(card)
+    with suppress(OSError):
+        config = web_request(f"{member['api']}/config", Tls(**member["tls"]), timeout=ASK_SECONDS)
+        return isinstance(config[1], dict) and bool(config[1].get("standby_cluster"))
+    return False
 
 
 def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:

@@ -27,8 +27,17 @@ SELECT name, (at - '0/0'::pg_catalog.pg_lsn)::int8,
   (SELECT setting::int8 FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'),
   (SELECT system_identifier FROM pg_catalog.pg_control_system()),
   pg_catalog.pg_read_file('pg_wal/' || pg_catalog.left(name, 8) || '.history', 0, 1048576, true)
-FROM pg_catalog.pg_current_wal_lsn() AS at, pg_catalog.pg_walfile_name(at) AS name"""
-"""For `LeaderWal.of`. Only a primary answers it."""
+FROM pg_catalog.pg_is_in_recovery() AS follows,
+  LATERAL (SELECT CASE WHEN follows
+    THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn())
+    ELSE pg_catalog.pg_current_wal_lsn() END AS at) AS written,
+  LATERAL (SELECT CASE WHEN follows
+    THEN pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(greatest(
+      (SELECT received_tli FROM pg_catalog.pg_stat_wal_receiver),
+      (pg_catalog.pg_control_recovery()).min_recovery_end_timeline,
+      (pg_catalog.pg_control_checkpoint()).timeline_id))), 8, '0')
+    ELSE pg_catalog.pg_walfile_name(at) END AS name) AS file"""
+"""For `LeaderWal.of`. A standby leader cannot name its WAL file, and gives only the timeline."""
 
 REBUILD_COMMAND = "pgstead rebuild"
 """The command for a standby that `up` leaves to the user."""

@@ -20,7 +20,7 @@ from pgstead.clusters.backups.timelines import (
 )
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
-from pgstead.clusters.servers import Servers, StackView, every_server, leading
+from pgstead.clusters.servers import Servers, StackView, every_server, follows, leading
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.parallel import together
 from pgstead.spec.backup import Backup, backup_limits
@@ -29,6 +29,8 @@ from pgstead.waiting import waiting_for
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
 LONGEST = calls.LONGEST
+
+NONE_WHILE_FOLLOWING = "none are taken here while it follows another site"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,8 @@ class Backups:
     did. `behind` tells that too much WAL waits, or for too long. `damaged` are the files in which
     the newest backup has a damaged page. Unless `listed`, the archive may have more holes.
     The schedule, and a running backup, last gave a sign so many `idle_seconds` ago. `leader_error`
-    says why the leader cannot read the repository, if a standby can.
+    says why the leader cannot read the repository, if a standby can. A cluster that `follows`
+    another site takes no backups.
     """
 
     target: str
@@ -80,6 +83,7 @@ class Backups:
     schedule_idle_seconds: int = 0
     backup_idle_seconds: int = 0
     leader_error: str = ""
+    follows: bool = False
 
 
 def targets(session: StackView, name: str | None = None) -> tuple[Servers, ...]:
@@ -169,8 +173,9 @@ def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backu
         except PgsteadError as error:
             return None, error.message
         why = f"{machine}: {answer['error']}" if answer["error"] else ""
-        return backups_of(target.name, answer, queue), why
+        return replace(backups_of(target.name, answer, queue), follows=following), why
 
+    following = follows(target)
     best, *others = _best_first(target)
     first, error = ask(best)
     if first and not error:
@@ -218,6 +223,9 @@ def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
         found, error = _look(session, target, thorough=False)
         if error:
             problems.append(Problem(error, f"{target.name} backups"))
+        elif found.follows:
+            earlier = f"; {restorable(found)}" if found.taken else ""
+            sentences.append(f"backups of {target.name}: {NONE_WHILE_FOLLOWING}{earlier}")
         else:
             sentences.append(f"backups of {target.name}: {_in_words(found)}")
         problems += (
@@ -257,9 +265,9 @@ def _in_words(found: Backups) -> str:
 
 def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
     """What is wrong: a word that stays the same, and a sentence."""
-    return backup_problems(asdict(found), backup_limits(settings))
+    return backup_problems(asdict(found), backup_limits(settings), follows=found.follows)
 
 
 def warnings(found: Backups) -> dict[str, str]:
     """What `status`, `backups` and the console all say, each under a word that stays the same."""
-    return backup_warnings(asdict(found))
+    return {} if found.follows else backup_warnings(asdict(found))

@@ -197,8 +197,10 @@ class Stored:
     databases: Mapping[int, Contents]
 
 
-def read(server: Server, *, order: str, limit: int, database: str | None) -> Stored:
-    """Go through its databases, one at a time."""
+def read(
+    server: Server, *, order: str, limit: int, database: str | None, follows: bool = False
+) -> Stored:
+    """Go through its databases, one at a time; as a leader does, where the cluster `follows`."""
     found = {}
     with server.reading() as reader:
         standby, now, wal = reader.rows(SERVER)[0]
@@ -215,7 +217,7 @@ def read(server: Server, *, order: str, limit: int, database: str | None) -> Sto
         try:
             with server.reading(one.name) as reader:
                 since = reader.rows(SINCE)[0][0]
-                if standby:
+                if standby and not follows:
                     used = frozenset(oid for (oid,) in reader.rows(USED))
                     found[one.oid] = Contents(size, since, used=used)
                 else:
@@ -244,15 +246,24 @@ def _contents(  # noqa: PLR0917
 
 
 def combined(
-    clusters: Sequence[Sequence[str]], stored: Mapping[str, Stored], *, order: str, limit: int
+    clusters: Sequence[Sequence[str]],
+    stored: Mapping[str, Stored],
+    *,
+    order: str,
+    limit: int,
+    follows: bool = False,
 ) -> Tables:
-    """One result; `clusters` are the machines that have the same data, answering or not."""
+    """One result; `clusters` are the machines that have the same data, answering or not.
+
+    In a stack that `follows` another site, any member tells the sizes.
+    """
     databases: list[DatabaseSize] = []
     tables: list[Table] = []
     unused: list[UnusedIndex] = []
-    notes: list[str] = []
+    notes = ["only the site that leads knows dead rows and unused indexes"] if follows else []
     for machines in clusters:
-        leader = next((one for one in machines if one in stored and not stored[one].standby), None)
+        able = (one for one in machines if one in stored and (follows or not stored[one].standby))
+        leader = next(able, None)
         if leader is None:
             notes.append(f"none of {', '.join(machines)} answers as the leader")
             continue
@@ -260,6 +271,8 @@ def combined(
         for oid, contents in stored[leader].databases.items():
             databases.append(contents.size)
             tables += contents.tables
+            if follows:
+                continue
             copies = {
                 one: stored[one].databases.get(oid) if one in stored else None for one in machines
             }

@@ -41,8 +41,7 @@ def paused(scope: PatroniScope) -> Iterator[None]:
     with ExitStack() as consoles:
 
         def reach(balancer: LoadBalancer) -> _Pooler | None:
-            place = (balancer.address, balancer.pooler_port or 0)
-            login = Login(*place, POOLER, balancer.pooler_password, balancer.operator.ca)
+            login = _login(balancer)
             with suppress(ClientError):
                 console = consoles.enter_context(pgbouncer.console(login))
                 return _Pooler(balancer, login, console, _primaries(balancer))
@@ -56,6 +55,25 @@ def paused(scope: PatroniScope) -> Iterator[None]:
             together(_wait_routed, poolers)
         finally:
             together(_resume, poolers)
+
+
+def reconnect(scope: PatroniScope) -> None:
+    """Have the poolers that answer replace their connections, after a swap of sites.
+
+    PgBouncer tells each client what its first server said, such as `in_hot_standby`, by which libpq
+    chooses among hosts. A promotion ends no connection, so that would stay.
+    """
+
+    def ask(balancer: LoadBalancer) -> None:
+        with suppress(ClientError), pgbouncer.console(_login(balancer)) as console:
+            console.ask("RECONNECT")
+
+    together(ask, scope.poolers)
+
+
+def _login(balancer: LoadBalancer) -> Login:
+    place = (balancer.address, balancer.pooler_port or 0)
+    return Login(*place, POOLER, balancer.pooler_password, balancer.operator.ca)
 
 
 def _pause(pooler: _Pooler) -> None:

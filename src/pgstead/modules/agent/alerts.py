@@ -46,7 +46,8 @@ def alerts_task(site: Site) -> Task | None:
     if site.stack.alerts is None or site.context.facts.shares_kernel:
         return None
     settings = alerts_settings(site.stack, site.machine, site.machines)
-    return Task(ALERTS_TASK, "alerts/task.py", settings)
+    program = "alerts/sites_task.py" if "other_site" in settings else "alerts/task.py"
+    return Task(ALERTS_TASK, program, settings)
 
 
 def alerts_settings(
@@ -58,6 +59,8 @@ def alerts_settings(
     if stack.backup is not None and PROGRAM in files:
         program = [path(PROGRAM), path(PROGRAM_SETTINGS)]
         backups = {"program": program, "limits": backup_limits(stack.backup)}
+    member = machine.membership
+    other = member.other_site if isinstance(member, PatroniMember) else None
     return {
         "stack": stack.name,
         "recipient": asdict(recipient_of(stack)),
@@ -66,6 +69,7 @@ def alerts_settings(
         "backups": backups,
         "rollback": call(upgrades.SERVICE, "look") if machine.fallback else None,
         "lost_slots": LOST,
+        **({"other_site": other.name} if other else {}),
     }
 
 

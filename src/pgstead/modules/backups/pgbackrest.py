@@ -104,7 +104,8 @@ class Server:
     """A PostgreSQL server on its machine.
 
     `cluster` is what it shares its backups with: the other members of its Patroni cluster. `tls` is
-    the folder with its certificate.
+    the folder with its certificate. `api` is given where it may follow another site: the URL of its
+    Patroni, and the files of an authority, a client's certificate and its key.
     """
 
     cluster: str
@@ -113,6 +114,7 @@ class Server:
     superuser: str
     password: str
     tls: str
+    api: tuple[str, ...] = ()
 
 
 def check_parameters(context: Context, names: Iterable[str], place: TreePath) -> None:
@@ -164,7 +166,9 @@ def backup_software(
     s3 = settings.repository.s3 if settings.repository else None
     sftp = settings.sftp
     packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
-    text = resident(program()) if context.backups.in_user_data else program()
+    text = program()
+    if context.backups.in_user_data:
+        text = resident(text, also=("relay",) if server.api else ())
     if s3:
         _check_bucket(context, s3)
     software = Software(
@@ -319,6 +323,7 @@ def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
         "full": seconds(settings.full),
         "incremental": seconds(settings.incremental),
         "verify": seconds(settings.verify) if settings.verify and not backups.in_user_data else 0,
+        **({"api": server.api} if server.api else {}),
     }
     text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"
     return File(PROGRAM_SETTINGS, text, owner="postgres", on_change=OnChange.RELOAD)
@@ -340,4 +345,5 @@ def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -
         pgbackrest=binary("pgbackrest"),
         queue=settings.queue,
         processes=settings.processes,
+        paired=bool(server.api),
     )

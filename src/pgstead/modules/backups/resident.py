@@ -19,10 +19,11 @@ _ENTRY = re.compile(r'^    "([\w-]+)": .*\n', re.MULTILINE)
 
 
 @cache
-def resident(program: str) -> str:
+def resident(program: str, also: tuple[str, ...] = ()) -> str:
     """The program without other verbs, and without what only those use."""
+    verbs = (*VERBS, *also)
     text = _TABLE.sub(
-        lambda table: _ENTRY.sub(lambda one: one[0] if one[1] in VERBS else "", table[0]), program
+        lambda table: _ENTRY.sub(lambda one: one[0] if one[1] in verbs else "", table[0]), program
     )
     lines = text.splitlines(keepends=True)
     pieces = ("".join(_code(one, lines)) for one in _needed(ast.parse(text).body))

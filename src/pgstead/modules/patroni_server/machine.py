@@ -107,7 +107,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     locale = chosen_locale(
         context, variables.postgres.locale, data, major.runs, LOCALE, variable=place
     )
-    fallback = variables.postgres.upgrade.seconds
+    fallback, peer = variables.postgres.upgrade.seconds, context.facts.peer_address(address)
     software = combine(
         _packages(variables, context, major),
         locale_software(context, locale, LOCALE, install=variables.install_dependencies),
@@ -131,7 +131,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
             context,
-            _server(variables),
+            _server(variables, _own_api(peer, tls) if context.other_site else ()),
             install=variables.install_dependencies,
             source=variables.package_source,
             major=major.runs,
@@ -139,7 +139,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         monitoring_software(
             context,
             _server(variables),
-            context.facts.peer_address(address),
+            peer,
             serve=variables.metrics,
             clients=tls.clients,
             install=variables.install_dependencies,
@@ -180,9 +180,9 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
     )
 
 
-def _server(variables: PatroniServer) -> Server:
+def _server(variables: PatroniServer, api: tuple[str, ...] = ()) -> Server:
     role = own_roles(variables.postgres)[0]
-    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password, TLS)
+    return Server(variables.patroni.scope, DATA, SOCKETS, role.name, role.password, TLS, api)
 
 
 def _require_patroni(context: Context) -> None:
@@ -279,8 +279,13 @@ def _never_leading(variables: PatroniServer) -> Software:
 def _slot_command(context: Context, address: str, tls: Credentials) -> tuple[str, ...]:
     """The command that notes which subscribers' slots a promotion loses."""
     program = (python(context.facts), "-IS", path(SLOT_CHECK))
+    return (*program, path(DATA), *_own_api(address, tls))
+
+
+def _own_api(address: str, tls: Credentials) -> tuple[str, ...]:
+    """The URL of the member's Patroni, and the files with which its own programs ask it."""
     client = (tls.paths[name] or "" for name in ("ca", "client_certificate", "client_key"))
-    return (*program, path(DATA), f"https://{host_port(address, API_PORT)}", *client)
+    return (f"https://{host_port(address, API_PORT)}", *client)
 
 
 def _directories(context: Context) -> tuple[Directory, ...]:

@@ -294,6 +294,9 @@ def _configuration(
             for page, ip, port in _pages(haproxy)
         ],
         known=_digest(haproxy.metrics) if haproxy.metrics else "",
+        # At a site that follows, a standby leader answers this too: the pooler, the virtual address
+        # and the fallback for reads then work as ever, and PostgreSQL refuses writes.
+        leader_path="/leader" if context.other_site else "/primary",
         replica_path=f"/replica?lag={lag.replace(' ', '')}" if lag else "/replica",
         tls={"server": path(f"{TLS}/server.pem"), "ca": internal},
     )

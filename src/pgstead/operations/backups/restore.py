@@ -45,6 +45,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import RESTORE, Session, open_session
+from pgstead.operations.site_refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
@@ -124,6 +125,8 @@ def restore(
                 raise SpecError(
                     "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
                 )
+            refuse_following(session, "its data cannot be restored in place")
+            refuse_followed(session, "a restore", "--preview and --as leave both sites as they are")
             planned = make_plan(session, wanted, planned)
             _check_etcd(session, only_target(session, planned.target))
             if planned.system is None:  # else the machine first needs access to the backups

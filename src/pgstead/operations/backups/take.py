@@ -23,6 +23,7 @@ from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.site_refusals import refuse_following
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
@@ -79,6 +80,8 @@ def _on_each(
     with open_session(file) as session:
         session.must_exist()
         chosen = some(session, name)
+        if any(isinstance(one, Servers) for one in chosen):
+            refuse_following(session, "it takes and checks no backups")
         return stoppable(
             lambda: tuple(work(session, one) for one in chosen),
             message=message,
@@ -143,6 +146,7 @@ def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]
         target = only_target(session, name)
         if not point.strip():
             raise SpecError("a restore point needs a name")
+        refuse_following(session, "it cannot write a restore point")
         known = points(session)
         if f"{target.name}/{point}" in known:
             raise SpecError(f"{target.name} has a restore point {point} already")

@@ -28,6 +28,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.site_refusals import refuse_followed
 from pgstead.operations.status import await_serving
 from pgstead.operations.upgrades.major import (
     NEAR,
@@ -73,6 +74,7 @@ def back(
         work, seen = _found(session, say)
         if seen.ended:
             raise Refused(str(seen), hint="nothing was stopped; pg_dump can carry the data back")
+        refuse_followed(session, "a rollback")
         work.find_leader("be rolled back")
         if not accept(work.target.name, work.await_following()):
             return None

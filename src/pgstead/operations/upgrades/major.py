@@ -51,6 +51,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import UPGRADE, Session, open_session
+from pgstead.operations.site_refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
 from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do
@@ -96,12 +97,19 @@ def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
     """Whether the upgrades that the stack file asks for would work. No server is interrupted."""
     with open_session(file, command=f"{UPGRADE} --check") as session:
         session.must_exist()
+        _refuse_two_sites(session)
         found = []
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
             found.append(work.checked())
             work.clean()
         return tuple(found)
+
+
+def _refuse_two_sites(session: Session) -> None:
+    hint = f"destroy {session.stack.name}, upgrade the site that leads, and bring this one up again"
+    refuse_following(session, "it has that site's major version", hint)
+    refuse_followed(session, "a major upgrade")
 
 
 def upgrade(
@@ -131,6 +139,8 @@ def upgrade(
                 done.append(work.run(tell))
             else:
                 work.bring_back()
+        else:
+            _refuse_two_sites(session)
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
             checked = work.checked()

@@ -1,0 +1,74 @@
+"""Whether a cluster follows another site, or is followed by one, as its leader sees it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pgstead.agent.alerts.problems import WAL_FILE, Problem, in_words, rough_span
+
+FAR_BEHIND, LONG_BEHIND = 256 * 2**20, 300
+"""Bytes and seconds from which a site is behind. After a quiet time the seconds count from the last
+commit before it, so they need some bytes too."""
+
+SITES_QUERY = """
+SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
+  current_setting('recovery_min_apply_delay') <> '0' AS delayed,
+  (SELECT one FROM (
+    SELECT sender_host AS host, greatest(latest_end_lsn - pg_last_wal_replay_lsn(), 0) AS lag,
+      greatest(extract(epoch FROM now() - pg_last_xact_replay_timestamp()), 0) AS seconds
+    FROM pg_stat_wal_receiver WHERE status = 'streaming') one) AS source,
+  (SELECT one FROM (
+    SELECT active, coalesce(wal_status = 'lost', false) AS lost,
+      greatest(pg_current_wal_lsn() - coalesce(replay_lsn, restart_lsn), 0) AS lag,
+      coalesce(extract(epoch FROM replay_lag), 0) AS seconds
+    FROM pg_replication_slots LEFT JOIN pg_stat_replication ON pid = active_pid
+    WHERE slot_name = 'pgstead_site' AND NOT pg_is_in_recovery()) one) AS follower) facts"""
+"""The `source` that a standby streams from, and a primary's `follower`; `lag` is in bytes."""
+
+
+def lag_words(one: Mapping[str, Any]) -> str:
+    """How far a site is behind."""
+    long = one["lag"] >= 2 * WAL_FILE and one["seconds"] >= LONG_BEHIND
+    return f"{in_words(one['lag'])}{' and ' + rough_span(one['seconds']) if long else ''} behind"
+
+
+def _is_behind(one: Mapping[str, Any]) -> bool:
+    least = 2 * WAL_FILE if one["seconds"] >= LONG_BEHIND else FAR_BEHIND
+    return bool(one["lag"] >= least)
+
+
+def source_problems(
+    cluster: str, machine: str, facts: Mapping[str, Any], file: object, other: str
+) -> Iterator[Problem]:
+    """Those of a cluster that follows the `other` site, by the facts of its standby leader."""
+    source = facts["source"]
+    if facts["standby"] and not source:
+        yield Problem(
+            f"{cluster} no longer follows {other}: {machine} receives no WAL;"
+            f" `pgstead logs {file} {machine}` says why. If {other} is lost,"
+            f" `pgstead promote {file}` lets this site take writes",
+            f"{cluster} source",
+        )
+    elif source and _is_behind(source) and not facts["delayed"]:
+        yield Problem(
+            f"{cluster} is {lag_words(source)} {other}; look for a slow network between the sites,"
+            f" or a slow disk or long queries on {machine}",
+            f"{cluster} source lag",
+        )
+
+
+def follower_problems(cluster: str, facts: Mapping[str, Any], other: str) -> Iterator[Problem]:
+    """Those of the `other` site, which is to follow a cluster, by the facts of its primary."""
+    one, see = facts["follower"], f"see `pgstead status` of {other}"
+    if not one:
+        return
+    if one["lost"]:
+        words = "cannot follow any more: the WAL that it needs is gone; destroy and recreate it"
+    elif not one["active"]:
+        words = f"does not follow, and {in_words(one['lag'])} of WAL are kept for it; {see}"
+    elif _is_behind(one):
+        words = f"is {lag_words(one)}; {see}"
+    else:
+        return
+    yield Problem(f"the site {other} {words}", f"{cluster} follower")

@@ -1,0 +1,50 @@
+"""The task `alerts` in a cluster that has a second site; apart, since user data is scarce."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Any
+
+from pgstead.agent.alerts.findings import backup_findings, by_subject
+from pgstead.agent.alerts.problems import ANY_FILE
+from pgstead.agent.alerts.sites import SITES_QUERY, follower_problems, source_problems
+from pgstead.agent.alerts.task import ClusterAlerts, keep_looking
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.tasks import Agent, task
+
+
+@task("alerts")
+def run_site_alerts(agent: Agent, settings: Mapping[str, Any]) -> None:
+    with closing(agent.etcd(timeout=2.0)) as etcd:
+        keep_looking(agent, SiteAlerts(agent, settings, etcd))
+
+
+class SiteAlerts(ClusterAlerts):
+    """Its leader also looks at the stream from or to the other site."""
+
+    follows = False
+
+    def _publish(self) -> None:
+        followed, self.follows = self.follows, bool(self._json("config").get("standby_cluster"))
+        if followed != self.follows:
+            self.leading.forget()
+        super()._publish()
+
+    def _as_leader(self) -> dict[str, Any] | None:
+        member, other = self.agent.member, self.settings["other_site"]
+        try:
+            with closing(SqlSession(member, crowded=True)) as session:
+                facts = json.loads(session.rows(SITES_QUERY)[0][0])
+        except SqlError:
+            return None
+        if self.follows:
+            problems = [
+                *source_problems(member.cluster, self.me, facts, ANY_FILE, other),
+                *backup_findings(self.agent, self.settings["backups"], follows=True),
+            ]
+            return {"machine": self.me, "problems": by_subject(problems)}
+        if found := super()._as_leader():
+            found["problems"].update(by_subject(follower_problems(member.cluster, facts, other)))
+        return found
