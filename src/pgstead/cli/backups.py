@@ -149,7 +149,9 @@ def _show(found: Backups, console: Console) -> None:
 
     console.print(f"{found.target}:", style="bold")
     if not found.taken:
-        console.print("  no backup yet")
+        console.print(
+            "  none while it follows another site" if found.follows else "  no backup yet"
+        )
     else:
         table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
         for column in ("backup", "type", "begin", "end"):
@@ -169,6 +171,8 @@ def _show(found: Backups, console: Console) -> None:
         console.print(f"  {words}", style="red", markup=False)
     if found.waiting > 1:
         console.print(f"  {found.waiting} WAL segments are not archived yet", style="yellow")
+    if found.follows:
+        return
     if found.failed:
         console.print(f"  the last backup failed: {found.failed}", style="red", markup=False)
     _show_verified(found, console)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from pgstead.agent.alerts.sites import follower_problems, source_problems
+from pgstead.agent.failover.cluster import FOLLOWS, ClusterState, Member, Mode, Sync
+from pgstead.agent.failover.promotion import promotion_obstacle
 from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.clusters.backups.catalog import Backups, _wrong
 from pgstead.spec.backup import Backup
@@ -68,3 +71,11 @@ def test_a_standby_leader_serves_with_and_without_its_source(state: str) -> None
 def test_only_waiting_wal_is_a_problem_of_a_followers_backups() -> None:
     found = Backups("dr", (), 12, hole=True, failed="it was demoted", behind=True, follows=True)
     assert dict(_wrong(found, Backup())).keys() == {"archive"}
+
+
+def test_the_sentinel_fences_nobody_in_a_cluster_that_follows() -> None:
+    """Patroni may keep the key `sync` from the time when the cluster led."""
+    state = ClusterState(sync=Sync("a", ("b",)), mode=Mode.SYNCHRONOUS)
+    standbys = [Member("b", answers=True, running=True, position=1)]
+    assert promotion_obstacle(state, standbys) == ""
+    assert promotion_obstacle(replace(state, follows=True), standbys) == FOLLOWS

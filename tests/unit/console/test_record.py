@@ -135,3 +135,11 @@ def test_a_curve_rises_with_its_figures_and_breaks_where_nobody_looked() -> None
     assert (drawn.top, drawn.seconds) == ("1 MB", 100)
     assert line.path == f"M0 {HEIGHT} L6 0.0 M{WIDTH:.0f} {HEIGHT}"
     assert not latency(points).lines
+
+
+def test_a_site_that_follows_has_no_outage() -> None:
+    members = (MemberStatus("a", "standby leader", "streaming", ""),)
+    record = seen(look(0, "a"), look(1, ""), Look(1, at(2), Status("shop", "local", members)))
+    record.cannot_write(at(3), "cannot execute in a read-only transaction")
+    record.notice(look(4, ""))
+    assert [one.seconds for one in record.outages] == [1.5]

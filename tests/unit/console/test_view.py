@@ -14,6 +14,7 @@ from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.clusters.condition import Problem
+from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.console import view
 from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job
@@ -330,3 +331,16 @@ def test_every_element_that_a_label_names_is_there() -> None:
     assert len(ids) == len(set(ids))
     named = set(re.findall(r'(?:aria-labelledby|data-ask)="([^"]+)"', html))
     assert named <= set(ids)
+
+
+def test_a_site_that_follows_is_not_said_to_take_writes() -> None:
+    link = SiteLink("east", follows=True, streaming=True, lag=2048, lag_seconds=0.1)
+    status = Status("west", "local", (server("pg-1", "standby leader"), server("pg-2")))
+    look = Look(1, NOW, replace(status, sites=(link,)), complete=True)
+    found = view.headline(facts(look=look))
+    assert (found.tone, found.text) == (
+        "good",
+        "pg-1 follows east, read-only: 2 kB behind; one standby follows it.",
+    )
+    assert [one.state for one in view.picture(status).leaders] == ["follows the other site"]
+    assert "takes writes" not in view.page(facts(look=look))

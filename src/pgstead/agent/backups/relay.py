@@ -47,7 +47,9 @@ def _continues_a_backup(server: Server) -> bool:
         if re.fullmatch(r"[0-9A-F]{8}\.history", name):
             text = read_text(f"{server.data}/pg_wal/{name}") or ""
             own[int(name[:8], 16)] = read_history(int(name[:8], 16), 0.0, text)
-    archived = (one for one in list_archive(server, stanza, GLANCE).timelines if one.left)
-    if any(one.left != own.get(one.number, one).left for one in archived):
-        return False
-    return any(leads_to(one, own[max(own)]) for one in kept)
+    line = own[max(own)]
+    for one in list_archive(server, stanza, GLANCE).timelines:
+        is_needed = one.number in (line.number, *line.left)
+        if is_needed and one.left and one.left != own.get(one.number, one).left:
+            return False
+    return any(leads_to(one, line) for one in kept)
