@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from pgstead.clusters.groups import patch_config
 from pgstead.clusters.patroni.sites import follows
+from pgstead.engine import plan_words
 from pgstead.engine.apply import Progress
 from pgstead.engine.plan import Action, Change, Plan
 from pgstead.errors import ClientError, Interrupted, PgsteadError, Refused, StateError
@@ -164,8 +165,8 @@ def _planned(other: Session, session: Session, wanted: OtherSite | None) -> Plan
     """The other site's plan once it knows `wanted`. Raises `Refused` if more than that is in it."""
     hint = f"run `pgstead up {other.file}`"
     if pairing_of(other.materials).is_applied:
-        own = planning.make(other)
-        if waiting := (*own.pending, *own.refused, *own.unknown):
+        own = planning.make(other)  # it may be unable to log in: new passwords come with the data
+        if waiting := (*own.pending, *own.refused):
             names = ", ".join(one.address for one in waiting)
             raise Refused(f"{other.stack.name} does not match its own file: {names}", hint=hint)
     _note(other, session, wanted, is_applied=False)
@@ -186,7 +187,7 @@ def _note(other: Session, session: Session, wanted: OtherSite | None, *, is_appl
 
 def _in_words(made: Plan) -> Iterator[str]:
     for change in made.pending:
-        labels = ", ".join(one.label for one in change.differences)
+        labels = ", ".join(one.label for one in plan_words.differences(change))
         effect = "restarts, one member at a time" if change.exclusive else "reload, no downtime"
         yield f"{change.address} ({effect}): {labels}"
     if not made.pending:
