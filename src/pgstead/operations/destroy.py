@@ -70,6 +70,8 @@ def destroy(
             lambda journal: _remove(session, made, asking, journal, data),
         )
         asking.warn(other_site.release(session, asking, apply_plan))
+        if delete_data:
+            other_site.forget(session)
         if delete_backups:
             session.local_platform.delete_backups()
         keeps = session.stack.backup is not None and not delete_backups

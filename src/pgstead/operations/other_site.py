@@ -94,7 +94,7 @@ def before_destroying(session: Session) -> tuple[str, ...]:
                 name = other.stack.name
                 if not _is_ours(other, session):
                     return ()
-                if follows(sites.scope_of(other)):
+                if other.platform.kind != "memory" and follows(sites.scope_of(other)):
                     words = f"{name} follows this site, and will stay read-only"
                     return (f"{words}; `pgstead promote {other.file}` lets it lead first",)
                 return (f"the other site, {name}, will drop this one's slot and stop trusting it",)
@@ -108,6 +108,15 @@ def release(session: Session, asking: Asking, apply: Apply) -> tuple[str, ...]:
     except StateError:  # as above
         return ()
     return _told(session, None, asking, apply) if is_paired else ()
+
+
+def forget(session: Session) -> None:
+    """End the pairing of a site whose data is deleted. Its backups still need the passwords."""
+    with suppress(StateError):  # as above
+        if session.state.materials() and (pairing := pairing_of(session.materials)).other:
+            alone = replace(pairing, other=None, file=None, published=None, is_declared=False)
+            keep_pairing(session.materials, alone)
+            session.materials.save()
 
 
 def _has_stack(session: Session) -> bool:
@@ -232,8 +241,9 @@ def _tell(session: Session, wanted: OtherSite | None, asking: Asking, apply: App
 
 def _drop_slot(other: Session, session: Session) -> None:
     """The part of a parting that cannot wait for the other site's own `up`."""
-    with suppress(ClientError):
-        patch_config(sites.scope_of(other), {"slots": {SITE_SLOT: None}})
+    if other.platform.kind != "memory":
+        with suppress(ClientError):
+            patch_config(sites.scope_of(other), {"slots": {SITE_SLOT: None}})
     other.read_materials_anew()  # without what its waiting changes have made
     _note(other, session, None, is_applied=True)
     other.materials.save()

@@ -105,6 +105,12 @@ def is_new(session: Session) -> bool:
     return not was_made(session.state.recorded().get(f"patroni.{session.stack.name}"))
 
 
+def _follows(session: Session) -> bool | None:
+    """Whether its cluster follows; None if there is nobody to ask."""
+    has_servers = session.platform.kind != "memory" and session.state.recorded()
+    return follows(scope_of(session)) if has_servers else None
+
+
 def describe(session: Session) -> OtherSite:
     """This site as its stack file wants it, for the other one."""
     scope = scope_of(session)
@@ -284,6 +290,8 @@ def _check_partner(
         raise _not_empty(session)
     if words := _misfit(session, other, theirs):
         raise session.stack.source.error((*AT, "stack"), words)
+    if session.platform.kind == "memory":
+        return
     other.use_running()
     scope = scope_of(other)
     if not is_copy:
@@ -357,7 +365,7 @@ def inherit(session: Session) -> None:
         return
     session.settle_addresses()
     mine, pairing = describe(session), pairing_of(session.materials)
-    other, following = pairing.other, follows(scope_of(session))
+    other, following = pairing.other, _follows(session)
     if other is None:
         if following:
             session.warn(

@@ -19,7 +19,8 @@ from pgstead.engine.apply import Run, apply, refresh, refusal
 from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
-from pgstead.operations import agents, other_site, sites
+from pgstead.modules.sites import pairing_of
+from pgstead.operations import agents, other_site
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
@@ -343,7 +344,8 @@ def _look_again(session: Session) -> Plan:
 
 def _first_write(session: Session, made: Plan, began: float) -> FirstWrite | None:
     """Prepare to measure the first write, if this plan creates a PostgreSQL."""
-    if sites.follow_of(session.stack) is not None:
+    pairing = pairing_of(session.materials)
+    if pairing.other or pairing.prefix:  # it may follow, whatever its file says
         return None
     found = for_first_write(session) if any(map(is_awaited, made.pending)) else None
     return FirstWrite(found, began) if found else None

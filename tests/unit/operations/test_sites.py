@@ -1,0 +1,162 @@
+"""What two stacks arrange with each other, whichever of them leads."""
+
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import yaml
+
+from pgstead.errors import Refused, SpecError
+from pgstead.membership import SITE_SLOT, PatroniMember
+from pgstead.operations import other_site, plan, sites
+from pgstead.operations.destroy import destroy
+from pgstead.operations.session import Session, open_session
+from pgstead.operations.up import up
+from support.asking import ASKING
+
+FOLLOW = {"stack": "../east/stack.yaml"}
+Lead = Callable[[str], None]
+
+
+def write(file: Path, passwords: object = None, **postgres: object) -> Path:
+    one = {"members": 1}
+    cluster = {"etcd": one, "load_balancer": one, "postgres": {"members": 2, **postgres}}
+    document = {"name": file.parent.name, "platform": {"kind": "memory"}, "cluster": cluster}
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(yaml.safe_dump(document | {"passwords": passwords or {}}))
+    return file
+
+
+def member(file: Path) -> PatroniMember:
+    with open_session(file) as session:
+        return sites.scope_of(session).first
+
+
+def passwords(file: Path) -> dict[str, str]:
+    return {role.name: role.password for role in member(file).access.roles}
+
+
+def pending(file: Path) -> list[str]:
+    with open_session(file) as session:
+        made = other_site.with_other_site(session, plan.make(session))
+    return [one.address for one in made.pending]
+
+
+@pytest.fixture
+def lead(monkeypatch: pytest.MonkeyPatch) -> Lead:
+    """Says which site leads: simulated machines have no Patroni to ask."""
+
+    def let(name: str) -> None:
+        def follows(session: Session) -> bool | None:
+            return None if sites.is_new(session) else session.stack.name != name
+
+        monkeypatch.setattr(sites, "_follows", follows)
+
+    let("east")
+    return let
+
+
+@pytest.fixture
+def east(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lead: Lead) -> Path:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    lead("east")
+    file = write(tmp_path / "east" / "stack.yaml", roles={"ada": {}})
+    up(file, ASKING)
+    return file
+
+
+@pytest.fixture
+def west(east: Path) -> Path:
+    file = write(east.parents[1] / "west" / "stack.yaml", follow=FOLLOW, roles={"ada": {}})
+    assert "site.east" in up(file, ASKING).changed
+    return file
+
+
+def test_both_sites_are_ready_to_follow_each_other(east: Path, west: Path) -> None:
+    for one, other in ((member(east), member(west)), (member(west), member(east))):
+        assert one.other_site is not None
+        assert one.other_site.ca == other.operator.ca != one.operator.ca
+        assert one.other_site.hosts[0] == other.address
+        assert SITE_SLOT in one.settings["slots"]
+        assert "standby_cluster" not in one.settings
+        assert one.name != other.name
+    assert passwords(east) == passwords(west)
+    assert pending(east) == pending(west) == []
+
+
+def test_passwords_are_those_of_the_site_that_leads(east: Path, west: Path, lead: Lead) -> None:
+    before = passwords(east)
+    write(west, {"application": {"generation": 2}}, follow=FOLLOW, roles={"ada": {}})
+    up(west, ASKING)
+    assert passwords(west) == passwords(east) == before
+    lead("west")
+    assert pending(east) == pending(west) == []
+    write(west, {"application": {"generation": 3}}, follow=FOLLOW, roles={"ada": {}})
+    up(west, ASKING)
+    assert passwords(east) == passwords(west) == before | {"app": passwords(west)["app"]} != before
+    lead("east")
+    assert pending(east) == pending(west) == []
+
+
+def test_changes_that_wait_at_the_other_site_are_left_to_it(east: Path, west: Path) -> None:
+    write(west, follow=FOLLOW, roles={"ada": {}}, members=3)
+    write(east, {"application": {"generation": 2}}, roles={"ada": {}})
+    assert "site.west" not in up(east, ASKING).changed
+    assert "machine.postgres-3" in pending(west)
+    assert passwords(east) != passwords(west)
+    up(west, ASKING)
+    assert passwords(east) == passwords(west)
+    known = member(east).other_site
+    assert known is not None
+    assert len(known.hosts) == 3
+
+
+def test_a_site_whose_folder_is_lost_can_be_forgotten(east: Path, west: Path) -> None:
+    shutil.rmtree(west.parent)
+    assert pending(east) == []
+    up(write(east, follow=False, roles={"ada": {}}), ASKING)
+    assert member(east).other_site is None
+    assert "slots" not in member(east).settings
+
+
+def test_a_site_that_parts_keeps_its_names_and_passwords(east: Path, west: Path) -> None:
+    name = member(west).name
+    up(write(west, roles={"ada": {}}), ASKING)
+    assert member(east).other_site is member(west).other_site is None
+    assert (member(west).name, passwords(west)) == (name, passwords(east))
+    assert pending(east) == pending(west) == []
+
+
+def test_destroying_a_site_frees_the_other(east: Path, west: Path) -> None:
+    destroy(west, ASKING, delete_data=True)
+    assert "slots" not in member(east).settings
+    assert pending(east) == []
+
+
+def test_a_cluster_with_data_cannot_begin_to_follow(east: Path) -> None:
+    file = write(east.parents[1] / "west" / "stack.yaml")
+    up(file, ASKING)
+    with pytest.raises(Refused, match=r"stack\.yaml:\d+: .*west has data of its own"):
+        pending(write(file, follow=FOLLOW))
+
+
+def test_a_third_site_is_refused(west: Path) -> None:
+    with pytest.raises(SpecError, match="east has another site already, west"):
+        pending(write(west.parents[1] / "north" / "stack.yaml", follow=FOLLOW))
+
+
+@pytest.mark.parametrize(
+    ("postgres", "words"),
+    [
+        ({"follow": {"stack": "nowhere.yaml"}}, "no such file"),
+        ({"follow": {"stack": "stack.yaml"}}, "west is not up"),
+        ({"follow": {}}, "needs either stack or url"),
+        ({"follow": FOLLOW, "locale": "C"}, "leave it out"),
+    ],
+)
+def test_what_cannot_be_followed_is_named(
+    east: Path, postgres: dict[str, object], words: str
+) -> None:
+    with pytest.raises(SpecError, match=words):
+        pending(write(east.parents[1] / "west" / "stack.yaml", **postgres))
