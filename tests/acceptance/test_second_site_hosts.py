@@ -9,16 +9,17 @@ import pytest
 
 from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
-from support.hosts.lab import PROXY, Lab
+from support.hosts.lab import NETWORK, PROXY, Host, Lab
 from support.sites import SLOT, arrives, ask, following, lead_from, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
 
 
-def cluster(members: int) -> dict[str, Any]:
+def cluster(members: int, balancer: Host) -> dict[str, Any]:
     """The other site's addresses are outside `allowed_networks`."""
-    postgres = {"members": members, "synchronous": False, "allowed_networks": ["10.99.0.1/32"]}
+    allowed = [f"{NETWORK[1]}/32", f"{balancer.address}/32"]
+    postgres = {"members": members, "synchronous": False, "allowed_networks": allowed}
     one = {"members": 1}
     timings = FEW_CHECKS | LONG_STALL
     return {"postgres": postgres, "etcd": one, "load_balancer": one, "timings": timings}
@@ -36,10 +37,12 @@ def test_a_second_site_on_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         two_stacks(tmp_path, "t-site", deadline=1200) as (first, second),
     ):
         monkeypatch.setenv("HOME", str(first.folder / "home"))
-        first.write(cluster(1), platform=platform(lab, "a1"))
+        first.write(cluster(1, lab.hosts["a1"]), platform=platform(lab, "a1"))
         first.up()
         ask(first, "create table orders (id int)")
-        second.write(following(first, cluster(2)), platform=platform(lab, "b1", "b2"))
+        second.write(
+            following(first, cluster(2, lab.hosts["b1"])), platform=platform(lab, "b1", "b2")
+        )
         second.up()
         arrives(first, second, 1)
         assert first.plan() == second.plan() == {}
@@ -51,7 +54,7 @@ def test_a_second_site_on_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def follows_a_member_that_joins_later(lab: Lab, first: Stack, second: Stack) -> None:
-    first.write(cluster(2), platform=platform(lab, "a1", "a2"))
+    first.write(cluster(2, lab.hosts["a1"]), platform=platform(lab, "a1", "a2"))
     assert f"site.{second.name}" in first.up()["changed"]
     lead_from(first, "postgres-2")
     arrives(first, second, 2)

@@ -237,6 +237,15 @@ def _tell(session: Session, wanted: OtherSite | None, asking: Asking, apply: App
         apply(other, made, _labelled(asking, other.stack.name))
         if not made.left_out:
             sites.publish(other)
+            _note_values(session, sites.describe(other))
+
+
+def _note_values(session: Session, other: OtherSite) -> None:
+    """Record the passwords and limits that the other site has just taken over."""
+    pairing = pairing_of(session.materials)
+    if pairing.other is not None:
+        known = replace(pairing.other, values=other.values)
+        keep_pairing(session.materials, replace(pairing, other=known))
 
 
 def _drop_slot(other: Session, session: Session) -> None:

@@ -99,6 +99,15 @@ def test_passwords_are_those_of_the_site_that_leads(east: Path, west: Path, lead
     assert pending(east) == pending(west) == []
 
 
+def test_one_up_brings_new_passwords_and_limits_to_both(east: Path, west: Path) -> None:
+    renewed = {"replication": {"generation": 2}}
+    write(east, renewed, roles={"ada": {"generation": 2}}, parameters={"max_connections": 150})
+    up(east, ASKING)
+    assert passwords(east) == passwords(west)
+    assert member(west).settings["postgresql"]["parameters"]["max_connections"] == "150"
+    assert pending(east) == pending(west) == []
+
+
 def test_changes_that_wait_at_the_other_site_are_left_to_it(east: Path, west: Path) -> None:
     write(west, follow=FOLLOW, roles={"ada": {}}, members=3)
     write(east, {"application": {"generation": 2}}, roles={"ada": {}})
