@@ -9,7 +9,7 @@ import pytest
 
 from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
-from support.hosts.lab import NETWORK, PROXY, Host, Lab
+from support.hosts.lab import GATEWAY, PROXY, Host, Lab
 from support.sites import SLOT, arrives, ask, following, lead_from, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000
 
 def cluster(members: int, balancer: Host) -> dict[str, Any]:
     """The other site's addresses are outside `allowed_networks`."""
-    allowed = [f"{NETWORK[1]}/32", f"{balancer.address}/32"]
+    allowed = [f"{GATEWAY}/32", f"{balancer.address}/32"]
     postgres = {"members": members, "synchronous": False, "allowed_networks": allowed}
     one = {"members": 1}
     timings = FEW_CHECKS | LONG_STALL

@@ -40,6 +40,7 @@ def passwords(file: Path) -> dict[str, str]:
 def pending(file: Path) -> list[str]:
     with open_session(file) as session:
         made = other_site.with_other_site(session, plan.make(session))
+        assert "not brought up to date" not in "".join(session.warnings)
     return [one.address for one in made.pending]
 
 
