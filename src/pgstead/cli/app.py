@@ -33,6 +33,7 @@ from pgstead.cli import (
     output,
     plan,
     power,
+    promote,
     rebuild,
     reindex,
     sentinel,
@@ -81,6 +82,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
     },
     "Operate": {
         "switchover": switchover.switchover,
+        "promote": promote.promote,
         "stop": power.stop,
         "start": power.start,
         "maintenance": maintenance.maintenance,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,7 +18,7 @@ from pgstead.drills import asserts, rounds
 from pgstead.drills.agents import DrilledAgents
 from pgstead.drills.cluster import DrilledCluster, look, scope_of
 from pgstead.drills.fault import Fault
-from pgstead.drills.faults import ALL, FREEZING
+from pgstead.drills.faults import ALL, FREEZING, sites
 from pgstead.drills.host import NO_HOSTS
 from pgstead.drills.host_clients import start_on_hosts
 from pgstead.drills.result import Drilled
@@ -30,7 +31,9 @@ from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.operations import drill_reports, sentinel_events
 from pgstead.operations.connect import connections
 from pgstead.operations.interruption import Tell, nobody
+from pgstead.operations.promote import Promotion
 from pgstead.operations.session import DRILL, Session, open_session
+from pgstead.operations.site_pair import Pair, has_site, open_pair
 from pgstead.operations.site_refusals import refuse_following
 from pgstead.operations.status import status
 from pgstead.sentinel.events import Kind
@@ -97,7 +100,8 @@ def faults(file: Path | None = None) -> tuple[Listed, ...]:
             seen = _cluster(session)
         except PgsteadError as error:
             return tuple(Listed(each.name, each.title, error.message) for each in ALL.values())
-        return tuple(Listed(f.name, f.title, f.refused(seen)) for f in ALL.values())
+        found = tuple(Listed(f.name, f.title, f.refused(seen)) for f in ALL.values())
+        return (*found, Listed(sites.NAME, sites.TITLE, None)) if has_site(session) else found
 
 
 def drill(
@@ -109,11 +113,18 @@ def drill(
     stack, an unhealthy cluster, or a requested fault that is not possible. An error after the first
     round has begun is part of the result.
     """
-    chosen = _named(wanted.faults)
-    demands = [asserts.parse(text, [fault.name for fault in chosen]) for text in wanted.demands]
+    swaps = set(wanted.faults) == {sites.NAME}
+    chosen = [] if swaps else _named(wanted.faults)
+    names = [fault.name for fault in chosen] or [sites.NAME]
+    demands = [asserts.parse(text, names) for text in wanted.demands]
     _check_production(file, really=wanted.really)
     with open_session(file, command=DRILL) as session:
-        setup = _setup(session, wanted.patience, watching.happened)
+        if swaps:
+            pair = session.closing.enter_context(open_pair(session, DRILL))
+            setup, swap = _swapping(pair, wanted, watching.happened)
+            chosen = [swap]
+        else:
+            setup = _setup(session, wanted.patience, watching.happened)
         seen = setup.look() if session.brought_back else _cluster(session)
         left_out = {f.name: why for f in chosen if (why := f.refused(seen))}
         able = [fault for fault in chosen if fault.name not in left_out]
@@ -192,6 +203,8 @@ class _Rounds:
 def _named(names: Sequence[str]) -> list[Fault]:
     """The faults of those names, or all. Raises `SpecError` for an unknown name."""
     for name in names:
+        if name == sites.NAME:
+            raise SpecError(f"{name} runs alone", hint="give the other faults a drill of their own")
         if name not in ALL:
             raise SpecError(
                 f"there is no fault {name!r}", hint=f"there are: {', '.join(sorted(ALL))}"
@@ -274,6 +287,64 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         patience,
         start_for,
     )
+
+
+def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[DrillSetup, Fault]:
+    """The setup for two sites, whose clients know both. Raises `Refused` unless both are well."""
+    if pair.other_session is None:
+        why = pair.why_not or f"{pair.other_name} is not a stack"
+        raise Refused(f"not possible here: {sites.NAME}: {why}")
+    _check_production(pair.other_session.file, really=wanted.really)
+    both = (pair.session, pair.other_session)
+    stop = Stop()
+
+    def trouble() -> str:
+        return "; ".join(f"{one.stack.name}: {why}" for one in both if (why := _trouble(one)))
+
+    def settled() -> DrilledCluster:
+        what = "both sites to be healthy before the next round"
+        deadline = wanted.patience
+        wait(lambda: not trouble(), deadline=deadline, what=what, error=trouble, sleep=stop.pause)
+        return _cluster(first.session)
+
+    def promote(one: Pair) -> None:
+        work = Promotion(one)
+        with both[0].agents_held(DRILL), both[1].agents_held(DRILL):
+            work.plan()
+            for step in work.steps():
+                for session in both:
+                    session.check_held()
+                step.run()
+
+    @contextmanager
+    def held() -> Iterator[None]:
+        with both[0].sentinels_held(DRILL), both[1].sentinels_held(DRILL):
+            yield
+
+    if why := trouble():
+        hint = "a drill needs two healthy sites to start with; see `pgstead status`"
+        raise Refused(f"the sites are not healthy: {why}", hint=hint)
+    first, second = (pair, pair.reversed()) if pair.here.look().leads else (pair.reversed(), pair)
+    if first.other and (slots := first.here.logical_slots()):
+        raise Refused(f"a swap would lose the logical replication slots {', '.join(slots)}")
+    ends = {one.stack.name: _endpoints(one) for one in (first.session, second.session)}
+    writable = "&target_session_attrs=read-write"
+    endpoints = Endpoints(
+        [uri + writable for one in ends.values() for uri in one.primary],
+        [uri for one in ends.values() for uri in one.replica],
+        {f"{site}/{k}": uri for site, one in ends.items() for k, uri in one.members.items()},
+    )
+    setup = DrillSetup(
+        Table(endpoints.primary, stop.pause),
+        lambda: start(endpoints),
+        settled,
+        trouble,
+        tell,
+        stop,
+        held,
+        patience=wanted.patience,
+    )
+    return setup, sites.SiteSwap(second.here.name, lambda: promote(second), lambda: promote(first))
 
 
 def _trouble(session: Session) -> str:

@@ -1,0 +1,261 @@
+"""Make a stack the one of two sites that takes writes."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+
+from pgstead.clusters import promotion
+from pgstead.clusters.groups import group
+from pgstead.clusters.pooler.pause import reconnect
+from pgstead.clusters.promotion import Seen, Way
+from pgstead.engine.resource import Step, Steps
+from pgstead.errors import NotReady, Refused, SpecError
+from pgstead.membership import LoadBalancer
+from pgstead.operations import rejoin
+from pgstead.operations.history import run_steps
+from pgstead.operations.interruption import Tell, nobody
+from pgstead.operations.session import open_session
+from pgstead.operations.site_pair import Pair, open_pair
+from pgstead.parallel import together
+
+COMMAND = "promote"
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What the user allows.
+
+    `accept_loss`: promote without the other site. `discard` names the other site, whose own writes
+    are then given up; with `new_copy` all its data is copied again, instead of rewound.
+    """
+
+    accept_loss: bool = False
+    discard: str | None = None
+    new_copy: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Promoting:
+    """What is about to be done. `loss` says what that may lose; `warnings` what else to know."""
+
+    stack: str
+    other: str
+    way: Way
+    loss: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Promoted:
+    """What was done.
+
+    `seconds` is how long no site took writes; None if that is not known, or they never stopped.
+    `last_commit` is the last transaction that had arrived from a site that was lost.
+    """
+
+    stack: str
+    other: str
+    way: Way
+    timeline: int
+    seconds: float | None
+    other_follows: bool
+    last_commit: datetime | None = None
+    warnings: tuple[str, ...] = ()
+
+
+def promote(
+    file: Path,
+    wanted: Wanted = Wanted(),  # noqa: B008 - frozen
+    *,
+    accept: Callable[[Promoting], bool],
+    say: Callable[[str], None] = lambda _: None,
+    tell: Tell = nobody,
+) -> Promoted | None:
+    """Make this stack take writes, and the other site follow it; None if the user declined.
+
+    `say` gets each step's title. Raises `SpecError` without a second site, `Refused` if data would
+    be lost that `wanted` does not give up, and `NotReady` if a site does not get there. On Ctrl-C,
+    `tell` is called at once and `Interrupted` raised; a second call continues.
+    """
+    with open_session(file, command=COMMAND) as session, open_pair(session, COMMAND) as pair:
+        work = Promotion(pair, wanted)
+        planned = work.plan()
+        if planned.way is not Way.NOTHING and not accept(planned):
+            return None
+        if pair.other_session is not None and work.theirs and work.theirs.follows is not None:
+            pair.other_session.hold_agents(COMMAND)
+        run_steps(
+            session,
+            COMMAND,
+            pair.here.scope.address,
+            work.steps(),
+            say=say,
+            message="interrupted: it may be that no site takes writes",
+            hint=f"run `pgstead promote {file}` again to continue",
+            tell=tell,
+            summary=f"{pair.here.name} leads ({planned.way})",
+        )
+        return work.result()
+
+
+@dataclass
+class Promotion:
+    """One promotion of `pair.here`: first `plan`, then `steps`, then `result`."""
+
+    pair: Pair
+    wanted: Wanted = Wanted()
+    way: Way = field(default=Way.NOTHING, init=False)
+    ours: Seen = field(default_factory=Seen, init=False)
+    theirs: Seen | None = field(default=None, init=False)
+    stopped: float | None = field(default=None, init=False)
+    """When writes stopped, by `time.monotonic`."""
+    _seconds: float | None = field(default=None, init=False)
+    _other_follows: bool = field(default=False, init=False)
+
+    def plan(self) -> Promoting:
+        """Look at both sites. Raises as `promote` does, and changes nothing."""
+        here, other, name = self.pair.here, self.pair.other, self.pair.other_name
+        wanted = self.wanted
+        if wanted.discard is not None and wanted.discard != name:
+            raise SpecError(
+                f"--discard names {wanted.discard!r}, but the other site is {name}",
+                hint="run the command with the file of the site whose data you keep",
+            )
+        if wanted.new_copy and wanted.discard is None:
+            hint = f"add --discard {name}"
+            raise SpecError(f"--new-copy deletes all data of {name}", hint=hint)
+        sites = {"here": here, **({"other": other} if other else {})}
+        seen = together(lambda site: site.look(everyone=True), sites)
+        ours, theirs = self.ours, self.theirs = seen["here"], seen.get("other")
+        closed = bool(ours.follows) and not ours.streams and here.has_shutdown()
+        way = promotion.choose(here.name, ours, name, theirs, closed=closed)
+        if way is Way.SWAP and wanted.accept_loss and theirs and theirs.lead is None:
+            way = Way.FORCE
+        if wanted.discard is not None:
+            way = self._discarding(way)
+        self.way = way
+        loss = self._loss(closed=closed)
+        if way is Way.FORCE and not wanted.accept_loss:
+            why = f" ({self.pair.why_not})" if self.pair.why_not else ""
+            raise Refused(
+                f"{name} cannot be demoted: no leader of it answers{why}. {loss}",
+                hint=f"nothing was changed; if {name} is lost, add --accept-loss",
+            )
+        if way is Way.REJOIN:
+            self._check_rejoin(loss)
+        return Promoting(here.name, name, way, loss, tuple(self._lost_slots()))
+
+    def steps(self) -> Steps:
+        """The steps of the way that was planned."""
+        pair, way = self.pair, self.way
+        here, other, name = pair.here, pair.other, pair.other_name
+        skip = promotion.SKIPPED_TIMELINES if pair.is_stack else 0
+        if way is Way.SWAP and other is not None:
+            yield from promotion.swap(here, other, self._writes_stop)
+        elif way is Way.TAKE_OVER:
+            yield from promotion.take_over(
+                here, name, pair.source_answers, self._writes_stop, skip=skip
+            )
+        elif way is Way.FORCE:
+            yield from promotion.force(here, name, other, skip=skip)
+        yield Step(f"wait until {here.name} takes writes", self._wait_writes)
+        if way is Way.REJOIN:
+            yield from rejoin.steps(pair, new_copy=self.wanted.new_copy)
+            self._other_follows = True
+        elif other and (way is Way.SWAP or (way is Way.NOTHING and other.look().follows)):
+            yield Step(f"wait until {name} follows", self._wait_followed)
+
+    def result(self) -> Promoted:
+        """What the steps did."""
+        pair, lead = self.pair, self.ours.lead
+        warnings: tuple[str, ...] = ()
+        if pair.is_stack and not self._other_follows:
+            warnings = (
+                f"{pair.other_name} does not follow. If it comes back it may take writes too: keep"
+                f" applications away from it, and run `pgstead promote {pair.session.file}` again",
+            )
+        return Promoted(
+            pair.here.name,
+            pair.other_name,
+            self.way,
+            pair.here.look().timeline,
+            self._seconds,
+            self._other_follows,
+            lead.last_commit if lead and self.way is Way.FORCE else None,
+            warnings,
+        )
+
+    def _discarding(self, way: Way) -> Way:
+        here, name = self.pair.here.name, self.pair.other_name
+        if way not in (Way.REJOIN, Way.NOTHING):
+            hint = f"promote {here} first, without --discard"
+            raise Refused(f"{here} does not lead, so {name} cannot follow it", hint=hint)
+        if self.theirs is None or (self.theirs.follows is None and not self.wanted.new_copy):
+            why = self.pair.why_not or "no Patroni member answers"
+            raise NotReady(f"{name} cannot be made to follow: {why}", hint="start it first")
+        return Way.REJOIN
+
+    def _loss(self, *, closed: bool) -> str:
+        here, name, lead = self.pair.here.name, self.pair.other_name, self.ours.lead
+        if self.way is Way.REJOIN:
+            return rejoin.loss(self.pair, self.theirs or Seen(), new_copy=self.wanted.new_copy)
+        if self.way is not Way.FORCE or lead is None:
+            return ""
+        if closed:
+            return f"{here} has all up to a clean shutdown; only later writes would be lost."
+        position = f"WAL position {lead.position >> 32:X}/{lead.position & 0xFFFFFFFF:X}"
+        if lead.last_commit is None:
+            return f"All that {name} committed after {position} would be lost."
+        age = max(time.time() - lead.last_commit.timestamp(), 0)
+        return (
+            f"The last commit that {here} has is from {lead.last_commit:%Y-%m-%d %H:%M:%S %Z},"
+            f" {age:.0f} s ago ({position}); all that {name} committed later would be lost."
+        )
+
+    def _check_rejoin(self, loss: str) -> None:
+        pair, theirs = self.pair, self.theirs or Seen()
+        here, name = pair.here.name, pair.other_name
+        both = f"both {here} and {name} lead"
+        if not theirs.follows and theirs.timeline >= self.ours.timeline:
+            raise Refused(
+                f"{both}, and {name} is on the later timeline ({theirs.timeline}, against"
+                f" {self.ours.timeline}), so it cannot follow {here}",
+                hint=f"to keep the data of {name}, run `pgstead promote` with its file; to keep"
+                f" that of {here}, destroy {name} with its data, and create it again with `follow`",
+            )
+        if self.wanted.discard is None:
+            raise Refused(
+                f"{both}: {name} is a second writer. {loss}",
+                hint=f"nothing was changed; save what you need from {name} (`pg_dump`), then add"
+                f" --discard {name}",
+            )
+
+    def _lost_slots(self) -> Iterator[str]:
+        other = self.pair.other
+        if self.way is Way.SWAP and other and (names := other.logical_slots()):
+            yield (
+                f"{self.pair.here.name} does not have the logical replication slots of"
+                f" {other.name} ({', '.join(names)}): their subscribers have to start again"
+            )
+
+    def _writes_stop(self) -> None:
+        if self.ours.streams and (self.theirs is None or self.theirs.leads):
+            self.stopped = time.monotonic()
+
+    def _wait_writes(self) -> None:
+        here = self.pair.here
+        promotion.wait_leading(here)
+        if self.way is not Way.REJOIN:
+            reconnect(here.scope)
+        if self.stopped is not None:
+            self._seconds = time.monotonic() - self.stopped
+
+    def _wait_followed(self) -> None:
+        rejoin.wait_following(self.pair)
+        self._other_follows = True
