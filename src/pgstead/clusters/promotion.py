@@ -19,16 +19,15 @@ from typing import Any, Protocol
 
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
-from pgstead.clients.postgres import Login, PostgresClient, connect_with_any
+from pgstead.clients.postgres import Login, PostgresClient, connect
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.postgres.content import password_key
+from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, Refused
+from pgstead.membership import STANDBY_CLUSTER, is_following
 from pgstead.parallel import together
 from pgstead.waiting import wait
-
-FOLLOWS = "standby_cluster"
 
 NEAR = 16 * 2**20
 """Bytes of lag below which writes may be stopped: they are replayed within about a second."""
@@ -186,9 +185,9 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
     if not other.leads:
         if other.writers:
             raise Refused(
-                f"{', '.join(other.writers)} of {other_name} takes writes, and its Patroni cannot"
-                " demote it",
-                hint=f"nothing was changed; repair {other_name}, or stop it",
+                f"{', '.join(other.writers)} of {other_name} takes writes, and cannot be demoted",
+                hint=f"nothing was changed; that needs the folder of {other_name}, its Patroni and"
+                " its etcd. Repair what is missing, or stop that server",
             )
         return Way.FORCE
     if not here.streams:
@@ -213,17 +212,12 @@ def swap(here: Site, other: Site, writes_stop: Callable[[], None]) -> Steps:
 
 
 def take_over(
-    here: Site,
-    source: str,
-    answers: Callable[[], bool],
-    writes_stop: Callable[[], None],
-    *,
-    skip: int,
+    here: Site, source: str, runs: Callable[[], bool], writes_stop: Callable[[], None]
 ) -> Steps:
     """Promote `here` once the user has stopped its source, and the last record has arrived."""
 
     def is_stopped() -> bool:
-        return not here.look().streams and not answers()
+        return not here.look().streams and not runs()
 
     def wait_stopped() -> None:
         wait(is_stopped, deadline=STOP_SECONDS, what=f"you to stop {source}", interval=(0.2, 0.2))
@@ -241,21 +235,21 @@ def take_over(
             ) from None
 
     yield Step(f"stop every server of {source} now, standbys first, in fast mode", wait_stopped)
-    yield Step(f"promote {here.name}", partial(here.lead, skip=skip))
+    yield Step(f"promote {here.name}", here.lead)
 
 
-def force(here: Site, source: str, other: Site | None, *, skip: int) -> Steps:
+def force(here: Site, source: str, runs: Callable[[], bool], *, skip: int) -> Steps:
     """Promote `here` without the other site, unless that shows signs of life."""
 
     def wait_silent() -> None:
         try:
             wait(lambda: not here.look().streams, deadline=CHANGE_SECONDS, what="the stream to end")
-            is_alive = other is not None and bool(other.look(everyone=True).writers)
+            is_alive = runs()
         except NotReady:
             is_alive = True
         if is_alive:
             raise Refused(
-                f"{source} is not lost: it still sends WAL, or takes writes",
+                f"{source} is not lost: it still runs",
                 hint="nothing was changed; run the command where both sites can be reached, or"
                 f" stop {source} first",
             )
@@ -322,12 +316,32 @@ def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
 
 @dataclass(frozen=True)
 class PatroniSite:
-    """A `Site` that runs. `following` is the patch of its configuration that makes it follow."""
+    """A `Site` that runs."""
 
     name: str
     scope: PatroniScope
-    following: Mapping[str, Any] = field(default_factory=dict)
     _leader: list[str] = field(default_factory=list, compare=False)
+
+    @property
+    def following(self) -> dict[str, Any]:
+        """The patch of its configuration that makes it follow the other site."""
+        other = self.scope.first.other_site
+        assert other is not None  # noqa: S101 - only a paired stack is demoted
+        return {STANDBY_CLUSTER: other.standby_cluster}
+
+    def look_across(self) -> Seen:
+        """The servers of the other site, without its stack: both have the same passwords."""
+        other, role = self.scope.first.other_site, self.scope.access.superuser
+        assert other is not None  # noqa: S101 - only a paired stack has one
+
+        def server(host: str) -> Server | None:
+            login = Login(host, other.port, role.name, role.password, other.ca)
+            with suppress(ClientError), connect(login) as client:
+                return Server(*client.rows(_SERVER)[0])
+            return None
+
+        found = together(server, {host: host for host in other.hosts})
+        return Seen(servers={host: one for host, one in found.items() if one})
 
     def look(self, *, everyone: bool = False) -> Seen:
         """See `Site`."""
@@ -346,7 +360,7 @@ class PatroniSite:
         is_strict = switch_text(config.get("synchronous_mode_strict")) == "on"
         is_synchronous = switch_text(config.get("synchronous_mode")) in ("on", "quorum")
         return Seen(
-            bool(config.get(FOLLOWS)),
+            is_following(config),
             machine,
             status.role if status else "",
             (status.timeline or 0) if status else 0,
@@ -374,7 +388,7 @@ class PatroniSite:
                     file = f"{folder}/pg_wal/{timeline:08X}.history"
                     copy = "SELECT format('COPY (SELECT ''# skipped'') TO %%L', %s::text)"
                     server.rows(server.rows(copy, file)[0][0])
-        self._patch({FOLLOWS: None})
+        self._patch({STANDBY_CLUSTER: None})
 
     def checkpoint(self) -> None:
         """See `Site`."""
@@ -427,7 +441,4 @@ class PatroniSite:
         machine = machine or self.look().leader
         if not machine:
             raise NotReady(f"{self.name} has no leader", hint="see `pgstead status`")
-        member, role = self.scope.members[machine], self.scope.access.superuser
-        login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
-        earlier = self.scope.previous(f"{self.scope.postgres_address}/{password_key(role.name)}")
-        return connect_with_any(login, earlier)
+        return as_superuser(self.scope, self.scope.members[machine])

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import partial
 from pathlib import Path
 
 from pgstead.clusters import promotion
-from pgstead.clusters.groups import group
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.promotion import Seen, Way
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.membership import LoadBalancer
 from pgstead.operations import rejoin
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import open_session
 from pgstead.operations.site_pair import Pair, open_pair
-from pgstead.parallel import together
 
 COMMAND = "promote"
 
@@ -71,7 +66,7 @@ class Promoted:
 
 def promote(
     file: Path,
-    wanted: Wanted = Wanted(),  # noqa: B008 - frozen
+    wanted: Wanted = Wanted(),
     *,
     accept: Callable[[Promoting], bool],
     say: Callable[[str], None] = lambda _: None,
@@ -120,7 +115,7 @@ class Promotion:
 
     def plan(self) -> Promoting:
         """Look at both sites. Raises as `promote` does, and changes nothing."""
-        here, other, name = self.pair.here, self.pair.other, self.pair.other_name
+        here, name = self.pair.here, self.pair.other_name
         wanted = self.wanted
         if wanted.discard is not None and wanted.discard != name:
             raise SpecError(
@@ -130,9 +125,8 @@ class Promotion:
         if wanted.new_copy and wanted.discard is None:
             hint = f"add --discard {name}"
             raise SpecError(f"--new-copy deletes all data of {name}", hint=hint)
-        sites = {"here": here, **({"other": other} if other else {})}
-        seen = together(lambda site: site.look(everyone=True), sites)
-        ours, theirs = self.ours, self.theirs = seen["here"], seen.get("other")
+        theirs = self.theirs = self.pair.look_across()
+        ours = self.ours = here.look(everyone=True)
         closed = bool(ours.follows) and not ours.streams and here.has_shutdown()
         way = promotion.choose(here.name, ours, name, theirs, closed=closed)
         if way is Way.SWAP and wanted.accept_loss and theirs and theirs.lead is None:
@@ -142,9 +136,11 @@ class Promotion:
         self.way = way
         loss = self._loss(closed=closed)
         if way is Way.FORCE and not wanted.accept_loss:
-            why = f" ({self.pair.why_not})" if self.pair.why_not else ""
+            why = self.pair.why_not or "it has no leader that answers"
+            if not self.pair.is_stack:
+                why = f"{here.name} receives no WAL from it, and has not seen it shut down"
             raise Refused(
-                f"{name} cannot be demoted: no leader of it answers{why}. {loss}",
+                f"{name} cannot be reached: {why}. {loss}",
                 hint=f"nothing was changed; if {name} is lost, add --accept-loss",
             )
         if way is Way.REJOIN:
@@ -159,11 +155,9 @@ class Promotion:
         if way is Way.SWAP and other is not None:
             yield from promotion.swap(here, other, self._writes_stop)
         elif way is Way.TAKE_OVER:
-            yield from promotion.take_over(
-                here, name, pair.source_answers, self._writes_stop, skip=skip
-            )
+            yield from promotion.take_over(here, name, pair.source_runs, self._writes_stop)
         elif way is Way.FORCE:
-            yield from promotion.force(here, name, other, skip=skip)
+            yield from promotion.force(here, name, pair.source_runs, skip=skip)
         yield Step(f"wait until {here.name} takes writes", self._wait_writes)
         if way is Way.REJOIN:
             yield from rejoin.steps(pair, new_copy=self.wanted.new_copy)
@@ -196,9 +190,13 @@ class Promotion:
         if way not in (Way.REJOIN, Way.NOTHING):
             hint = f"promote {here} first, without --discard"
             raise Refused(f"{here} does not lead, so {name} cannot follow it", hint=hint)
-        if self.theirs is None or (self.theirs.follows is None and not self.wanted.new_copy):
+        if not self.pair.is_stack:
+            raise Refused(f"{name} is not a stack, so pgstead cannot make it follow")
+        is_silent = self.theirs is None or self.theirs.follows is None
+        if self.pair.other is None or (is_silent and not self.wanted.new_copy):
             why = self.pair.why_not or "no Patroni member answers"
-            raise NotReady(f"{name} cannot be made to follow: {why}", hint="start it first")
+            hint = "that needs its folder, and its machines must run"
+            raise NotReady(f"{name} cannot be made to follow: {why}", hint=hint)
         return Way.REJOIN
 
     def _loss(self, *, closed: bool) -> str:

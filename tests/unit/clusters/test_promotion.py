@@ -130,7 +130,7 @@ def test_a_site_that_is_behind_is_not_promoted_in_place_of_a_failed_swap(
 def test_force_refuses_while_wal_arrives(sites: tuple[Simulated, Simulated]) -> None:
     _, two = sites
     with pytest.raises(Refused, match="one is not lost"):
-        next(promotion.force(two, "one", None, skip=10)).run()
+        next(promotion.force(two, "one", lambda: False, skip=10)).run()
     assert two.follows
 
 

@@ -35,6 +35,7 @@ NEED_SERVERS = (
     "inspection.tables",
     "inspection.terminate",
     "switchover.switchover",
+    "promote.promote",
     "logs.logs",
     "backups.take.backup",
     "backups.take.restore_point",
