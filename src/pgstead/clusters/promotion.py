@@ -49,6 +49,8 @@ SKIPPED_TIMELINES = 10
 """A lost site takes the next timeline when it starts again, and one more at each failover. Neither
 Patroni nor pg_rewind nor a WAL archive can tell two timelines of the same number apart."""
 
+_UNCHANGED = "nothing was changed; see `pgstead status`"
+
 _SERVER = """
 SELECT NOT pg_is_in_recovery(),
   (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END
@@ -165,12 +167,10 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
 
     Raises `NotReady` or `Refused` if there is none.
     """
-    status = "nothing was changed; see `pgstead status`"
     if here.follows is None or here.lead is None:
-        raise NotReady(f"{name} has no leader that answers", hint=status)
-    if not here.follows and (other is None or other.follows is not False):
-        if other is not None and other.follows is None and other.writers:
-            return Way.REJOIN
+        raise NotReady(f"{name} has no leader that answers", hint=_UNCHANGED)
+    is_rival = other is not None and not other.follows and (other.follows is False or other.writers)
+    if not here.follows and not is_rival:
         return Way.NOTHING
     for site, seen in ((name, here), (other_name, other)):
         if seen is not None and seen.paused:
@@ -180,20 +180,25 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
         return Way.REJOIN
     if other is None:
         return Way.TAKE_OVER if here.streams or closed else Way.FORCE
-    if other.follows:
-        return Way.SWAP
-    if not other.leads:
-        if other.writers:
-            raise Refused(
-                f"{', '.join(other.writers)} of {other_name} takes writes, and cannot be demoted",
-                hint=f"nothing was changed; that needs the folder of {other_name}, its Patroni and"
-                " its etcd. Repair what is missing, or stop that server",
-            )
+    return Way.SWAP if other.follows else _from_leading(name, here, other_name, other)
+
+
+def _from_leading(name: str, here: Seen, other_name: str, other: Seen) -> Way:
+    """The way if the other stack was not demoted yet."""
+    if not other.writers:
         return Way.FORCE
+    if not other.leads:
+        raise Refused(
+            f"{', '.join(other.writers)} of {other_name} takes writes, and cannot be demoted",
+            hint=f"nothing was changed; that needs the folder of {other_name}, its Patroni and its"
+            " etcd. Repair what is missing, or stop that server",
+        )
     if not here.streams:
-        raise NotReady(f"{name} receives no WAL from {other_name}, which takes writes", hint=status)
+        words = f"{name} receives no WAL from {other_name}, which takes writes"
+        raise NotReady(words, hint=_UNCHANGED)
     if here.lacks_standby:
-        raise NotReady(f"{name} lacks a standby, so its commits would wait for ever", hint=status)
+        words = f"{name} lacks a standby, so its commits would wait for ever"
+        raise NotReady(words, hint=_UNCHANGED)
     return Way.SWAP
 
 

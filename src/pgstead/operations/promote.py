@@ -170,10 +170,11 @@ class Promotion:
         pair, lead = self.pair, self.ours.lead
         warnings: tuple[str, ...] = ()
         if pair.is_stack and not self._other_follows:
-            warnings = (
+            words = (
                 f"{pair.other_name} does not follow. If it comes back it may take writes too: keep"
-                f" applications away from it, and run `pgstead promote {pair.session.file}` again",
+                f" applications away from it, and run `pgstead promote {pair.session.file}` again"
             )
+            warnings = (words,)
         return Promoted(
             pair.here.name,
             pair.other_name,

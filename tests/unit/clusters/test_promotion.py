@@ -157,7 +157,7 @@ ORPHAN = Seen(servers={"a": Server(True, 9)})
         (LEADS, ORPHAN, False, Way.REJOIN),
     ],
 )
-def test_the_way(here: Seen, other: Seen | None, closed: bool, way: Way) -> None:
+def test_the_way(here: Seen, other: Seen | None, *, closed: bool, way: Way) -> None:
     assert choose("two", here, "one", other, closed=closed) is way
 
 
