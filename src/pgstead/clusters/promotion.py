@@ -185,8 +185,14 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
 
 def _from_leading(name: str, here: Seen, other_name: str, other: Seen) -> Way:
     """The way if the other stack was not demoted yet."""
-    if not other.writers:
+    if not other.writers and other.follows is None:
         return Way.FORCE
+    if not other.writers:
+        raise NotReady(
+            f"{other_name} takes no writes now, but its Patroni runs and may elect a leader",
+            hint=f"nothing was changed; wait for that, or stop {other_name} with `pgstead stop`"
+            " and add --accept-loss",
+        )
     if not other.leads:
         raise Refused(
             f"{', '.join(other.writers)} of {other_name} takes writes, and cannot be demoted",
@@ -261,6 +267,18 @@ def force(here: Site, source: str, runs: Callable[[], bool], *, skip: int) -> St
 
     yield Step(f"check that nothing arrives from {source}", wait_silent)
     yield Step(f"promote {here.name}", partial(here.lead, skip=skip))
+
+
+def settled(site: Site) -> Seen:
+    """How a site is, after a moment for a leader that Patroni is restarting or electing."""
+
+    def is_settled() -> bool:
+        seen = site.look()
+        return seen.follows is None or seen.is_demoted or seen.leads
+
+    with suppress(NotReady):
+        wait(is_settled, deadline=LAST_RECORD_SECONDS, what=f"{site.name} to have a leader")
+    return site.look(everyone=True)
 
 
 def wait_leading(here: Site) -> None:

@@ -125,8 +125,9 @@ class Promotion:
         if wanted.new_copy and wanted.discard is None:
             hint = f"add --discard {name}"
             raise SpecError(f"--new-copy deletes all data of {name}", hint=hint)
-        theirs = self.theirs = self.pair.look_across()
-        ours = self.ours = here.look(everyone=True)
+        other = self.pair.other
+        theirs = self.theirs = promotion.settled(other) if other else self.pair.look_across()
+        ours = self.ours = promotion.settled(here)
         closed = bool(ours.follows) and not ours.streams and here.has_shutdown()
         way = promotion.choose(here.name, ours, name, theirs, closed=closed)
         if way is Way.SWAP and wanted.accept_loss and theirs and theirs.lead is None:

@@ -166,6 +166,7 @@ def test_the_way(here: Seen, other: Seen | None, *, closed: bool, way: Way) -> N
     [
         (Seen(), LEADS, "two has no leader"),
         (ALONE, LEADS, "two receives no WAL from one"),
+        (ALONE, Seen(follows=False), "may elect a leader"),
         (ALONE, ORPHAN, "a of one takes writes"),
         (FOLLOWS, replace(LEADS, paused=True), "paused in one"),
         (replace(FOLLOWS, paused=True), LEADS, "paused in two"),
