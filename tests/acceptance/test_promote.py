@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import threading
@@ -16,7 +17,6 @@ from typing import Any
 
 import psycopg
 import pytest
-from support.sites import following, two_sites, two_stacks
 
 from pgstead.operations.promote import COMMAND, Promotion
 from pgstead.operations.session import open_session
@@ -25,21 +25,24 @@ from pgstead.waiting import wait
 from support import lived_in
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY
+from support.sites import following, two_sites, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
+
+LOG = logging.getLogger(__name__)
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
 
 
 def promote(site: Stack, *words: str) -> Any:
     done = site.json("promote", str(site.file), "--yes", *words)
-    print(done)
+    LOG.info(done)
     return done
 
 
 def refused(site: Stack, *words: str) -> str:
     done = site.run("promote", str(site.file), "--yes", *words, code=None)
     assert done.returncode != 0, done.stdout
-    print(done.stderr)
+    LOG.info(done.stderr)
     return " ".join(done.stderr.split())
 
 
@@ -97,7 +100,7 @@ def writing(first: Stack, second: Stack) -> Iterator[SiteLedger]:
         for thread in threads:
             thread.join()
     gaps = sorted(b - a for (_, a), (_, b) in pairwise(ledger.confirmed))
-    print(f"{len(ledger.confirmed)} rows; longest gaps: {gaps[-3:]}")
+    LOG.info("%d rows; longest gaps: %s", len(ledger.confirmed), gaps[-3:])
 
 
 def swap(to: Stack, former: Stack, ledger: SiteLedger) -> None:
@@ -193,7 +196,7 @@ def test_a_lost_site_follows_again(ordered: tuple[Stack, Stack], flags: tuple[st
 def test_the_drill_swaps_and_swaps_back(ordered: tuple[Stack, Stack]) -> None:
     first, second = ordered
     words = ("--fault", "site-swap", "--yes", "--assert", "lost == 0")
-    print(second.run("drill", str(second.file), *words).stdout)
+    LOG.info(second.run("drill", str(second.file), *words).stdout)
     assert ask(first, "SELECT pg_is_in_recovery()") == [False]
 
 

@@ -97,7 +97,9 @@ FEATURES = {
     "project": Feature("docs, examples, set-up and the rules of the code", "project"),
     "slots": Feature("replication slots and subscribers", "slot|subscri"),
     "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
-    "sites": Feature("a second site, and promotion", "second_site|sites(?![a-z])"),
+    "sites": Feature(
+        "a second site, and promotion", "second_site|sites(?![a-z])", "test_promot(?:e|ion)$"
+    ),
     "state": Feature(
         "the state: its formats, lock, export and adoption",
         "adopt|colleague|team",

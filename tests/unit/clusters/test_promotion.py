@@ -44,7 +44,7 @@ class Simulated:
         if self.writes:
             self.position += 3
         elif not self.cut and self.other.timeline >= self.timeline:
-            self.position = min(self.position + 2, self.other.position)
+            self.position = max(self.position, min(self.position + 2, self.other.position))
             self.timeline = self.other.timeline
         if self.due <= 0 and self.writes == self.follows:
             self.writes = not self.follows
