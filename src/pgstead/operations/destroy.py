@@ -15,7 +15,7 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
-from pgstead.operations import other_site, platforms
+from pgstead.operations import other_site, platforms, source
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
@@ -70,6 +70,7 @@ def destroy(
             lambda journal: _remove(session, made, asking, journal, data),
         )
         asking.warn(other_site.release(session, asking, apply_plan))
+        asking.warn(source.release(session, delete_data=delete_data))
         if delete_data:
             other_site.forget(session)
         if delete_backups:

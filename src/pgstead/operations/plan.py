@@ -19,7 +19,7 @@ from pgstead.machine import Machine, OnChange
 from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
-from pgstead.operations import agents, preflight, sites, tuning
+from pgstead.operations import agents, preflight, sites, source, tuning
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
@@ -50,6 +50,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     sites.inherit(session)
     desired = session.desired  # first: it settles the machines' addresses
     check_written(session)
+    source.check(session)
     made = leave_out(
         make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
     )

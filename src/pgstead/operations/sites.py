@@ -15,20 +15,22 @@ from typing import Any
 
 from pydantic import SecretStr
 
-from pgstead import redaction, spec
+from pgstead import certificates, redaction, spec
 from pgstead.clusters.groups import PatroniScope, group, status_of, was_made
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni.sites import follows
+from pgstead.clusters.source import server as source_server
 from pgstead.errors import ClientError, PgsteadError, Refused, StateError
-from pgstead.membership import POSTGRES_PORT, SITE_SLOT, OtherSite
+from pgstead.membership import OWN_SLOTS, SITE_SLOT, OtherSite
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.parts.software import numbers
-from pgstead.modules.patroni_server.machine import DATA, FOLDER
+from pgstead.modules.patroni_server.machine import DATA, FIRST_COPY, FOLDER
 from pgstead.modules.sites import LIMIT, PASSWORD, Pairing, keep_pairing, pairing_of
 from pgstead.operations.session import Session, open_session
 from pgstead.parallel import first_answer
 from pgstead.spec.follow import AT, Follow
 from pgstead.spec.interpolation import NotHere
+from pgstead.spec.source_url import SourceUrl, parse_url
 
 OLDEST_PATRONI = (4, 1)
 """Before it, a cluster that follows would keep the other site's slot, and all WAL with it."""
@@ -48,7 +50,7 @@ def stands_alone(stack: spec.Stack) -> bool:
 
 
 def resolved(stack: spec.Stack, key: str) -> str | None:
-    """`follow.stack` or `follow.url`, with what it reads from the environment or a file."""
+    """A key of `follow`, with what it reads from the environment or a file."""
 
     def refused(_: spec.Reference) -> Any:
         raise NotHere
@@ -158,10 +160,10 @@ def read_other(session: Session) -> None:
     if follow is not None and not (is_copy or pairing.prefix or pairing.other):
         pairing = replace(pairing, prefix=_prefix_on_machines(session))
         keep_pairing(session.materials, pairing)
-    if follow is not None and follow.url is not None:
+    if url := source_url(session):
         if not (is_copy or pairing.prefix) or (pairing.other and pairing.other.stack_id):
             raise _not_empty(session)
-        found: OtherSite | None = _of_url(session)
+        found: OtherSite | None = _of_url(session, url, None if is_copy else pairing.other)
         pairing = replace(pairing, file=None)
     else:
         found = _of_stack(session, pairing, is_copy=is_copy)
@@ -209,22 +211,49 @@ def _not_empty(session: Session) -> Refused:
     )
 
 
-def _of_url(session: Session) -> OtherSite:
-    """The PostgreSQL that `follow.url` names."""
-    from psycopg import Error, conninfo  # noqa: PLC0415 - start-up time
-
-    url = resolved(session.stack, "url") or ""
+def source_url(session: Session) -> SourceUrl | None:
+    """What `follow.url` names, if the stack file has it. Raises `SpecError`."""
+    url = resolved(session.stack, "url")
+    if url is None:
+        return None
     redaction.remember({url})
-    given: dict[str, Any] = {}
-    with suppress(Error):
-        given = conninfo.conninfo_to_dict(url)
-    port = str(given.get("port") or POSTGRES_PORT).partition(",")[0]
-    if not given.get("host") or not port.isdecimal():
-        words = "must be a URL such as postgresql://replicator:PASSWORD@HOST:5432"
-        raise session.stack.source.error((*AT, "url"), words)
-    hosts = tuple(given["host"].split(","))
-    values = {PASSWORD + given.get("user", ""): given["password"]} if "password" in given else {}
-    return OtherSite(hosts[0], hosts, int(port), sslmode="require", values=values)
+    ca = resolved(session.stack, "ca")
+    if ca is not None:
+        try:
+            certificates.read(ca)
+        except PgsteadError:
+            words = 'must be a certificate in PEM, such as "${file:old-ca.crt}"'
+            raise session.stack.source.error((*AT, "ca"), words) from None
+    try:
+        found = parse_url(url.strip(), ca)
+    except ValueError as error:
+        raise session.stack.source.error((*AT, "url"), str(error)) from None
+    redaction.remember({found.password})
+    return found
+
+
+def url_to_copy(session: Session) -> SourceUrl | None:
+    """The `source_url`, as long as the cluster has no data."""
+    url = source_url(session)
+    return None if url is None or _has_data(session, pairing_of(session.materials)) else url
+
+
+def _of_url(session: Session, url: SourceUrl, known: OtherSite | None) -> OtherSite:
+    """The PostgreSQL of a URL. It is asked only if nothing is `known`: later it may be gone."""
+    major, locale = (known.major, known.locale) if known else source_server.version_and_locale(url)
+    is_superusers = url.user == "postgres" and url.password
+    return OtherSite(
+        url.hosts[0],
+        url.hosts,
+        url.port,
+        ca=url.ca,
+        slot=f"{OWN_SLOTS}{session.stack.name[:_PREFIX_LENGTH].replace('-', '_')}",
+        major=major,
+        locale=locale,
+        values={PASSWORD + url.user: url.password} if is_superusers else {},
+        sslmode=url.sslmode,
+        copy_methods=(FIRST_COPY,),
+    )
 
 
 def _of_stack(session: Session, pairing: Pairing, *, is_copy: bool) -> OtherSite | None:

@@ -20,7 +20,7 @@ from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import agents, other_site
+from pgstead.operations import agents, other_site, sites, source
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
@@ -88,6 +88,7 @@ def up(
         at_other_site = [one.address for one in shown.pending if one.kind == other_site.KIND]
         if at_other_site:
             other_site.prepare(session, asking, apply_plan)
+        source.prepare(session)
         has_backups = planning.concerns_backups(session)
         if has_backups:
             repository_change.prepare(session, made)

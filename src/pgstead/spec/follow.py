@@ -19,11 +19,17 @@ class Follow(Model):
     )
     url: Secret | None = Field(
         None,
-        description="URL of any PostgreSQL of the same major version, e.g. ${env:OLD}.",
+        description="A superuser's URL of any PostgreSQL of the same version, e.g. ${env:OLD}.",
+    )
+    ca: str | None = Field(
+        None,
+        description="With `url`: the authority of its certificates in PEM, e.g. ${file:old.crt}.",
     )
 
     @model_validator(mode="after")
     def _one(self) -> Follow:
         if (self.stack is None) == (self.url is None):
             raise ValueError("needs either stack or url")
+        if self.ca is not None and self.url is None:
+            raise ValueError("ca belongs to url; pgstead knows the authority of a stack")
         return self

@@ -78,6 +78,9 @@ HOME = "/var/lib/postgresql"
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
 SLOT_CHECK = f"{SCRIPTS}/lost_slots.py"
+FIRST_COPY = "first_copy"
+"""Patroni's name of the method that copies a server which pgstead does not manage."""
+
 STATE = "/var/lib/patroni"
 PORT = 5432
 OLDEST = (4, 0)
@@ -127,6 +130,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _slot_check(variables),
+        _first_copy(context),
         _never_leading(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
@@ -265,6 +269,23 @@ def _slot_check(variables: PatroniServer) -> Software:
     return Software(directories=folders(), files=(file,))
 
 
+def _first_copy(context: Context) -> Software:
+    if _first_copy_command(context) is None:
+        return Software()
+    text = agent.source("patroni/first_copy.py")
+    file = File(f"{SCRIPTS}/{FIRST_COPY}.py", text, mode=0o644, on_change=OnChange.RELOAD)
+    return Software(directories=folders(), files=(file,))
+
+
+def _first_copy_command(context: Context) -> str | None:
+    other = context.other_site
+    if other is None or FIRST_COPY not in other.copy_methods:
+        return None
+    program = (python(context.facts), "-IS", path(f"{SCRIPTS}/{FIRST_COPY}.py"))
+    source = (f"--source={','.join(other.hosts)}", f"--slot={other.slot}")
+    return shlex.join((*program, "--programs", directory_of("postgresql"), *source))
+
+
 def _never_leading(variables: PatroniServer) -> Software:
     """A leader that only reloads its tags goes on leading. Before a restart it hands over."""
     if not variables.patroni.never_leads:
@@ -363,6 +384,7 @@ def _local_values(
         "archive_command": archive_command() if context.backups else None,
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
+        "first_copy": _first_copy_command(context),
         "pre_promote": (
             shlex.join(_slot_command(context, peer, tls))
             if is_logical(variables.postgres)

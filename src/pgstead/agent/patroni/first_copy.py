@@ -1,0 +1,45 @@
+"""Patroni's method to copy a server that pgstead does not manage, without its configuration."""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+from pathlib import Path
+
+EMPTIED = ("postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf")
+"""Debian keeps three of them elsewhere, and Patroni needs them. What ALTER SYSTEM has set would
+override the cluster's settings, such as its archive_command."""
+
+REMOVED = ("postgresql.base.conf", "patroni.dynamic.json", "*.conf.backup", "*.signal")
+"""What another Patroni has left, and this one would take for its own."""
+
+
+def drop_configuration(data: Path) -> None:
+    """A file may be a link, so it is never written through."""
+    for pattern in (*EMPTIED, *REMOVED):
+        for file in data.glob(pattern):
+            file.unlink()
+    for name in EMPTIED:
+        (data / name).touch(0o600)
+
+
+def main() -> int:
+    """Patroni passes the password in a file, and removes the folder after a failure."""
+    parser = argparse.ArgumentParser()
+    for name in ("programs", "source", "slot", "datadir", "connstring"):
+        parser.add_argument(f"--{name}", required=True)
+    given, _ = parser.parse_known_args()
+    command = [f"{given.programs}/pg_basebackup", "--no-password", "--checkpoint=fast"]
+    command += [f"--pgdata={given.datadir}", f"--dbname={given.connstring}"]
+    # The other members copy the standby leader with this method, too, and that has no such slot.
+    if f"host={given.source}" in given.connstring.split():
+        command.append(f"--slot={given.slot}")
+    code = subprocess.run(command, check=False).returncode
+    if code == 0:
+        drop_configuration(Path(given.datadir))
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,206 @@
+"""What pgstead reads on the source, and the little that it changes there."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from pydantic import TypeAdapter
+
+from pgstead.agent.postgres.pgoptions import pgoptions
+from pgstead.clients.postgres import (
+    STATEMENT_SECONDS,
+    AccessLine,
+    Login,
+    PostgresClient,
+    RoleSeen,
+)
+from pgstead.clients.tls import pem_file
+from pgstead.errors import ClientError
+from pgstead.membership import Role
+from pgstead.redaction import redact
+from pgstead.spec.models import Locale
+from pgstead.spec.source_url import SourceUrl
+
+CONNECT_SECONDS = 10
+
+# pgstead's session overrides some settings, such as TimeZone; those are read from the files.
+_SETTINGS = """
+with files as (
+  select distinct on (1) lower(name) as key, setting as written from pg_file_settings
+   order by 1, seqno desc)
+select lower(name), coalesce(written, current_setting(name)), vartype, unit,
+       (written is not null or source in ('configuration file', 'command line'))
+         and lower(coalesce(written, setting)) is distinct from lower(boot_val)
+  from pg_settings left join files on key = lower(name) and source = 'client'"""
+
+_LOCALES = """
+select datname, datallowconn and datconnlimit <> -2, datcollate::text, datctype::text,
+       coalesce(to_jsonb(pg_database) ->> 'datlocprovider', 'c')
+  from pg_database order by 1"""
+
+_LIBC = "select max(pg_collation_actual_version(oid)) from pg_collation where collprovider = 'c'"
+
+_WITHOUT_TLS = """
+select distinct usename::text from pg_stat_activity join pg_stat_ssl using (pid)
+ where not ssl and client_addr is not null and backend_type = 'client backend'
+   and application_name <> 'pgstead' order by 1"""
+
+_TABLESPACES = "select spcname::text from pg_tablespace where spcname !~ '^pg_' order by 1"
+_UNLOGGED = "select oid::regclass::text from pg_class where relpersistence = 'u' and relkind = 'r'"
+_SLOTS = "select slot_name::text, slot_type = 'logical', active from pg_replication_slots"
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """As SHOW prints it; `chosen` if the server's configuration departs from the default."""
+
+    value: str
+    kind: Any = "string"
+    unit: str | None = None
+    chosen: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The source's primary.
+
+    `locales` are the system's that databases need, each with one such database; `libc` is the
+    version that sorts by them. `patroni` is the dynamic configuration, if a Patroni runs the
+    server. `slots` says whether each physical one is in use.
+    """
+
+    major: int
+    settings: Mapping[str, Setting]
+    roles: Mapping[str, RoleSeen]
+    access: Sequence[AccessLine] = ()
+    locales: Mapping[str, str] = field(default_factory=dict)
+    libc: str | None = None
+    uses_icu: bool = False
+    patroni: Mapping[str, Any] | None = None
+    slots: Mapping[str, bool] = field(default_factory=dict)
+    logical_slots: Sequence[str] = ()
+    senders: int = 0
+    tablespaces: Sequence[str] = ()
+    extensions: frozenset[str] = frozenset()
+    unlogged: Sequence[str] = ()
+    without_tls: Sequence[str] = ()
+
+
+@contextmanager
+def primary(url: SourceUrl, database: str | None = None) -> Iterator[PostgresClient]:
+    """A session with the host that takes writes. Raises `ClientError`."""
+    import psycopg  # noqa: PLC0415 - heavy
+
+    login = Login(",".join(url.hosts), url.port, url.user, "", "", database or url.database)
+    with pem_file(url.ca) as ca:
+        try:
+            connection = psycopg.connect(
+                host=login.host,
+                port=url.port,
+                user=url.user,
+                password=url.password,
+                dbname=login.database,
+                sslmode=url.sslmode,
+                sslrootcert=ca if url.ca else "/nonexistent",
+                target_session_attrs="read-write",
+                connect_timeout=CONNECT_SECONDS,
+                application_name="pgstead",
+                options=pgoptions(statement_timeout=f"{STATEMENT_SECONDS}s"),
+                autocommit=True,
+            )
+        except psycopg.Error as error:
+            said = redact(" ".join(str(error).split()))
+            raise ClientError(
+                f"cannot log in to the source {url}: {said}", hint=_hint(said)
+            ) from None
+        with connection:
+            yield PostgresClient(connection, login)
+
+
+def _hint(said: str) -> str:
+    if "does not support SSL" in said:
+        return "turn on TLS there, or add ?sslmode=prefer to the URL to copy without encryption"
+    if "certificate" in said:
+        return (
+            "check `follow.ca`; ?sslmode=verify-ca in the URL accepts any name in the certificate"
+        )
+    return "check `follow.url`: it needs a superuser, and the host that takes writes"
+
+
+def version_and_locale(url: SourceUrl) -> tuple[str, str | None]:
+    """Its major version, and its locale if a stack can have that. Raises `ClientError`."""
+    with primary(url) as server:
+        home, locale = server.databases().get("postgres"), None
+        if home is None:
+            hint = "run CREATE DATABASE postgres there"
+            raise ClientError(f"the source {url} lacks the database that Patroni needs", hint=hint)
+        with suppress(ValueError):
+            locale = TypeAdapter(Locale).validate_python(home.locale)
+        return str(server.version // 10_000), locale
+
+
+def read(url: SourceUrl) -> Source:
+    """Changes nothing. Raises `ClientError`, also for a login that is no superuser."""
+    with primary(url) as server:
+        if server.rows("show is_superuser") != [("on",)]:
+            raise ClientError(
+                f"{url.user} is no superuser of the source {url}",
+                hint="put one into `follow.url`; `pgstead import` works without one",
+            )
+        databases, slots = server.rows(_LOCALES), server.rows(_SLOTS)
+        extensions: set[str] = set()
+        unlogged: list[str] = []
+        for name in (one[0] for one in databases if one[1]):
+            with primary(url, name) as inside:
+                extensions.update(inside.extensions())
+                unlogged += [f"{name}.{table}" for (table,) in inside.rows(_UNLOGGED)]
+        patroni = server.rows("select pg_read_file('patroni.dynamic.json', 0, 1000000, true)")[0][0]
+        return Source(
+            major=server.version // 10_000,
+            settings={name: Setting(*rest) for name, *rest in server.rows(_SETTINGS)},
+            roles=server.roles(),
+            access=server.access_lines(),
+            locales={locale: one[0] for one in databases for locale in one[2:4]},
+            libc=server.rows(_LIBC)[0][0],
+            uses_icu=any(one[4] == "i" for one in databases),
+            patroni=json.loads(patroni) if patroni else None,
+            slots={name: active for name, logical, active in slots if not logical},
+            logical_slots=[name for name, logical, _ in slots if logical],
+            senders=server.rows("select count(*) from pg_stat_replication")[0][0],
+            tablespaces=[name for (name,) in server.rows(_TABLESPACES)],
+            extensions=frozenset(extensions),
+            unlogged=unlogged,
+            without_tls=[name for (name,) in server.rows(_WITHOUT_TLS)],
+        )
+
+
+def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
+    """Create the logins and the slot if they are missing; no password is ever replaced."""
+    with primary(url) as server:
+        there = server.roles()
+        for role in logins:
+            seen = there.get(role.name)
+            with server.transaction():
+                if seen is None:
+                    server.create_role(role.name)
+                    server.alter_role(
+                        role.name, superuser=role.superuser, replication=role.replication
+                    )
+                if seen is None or not (seen.verifier or seen.md5):
+                    server.set_password(role.name, role.password)
+        if slot not in (one.name for one in server.slots()):
+            server.rows("select pg_create_physical_replication_slot(%s, true)", slot)
+
+
+def drop_slot(url: SourceUrl, slot: str) -> None:
+    """Raises `ClientError`, also while the slot is in use."""
+    with primary(url) as server:
+        server.rows(
+            "select pg_drop_replication_slot(slot_name) from pg_replication_slots"
+            " where slot_name = %s",
+            slot,
+        )

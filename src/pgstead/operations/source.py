@@ -1,0 +1,88 @@
+"""What `plan`, `up` and `destroy` do about the PostgreSQL that `follow.url` names."""
+
+from __future__ import annotations
+
+import platform
+from contextlib import suppress
+
+from pgstead.clusters.source import server
+from pgstead.clusters.source.checks import Follower, Obstacle, findings
+from pgstead.errors import PgsteadError, PlatformError, Refused, StateError
+from pgstead.modules.sites import pairing_of
+from pgstead.operations import sites
+from pgstead.operations.session import Session
+from pgstead.spec.follow import AT
+
+
+def check(session: Session) -> None:
+    """Before a stack's first `up`, warn of what differs at the source. Raises `Refused`."""
+    url = None if session.state.recorded() else sites.url_to_copy(session)
+    if url is None:
+        return
+    found = findings(server.read(url), _follower(session))
+    if obstacles := [one for one in found if isinstance(one, Obstacle)]:
+        words = f"cannot follow {url} yet:" + "".join(f"\n- {one}" for one in obstacles)
+        raise Refused(session.stack.source.line((*AT, "url"), words), hint="Nothing was changed.")
+    for one in found:
+        session.warn(one)
+    if not url.ca:
+        session.warn(
+            "without `follow.ca`, replication verifies no certificate, also between the members,"
+            " until `follow` leaves the file"
+        )
+
+
+def prepare(session: Session) -> None:
+    """Give the source what a new cluster needs to copy it."""
+    if url := sites.url_to_copy(session):
+        follower = _follower(session)
+        session.materials.save()  # the source must not get a password that is not kept
+        server.prepare(url, follower.logins, follower.slot)
+
+
+def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
+    """Drop the source's slot once nothing can use it; gives what is left to do."""
+    try:
+        other = pairing_of(session.materials).other if session.state.materials() else None
+    except StateError:  # the machines of a state whose key is lost can be removed, too
+        return ()
+    if other is None or other.stack_id or other.slot is None:
+        return ()
+    with suppress(PgsteadError):
+        if delete_data and (url := sites.source_url(session)):
+            server.drop_slot(url, other.slot)
+            return ()
+    drop = f"SELECT pg_drop_replication_slot('{other.slot}')"
+    return (
+        f"if {other.name} still runs, it keeps WAL for this cluster until you run {drop} there",
+    )
+
+
+def _follower(session: Session) -> Follower:
+    scope = sites.scope_of(session)
+    machines = [session.machine(name) for name in scope.members]
+    settings = next(one for one in session.blueprint.servers if one.machine in scope.members)
+    locales = (machines[0].locale, *(one.locale for one in scope.access.databases if not one.drop))
+    other = scope.first.other_site
+    assert other is not None and other.slot is not None  # noqa: S101, PT018 - it has `follow.url`
+    return Follower(
+        settings.major,
+        settings.parameters,
+        [one for one in scope.access.roles if not one.drop],
+        other.slot,
+        [one.address for one in machines],
+        [one for one in locales if one],
+        settings.extensions,
+        _libc(session, machines[0].name),
+    )
+
+
+def _libc(session: Session, machine: str) -> str | None:
+    """A virtual machine cannot be asked before it exists."""
+    if session.platform.kind == "local":
+        return platform.libc_ver()[1] or None
+    if session.platform.kind == "hosts":
+        with suppress(PlatformError):
+            said = session.platform.reach(machine).run(["getconf", "GNU_LIBC_VERSION"]).stdout
+            return said.removeprefix("glibc").strip() or None
+    return None
