@@ -3,12 +3,15 @@
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
+from pgstead.clusters.groups import patch_config
 from support import lived_in
 from support.members import eventually, members
 from support.outside import outside_server
+from support.sites import two_stacks
 from support.stack import SMALL, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
@@ -98,3 +101,36 @@ def test_without_an_authority_as_postgres_and_destroyed_again(folder: Path) -> N
         shop.destroy()
         shop.file.unlink()
         assert source.sql(SLOTS) == []
+
+
+def test_it_follows_another_patroni_over_a_switchover(folder: Path) -> None:
+    with two_stacks(folder, "t-url") as (old, new):
+        old.write(SMALL)
+        old.up()
+        theirs = members(old)
+        (scope,) = theirs.groups.patroni.values()
+        words = {role.name: role.password for role in scope.access.roles}
+        hosts = ",".join(one.address for one in scope.members.values())
+        new.environment["OLD"] = f"postgresql://postgres:{quote(words['postgres'], '')}@{hosts}"
+        (new.folder / "old.crt").write_text(scope.first.operator.ca)
+        following = cluster({"url": "${env:OLD}", "ca": "${file:old.crt}"})
+        slot = f"pgstead_{new.name.replace('-', '_')}"
+
+        new.write(following)
+        said = " ".join(new.run("plan", str(new.file), code=None).stderr.split())
+        assert "replicator has another password" in said
+        assert f"slots.{slot}.type=physical" in said
+        patch_config(scope, {"slots": {slot: {"type": "physical"}}})
+        has_slot = f"SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{slot}'"
+        eventually(lambda: all(theirs.one(name, has_slot) for name in scope.members), 60)
+        new.write(following, passwords={"replication": {"value": words["replicator"]}})
+        new.up()
+
+        old.run("switchover", str(old.file), "--yes")
+        theirs.execute(old.leader(), "CREATE TABLE later ()")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("OLD", new.environment["OLD"])
+            ours = members(new)
+        arrived = "SELECT to_regclass('later') IS NOT NULL"
+        eventually(lambda: all(ours.one(name, arrived) for name in ours.postgres), 90)
+        new.becomes_whole(60)

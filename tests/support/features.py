@@ -98,7 +98,9 @@ FEATURES = {
     "slots": Feature("replication slots and subscribers", "slot|subscri"),
     "stack_file": Feature("reading and checking the stack file", "spec(?![a-z])"),
     "sites": Feature(
-        "a second site, and promotion", "second_site|sites(?![a-z])", "test_promot(?:e|ion)$"
+        "a second site, and promotion",
+        "second_site|follow_url|sites(?![a-z])",
+        "test_promot(?:e|ion)$",
     ),
     "state": Feature(
         "the state: its formats, lock, export and adoption",
