@@ -124,6 +124,7 @@ def test_it_follows_another_patroni_over_a_switchover(folder: Path) -> None:
         has_slot = f"SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{slot}'"
         eventually(lambda: all(theirs.one(name, has_slot) for name in scope.members), 60)
         new.write(following, passwords={"replication": {"value": words["replicator"]}})
+        eventually(lambda: "drops slots" not in new.run("plan", str(new.file), code=None).stderr)
         new.up()
 
         old.run("switchover", str(old.file), "--yes")
