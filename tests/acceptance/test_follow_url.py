@@ -1,23 +1,45 @@
-"""A cluster follows a Debian-style server with a lived-in database, and takes its place."""
+"""A cluster follows a server that pgstead does not manage, and takes its place under load."""
 
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote
 
+import psycopg
 import pytest
 
 from pgstead.clusters.groups import patch_config
 from support import lived_in
-from support.members import eventually, members
-from support.outside import outside_server
+from support.backups import backed_up
+from support.hosts.fixtures import hosts
+from support.hosts.lab import PROXY
+from support.members import eventually, kill, members
+from support.outside import Outside, outside_server
+from support.site_ledger import writing_to
 from support.sites import two_stacks
-from support.stack import SMALL, stack_in
+from support.stack import FEW_CHECKS, LONG_STALL, SMALL, Stack, stack_in
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
+LOG = logging.getLogger(__name__)
 
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
+
+URL = {"url": "${env:OLD}"}
+FAILOVER = ("--fault", "leader-dead", "--yes", "--assert", "lost == 0")
 SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'physical'"
 HAS_PASSWORD = "SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL ORDER BY 1"
+
+DEBIAN = """set -e
+export DEBIAN_FRONTEND=noninteractive http_proxy={proxy}
+apt-get -qq update
+apt-get -qq install postgresql
+echo "listen_addresses = '*'" > /etc/postgresql/15/main/conf.d/listen.conf
+echo "host all,replication all all scram-sha-256" >> /etc/postgresql/15/main/pg_hba.conf
+systemctl restart postgresql@15-main
+runuser -u postgres -- psql -c "ALTER ROLE postgres PASSWORD '{password}'"
+"""
 
 
 def cluster(follow: dict[str, str] | None, **parameters: object) -> dict[str, Any]:
@@ -25,113 +47,232 @@ def cluster(follow: dict[str, str] | None, **parameters: object) -> dict[str, An
     return {**SMALL, "postgres": {**postgres, **({"follow": follow} if follow else {})}}
 
 
-def test_a_lived_in_server_moves_in(folder: Path) -> None:
-    settings = {"max_connections": 230, "timezone": "Europe/Berlin"}
+@contextmanager
+def debian_style(**settings: object) -> Iterator[Outside]:
     with (
-        TemporaryDirectory(prefix="pgstead-") as other,
-        outside_server(Path(other), **settings) as source,
-        stack_in(folder, "t-url", environment={"OLD": source.url}) as shop,
-        pytest.MonkeyPatch.context() as patch,
+        TemporaryDirectory(prefix="pgstead-") as folder,
+        outside_server(Path(folder), **settings) as source,
     ):
-        patch.setenv("OLD", source.url)
+        yield source
+
+
+def said(stack: Stack, command: str, *words: str, code: int | None = None) -> str:
+    done = stack.run(command, str(stack.file), *words, code=code)
+    LOG.info("%s%s", done.stdout, done.stderr)
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def holders(secret: str, *folders: Path) -> list[Path]:
+    """The files in which the secret stands as it is."""
+    files = (one for folder in folders for one in folder.rglob("*") if one.is_file())
+    return [one for one in files if "pg_wal" not in one.parts and secret.encode() in _read(one)]
+
+
+def _read(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        return b""
+
+
+def is_an_ordinary_stack(shop: Stack) -> None:
+    shop.becomes_whole(180)
+    assert not shop.plan()
+    with psycopg.connect(shop.dsn()) as application:
+        application.execute("CREATE TABLE afterwards ()")
+    backed_up(shop)
+    shop.run("backup", str(shop.file), "--verify")
+
+
+def test_a_lived_in_server_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with (
+        debian_style(max_connections=230, timezone="Europe/Berlin") as source,
+        stack_in(own_folder, "t-url") as shop,
+    ):
+        monkeypatch.setenv("OLD", source.url)
         lived_in.before_backup(source.url)
         source.sql("ALTER SYSTEM SET work_mem = '33MB'", "SELECT pg_reload_conf()")
         source.sql("SET password_encryption = md5", "CREATE ROLE legacy LOGIN PASSWORD 'legacy'")
-        follow = {"url": "${env:OLD}", "ca": f"${{file:{source.authority}}}"}
+        follow = {**URL, "ca": f"${{file:{source.authority}}}"}
         logins = source.sql(HAS_PASSWORD)
 
         shop.write(cluster(follow))
-        refused = shop.run("up", str(shop.file), "--yes", code=None)
-        assert refused.returncode
-        assert "max_connections: 230" in refused.stderr, refused.stderr
-        shop.write(cluster(follow, max_connections=230))
-        planned = shop.run("plan", str(shop.file), code=None)
-        said = " ".join((planned.stdout + planned.stderr).split())
+        refused = said(shop, "up", "--yes")
+        assert "max_connections: 230" in refused
+        shop.write(cluster(follow, max_connections=230), backup={"verify": False})
+        planned = said(shop, "plan", "--output", "saved.plan", code=0)
         for words in ("Europe/Berlin", "33MB", "md5 password of legacy", "unread", "unlogged"):
-            assert words in said, said
-        assert source.password not in said + refused.stderr
+            assert words in planned
+        assert source.password not in planned + refused
         assert (source.sql(SLOTS), source.sql(HAS_PASSWORD)) == ([], logins)
 
-        shop.up()
+        shop.run("up", "saved.plan", "--yes")
         assert not shop.plan()
         servers = members(shop)
+        assert all(servers.setting(name, "work_mem") != "33MB" for name in servers.postgres)
         lived_in.after_backup(source.url)
-        before = lived_in.contents(source.url)
-        dropped = f"SELECT count(*) = 0 FROM pg_database WHERE datname = '{lived_in.DROPPED}'"
-        for name in servers.postgres:
-            eventually(lambda name=name: bool(servers.one(name, dropped)), 60)  # type: ignore[misc]
-            assert servers.setting(name, "work_mem") != "33MB"
-
-        source.stop()
-        shop.run("promote", str(shop.file), "--yes")
-        eventually(lambda: bool(servers.up("primary")), 60)
-        after = lived_in.contents(shop.dsn("--admin", "--database", "postgres"))
+        before, admin = lived_in.contents(source.url), shop.dsn("--admin", "--database", "postgres")
+        with writing_to(source.url, admin) as ledger:
+            kill(shop, next(k for k, role in shop.roles().items() if role == "standby leader"))
+            shop.becomes_whole(120)
+            done = shop.json("promote", str(shop.file), "--yes")
+            LOG.info(done)
+            ledger.goes_on()
+            source.start()
+            assert source.sql("SELECT pg_is_in_recovery()") == [(True,)]
+            ledger.goes_on()
+        assert not ledger.lost(admin)
+        with psycopg.connect(admin) as session:
+            session.execute("DROP TABLE ledger")
+        after = lived_in.contents(admin)
         assert lived_in.differences(before, after, unlogged=False, slots=False) == []
-        shop.write(cluster(None, max_connections=230))
+        assert holders(source.password, shop.folder, shop.root, source.folder) == []
+
+        shop.write(cluster(None, max_connections=230), backup={"verify": False})
+        LOG.info(shop.run("up", str(shop.file), "--yes").stdout)
+        is_an_ordinary_stack(shop)
+        shop.run(
+            "drill", str(shop.file), "--fault", "kill-leader", "--yes", "--assert", "lost == 0"
+        )
+
+
+def test_without_tls_as_postgres_and_stopped_by_hand(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The URL's first host is down."""
+    with debian_style(ssl="off") as source, stack_in(own_folder, "t-url") as shop:
+        source.sql(f"ALTER ROLE postgres PASSWORD '{source.password}'")
+        hosts = f"127.0.0.2:{source.port},127.0.0.1:{source.port}"
+        url = f"postgresql://postgres:{source.password}@{hosts}/postgres?sslmode=prefer"
+        shop.write(cluster(URL))
+        monkeypatch.setenv("OLD", url.partition("?")[0])
+        assert "?sslmode=prefer" in said(shop, "plan")
+        monkeypatch.setenv("OLD", url)
+        shop.up()
+        assert source.sql(f"{SLOTS} AND active") == [(f"pgstead_{shop.name.replace('-', '_')}",)]
+        shop.destroy()
+        assert source.sql(SLOTS) == []
+
+        shop.up()
+        for file in holders(source.password, shop.folder, shop.root):
+            assert not file.stat().st_mode & 0o007, file
+            assert "log" not in file.name
+        with debian_style() as stranger:
+            monkeypatch.setenv("OLD", stranger.url)
+            assert "is not a server that" in said(shop, "promote", "--yes")
+            assert stranger.sql("SELECT true")
+        monkeypatch.setenv("OLD", url.replace(source.password, "forgotten"))
+        with writing_to(url, shop.dsn("--admin", "--database", "postgres")) as ledger:
+            with shop.start("promote", str(shop.file), "--yes") as command:
+                assert command.stderr is not None
+                assert any("until you have stopped" in line for line in command.stderr)
+                ledger.goes_on()
+                source.stop()
+                LOG.info(command.communicate(timeout=120))
+            assert command.returncode == 0
+            ledger.goes_on()
+        assert not ledger.lost(ledger.uris[1])
         shop.up()
         shop.becomes_whole(120)
 
 
-def test_without_an_authority_as_postgres_and_destroyed_again(folder: Path) -> None:
-    """The URL's first host is down, and the source has the files of a Patroni."""
-    with (
-        TemporaryDirectory(prefix="pgstead-") as other,
-        outside_server(Path(other), ssl="off") as source,
-        stack_in(folder, "t-url") as shop,
-    ):
-        source.sql(f"ALTER ROLE postgres PASSWORD '{source.password}'")
-        hosts = f"127.0.0.2:{source.port},127.0.0.1:{source.port}"
-        url = f"postgresql://postgres:{source.password}@{hosts}/postgres"
-        shop.write(cluster({"url": "${env:OLD}"}))
-
-        def refusal(url: str) -> str:
-            shop.environment["OLD"] = url
-            done = shop.run("plan", str(shop.file), code=None)
-            assert source.password not in done.stderr
-            return " ".join(done.stderr.split())
-
-        assert "?sslmode=prefer" in refusal(url)
-        slot = f"pgstead_{shop.name.replace('-', '_')}"
-        patroni = source.folder / "data/patroni.dynamic.json"
-        patroni.write_text('{"ttl": 30}')
-        assert f"slots.{slot}.type=physical" in refusal(f"{url}?sslmode=prefer")
-        patroni.write_text(f'{{"slots": {{"{slot}": {{"type": "physical"}}}}}}')
-        shop.up()
-        assert source.sql(f"{SLOTS} AND active") == [(slot,)]
-        shop.destroy()
-        shop.file.unlink()
-        assert source.sql(SLOTS) == []
-
-
-def test_it_follows_another_patroni_over_a_switchover(folder: Path) -> None:
-    with two_stacks(folder, "t-url") as (old, new):
+def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with two_stacks(own_folder, "t-url") as (old, new):
         old.write(SMALL)
         old.up()
         theirs = members(old)
         (scope,) = theirs.groups.patroni.values()
         words = {role.name: role.password for role in scope.access.roles}
         hosts = ",".join(one.address for one in scope.members.values())
-        new.environment["OLD"] = f"postgresql://postgres:{quote(words['postgres'], '')}@{hosts}"
+        url = f"postgresql://postgres:{quote(words['postgres'], '')}@{hosts}/postgres"
+        monkeypatch.setenv("OLD", url)
         (new.folder / "old.crt").write_text(scope.first.operator.ca)
-        following = cluster({"url": "${env:OLD}", "ca": "${file:old.crt}"})
+        following = cluster({**URL, "ca": "${file:old.crt}"})
         slot = f"pgstead_{new.name.replace('-', '_')}"
 
         new.write(following)
-        said = " ".join(new.run("plan", str(new.file), code=None).stderr.split())
-        assert "replicator has another password" in said
-        assert f"slots.{slot}.type=physical" in said
+        refused = said(new, "plan")
+        assert "replicator has another password" in refused
+        assert f"slots.{slot}.type=physical" in refused
         patch_config(scope, {"slots": {slot: {"type": "physical"}}})
         has_slot = f"SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{slot}'"
         eventually(lambda: all(theirs.one(name, has_slot) for name in scope.members), 60)
         new.write(following, passwords={"replication": {"value": words["replicator"]}})
-        eventually(lambda: "drops slots" not in new.run("plan", str(new.file), code=None).stderr)
+        eventually(lambda: "drops slots" not in said(new, "plan"))
         new.up()
 
-        old.run("switchover", str(old.file), "--yes")
-        theirs.execute(old.leader(), "CREATE TABLE later ()")
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("OLD", new.environment["OLD"])
-            ours = members(new)
-        arrived = "SELECT to_regclass('later') IS NOT NULL"
-        eventually(lambda: all(ours.one(name, arrived) for name in ours.postgres), 90)
-        new.becomes_whole(60)
+        ours, admin = members(new), new.dsn("--admin", "--database", "postgres")
+        with writing_to(f"{url}?target_session_attrs=read-write", admin) as ledger:
+            old.run("switchover", str(old.file), "--yes")
+            theirs.execute(old.leader(), "CREATE TABLE later ()")
+            arrived = "SELECT to_regclass('later') IS NOT NULL"
+            eventually(lambda: all(ours.one(name, arrived) for name in ours.postgres), 90)
+            new.becomes_whole(60)
+            assert "patronictl pause" in said(new, "promote", "--yes")
+            patch_config(scope, {"pause": True})
+            saved = "SELECT pg_read_file('patroni.dynamic.json')::jsonb ? 'pause'"
+            eventually(lambda: all(theirs.one(name, saved) for name in scope.members), 60)
+            done = new.json("promote", str(new.file), "--yes")
+            LOG.info(done)
+            assert any("never resume" in one for one in done["warnings"])
+            ledger.goes_on()
+            new.write(cluster(None))
+            new.up()
+            new.becomes_whole(120)
+            ledger.goes_on()
+        assert not ledger.lost(admin)
+        for name in scope.members:
+            with pytest.raises(psycopg.OperationalError):
+                theirs.one(name, "SELECT true")
+
+
+def test_debians_server_moves_to_three_hosts(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        hosts(dict.fromkeys(("old", "db1", "db2", "db3"), "bookworm")) as lab,
+        lab.inside(),
+        stack_in(own_folder, "t-url", deadline=1200) as shop,
+    ):
+        old, password = lab.hosts["old"], f"secret-of-{shop.name}"
+        old.run("sh", given=DEBIAN.format(proxy=PROXY, password=password))
+        url = f"postgresql://postgres:{password}@{old.address}/postgres"
+        monkeypatch.setenv("OLD", url)
+        lived_in.before_backup(url, slot=False)
+        before = lived_in.contents(url)
+        places = {name: one.address for name, one in lab.hosts.items() if one != old}
+
+        def write(**postgres: object) -> None:
+            platform = {"kind": "hosts", "hosts": places, "http_proxy": PROXY}
+            given = {"postgres": postgres, "timings": FEW_CHECKS | LONG_STALL}
+            shop.write(given, platform=platform)
+
+        write(follow=URL)
+        LOG.info(shop.run("up", str(shop.file), "--yes").stderr)
+        admin = shop.dsn("--admin", "--database", "postgres")
+        with writing_to(url, admin) as ledger:
+            LOG.info(shop.json("promote", str(shop.file), "--yes"))
+            ledger.goes_on()
+            old.power_off()
+            old.power_on()
+            old.wait_until_up()
+            recovers = ("runuser", "-u", "postgres", "--", "psql", "-Atc", "SHOW in_hot_standby")
+            eventually(lambda: old.run(*recovers, code=None).stdout == "on\n", 60)
+        assert not ledger.lost(admin)
+        with psycopg.connect(admin) as session:
+            session.execute("DROP TABLE ledger")
+        after = lived_in.contents(admin)
+        assert lived_in.differences(before, after, unlogged=False, slots=False) == []
+        for name in places:
+            readable = ("find", "/etc", "/var/lib", "/var/log", "-type", "f", "-perm", "-o=r")
+            search = (*readable, "-exec", "grep", "-lF", password, "{}", "+")
+            assert not lab.hosts[name].run(*search, code=None).stdout
+            assert password not in lab.hosts[name].run("journalctl").stdout
+
+        write()
+        shop.up()
+        shop.becomes_whole(180)
+        assert not shop.plan()
+        shop.run(
+            "drill", str(shop.file), "--fault", "kill-leader", "--yes", "--assert", "lost == 0"
+        )

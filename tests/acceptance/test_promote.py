@@ -5,13 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import sys
-import threading
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager
 from functools import partial
-from itertools import count, islice, pairwise
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +22,7 @@ from pgstead.waiting import wait
 from support import lived_in
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY
+from support.site_ledger import SiteLedger, writing_to
 from support.sites import following, two_sites, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
 
@@ -56,51 +54,8 @@ def ask(site: Stack, statement: str) -> list[Any]:
         return [row[0] for row in cursor.fetchall()] if cursor.description else []
 
 
-@dataclass
-class SiteLedger:
-    """A plain psycopg client that writes to whichever site lets it, and notes what is confirmed."""
-
-    uris: list[str]
-    confirmed: list[tuple[int, float]] = field(default_factory=list)
-    ended: threading.Event = field(default_factory=threading.Event)
-
-    def write(self, uri: str, ids: Iterator[int]) -> None:
-        while not self.ended.wait(0.1):
-            with (
-                suppress(psycopg.Error),
-                psycopg.connect(uri, autocommit=True, connect_timeout=2) as session,
-            ):
-                while not self.ended.wait(0.005):
-                    session.execute("INSERT INTO ledger VALUES (%s)", [row := next(ids)])
-                    self.confirmed.append((row, time.monotonic()))
-
-    def goes_on(self) -> None:
-        seen = len(self.confirmed)
-        wait(lambda: len(self.confirmed) > seen + 10, deadline=60, what="more confirmed rows")
-
-    def lost(self, uri: str) -> set[int]:
-        confirmed = {row for row, _ in self.confirmed}
-        with psycopg.connect(uri) as session:
-            return confirmed - {row for (row,) in session.execute("SELECT id FROM ledger")}
-
-
-@contextmanager
-def writing(first: Stack, second: Stack) -> Iterator[SiteLedger]:
-    """One writer tries each site all the time: a second writer would confirm rows that get lost."""
-    ask(first, "DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (id int PRIMARY KEY)")
-    ledger, ids = SiteLedger([admin(first), admin(second)]), count()
-    threads = [threading.Thread(target=ledger.write, args=(uri, ids)) for uri in ledger.uris]
-    for thread in threads:
-        thread.start()
-    try:
-        ledger.goes_on()
-        yield ledger
-    finally:
-        ledger.ended.set()
-        for thread in threads:
-            thread.join()
-    gaps = sorted(b - a for (_, a), (_, b) in pairwise(ledger.confirmed))
-    LOG.info("%d rows; longest gaps: %s", len(ledger.confirmed), gaps[-3:])
+def writing(first: Stack, second: Stack) -> AbstractContextManager[SiteLedger]:
+    return writing_to(admin(first), admin(second))
 
 
 def swap(to: Stack, former: Stack, ledger: SiteLedger) -> None:

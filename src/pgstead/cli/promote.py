@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 QUESTIONS = {
     "swap": "Move writes from {other} to {stack}? They stop for a few seconds, and none is lost.",
     "take-over": "Promote {stack} as soon as {other} is stopped, and its last record has arrived?",
+    "stop": "Stop PostgreSQL on {hosts}, and promote {stack}? No write is lost.",
     "force": "{loss} Promote {stack} without {other}?",
     "rejoin": "{loss} Make {other} follow {stack}?",
 }
@@ -54,7 +55,8 @@ def promote(
 
     def accept(planned: Promoting) -> bool:
         warn([*planned.warnings, *([planned.loss] if yes and planned.loss else [])])
-        return confirm(QUESTIONS[planned.way].format(**asdict(planned)), yes=yes)
+        question = QUESTIONS["stop" if planned.stops else planned.way]
+        return confirm(question.format(**asdict(planned), hosts=", ".join(planned.stops)), yes=yes)
 
     with telling():
         wanted = Wanted(accept_loss, discard, new_copy)

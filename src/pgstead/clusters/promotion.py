@@ -153,7 +153,7 @@ class Way(StrEnum):
     SWAP = "swap"
     """The other site is demoted first, or was."""
     TAKE_OVER = "take-over"
-    """The source is not pgstead's to demote: the user stops it."""
+    """The source is no stack, so it is stopped: by `clusters.source.shutdown`, or by the user."""
     FORCE = "force"
     """The other site is lost, and with it what has not arrived."""
     REJOIN = "rejoin"
@@ -179,6 +179,8 @@ def choose(name: str, here: Seen, other_name: str, other: Seen | None, *, closed
     if not here.follows:
         return Way.REJOIN
     if other is None:
+        if here.streams:
+            _check_standby(name, here)
         return Way.TAKE_OVER if here.streams or closed else Way.FORCE
     return Way.SWAP if other.follows else _from_leading(name, here, other_name, other)
 
@@ -202,10 +204,14 @@ def _from_leading(name: str, here: Seen, other_name: str, other: Seen) -> Way:
     if not here.streams:
         words = f"{name} receives no WAL from {other_name}, which takes writes"
         raise NotReady(words, hint=_UNCHANGED)
+    _check_standby(name, here)
+    return Way.SWAP
+
+
+def _check_standby(name: str, here: Seen) -> None:
     if here.lacks_standby:
         words = f"{name} lacks a standby, so its commits would wait for ever"
         raise NotReady(words, hint=_UNCHANGED)
-    return Way.SWAP
 
 
 def swap(here: Site, other: Site, writes_stop: Callable[[], None]) -> Steps:
@@ -245,7 +251,7 @@ def take_over(
                 hint=f"{here.name} still follows; start the source again, and stop it in fast mode",
             ) from None
 
-    yield Step(f"stop every server of {source} now, standbys first, in fast mode", wait_stopped)
+    yield Step(f"wait until you have stopped every server of {source}", wait_stopped)
     yield Step(f"promote {here.name}", here.lead)
 
 
@@ -426,6 +432,11 @@ class PatroniSite:
             server.rows("CHECKPOINT")
             return bool(server.rows(_CLOSED)[0][0])
         return False
+
+    def system(self) -> int:
+        """The number that its data got from initdb, and every copy shares."""
+        with self._connect() as server:
+            return int(server.rows("SELECT system_identifier FROM pg_control_system()")[0][0])
 
     def parted_at(self) -> int | None:
         """The position at which it was last promoted without the other site, if it ever was."""

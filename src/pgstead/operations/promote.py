@@ -11,9 +11,10 @@ from pathlib import Path
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.promotion import Seen, Way
+from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.operations import rejoin
+from pgstead.operations import rejoin, source
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import open_session
@@ -37,13 +38,17 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Promoting:
-    """What is about to be done. `loss` says what that may lose; `warnings` what else to know."""
+    """What is about to be done. `loss` says what that may lose; `warnings` what else to know.
+
+    `stops` are the hosts of `follow.url` whose PostgreSQL pgstead stops.
+    """
 
     stack: str
     other: str
     way: Way
     loss: str = ""
     warnings: tuple[str, ...] = ()
+    stops: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +117,7 @@ class Promotion:
     """When writes stopped, by `time.monotonic`."""
     _seconds: float | None = field(default=None, init=False)
     _other_follows: bool = field(default=False, init=False)
+    _shutdown: Shutdown | None = field(default=None, init=False)
 
     def plan(self) -> Promoting:
         """Look at both sites. Raises as `promote` does, and changes nothing."""
@@ -146,6 +152,10 @@ class Promotion:
             )
         if way is Way.REJOIN:
             self._check_rejoin(loss)
+        if way is Way.TAKE_OVER:
+            self._shutdown, told = source.plan_shutdown(self.pair.session, here)
+            stops = tuple(self._shutdown.servers) if self._shutdown else ()
+            return Promoting(here.name, name, way, loss, told, stops)
         return Promoting(here.name, name, way, loss, tuple(self._lost_slots()))
 
     def steps(self) -> Steps:
@@ -155,6 +165,8 @@ class Promotion:
         skip = promotion.SKIPPED_TIMELINES if pair.is_stack else 0
         if way is Way.SWAP and other is not None:
             yield from promotion.swap(here, other, self._writes_stop)
+        elif self._shutdown is not None:
+            yield from self._shutdown.steps(self._writes_stop)
         elif way is Way.TAKE_OVER:
             yield from promotion.take_over(here, name, pair.source_runs, self._writes_stop)
         elif way is Way.FORCE:
@@ -176,6 +188,8 @@ class Promotion:
                 f" applications away from it, and run `pgstead promote {pair.session.file}` again"
             )
             warnings = (words,)
+        elif not pair.is_stack and self.way is not Way.NOTHING:
+            warnings = source.after_promotion(pair.session, self._shutdown)
         return Promoted(
             pair.here.name,
             pair.other_name,

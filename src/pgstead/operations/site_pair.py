@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.sites import follows
 from pgstead.clusters.promotion import PatroniSite, Seen
+from pgstead.clusters.source.server import answers
 from pgstead.errors import PgsteadError, SpecError, StateError
 from pgstead.membership import POSTGRES_PORT, STANDBY_CLUSTER
 from pgstead.operations.session import Session
 from pgstead.operations.sites import open_other, scope_of
-
-PING_SECONDS = 2
+from pgstead.parallel import together
 
 
 @dataclass(frozen=True)
@@ -56,19 +56,14 @@ class Pair:
 
     def source_runs(self) -> bool:
         """Whether the other site takes writes; for a URL, whether any of its servers answers."""
-        from psycopg import conninfo, pq  # noqa: PLC0415 - start-up time
-
         if (seen := self.look_across()) is not None:
             return bool(seen.writers)
         source = (patroni_view.config(self.here.scope) or {}).get(STANDBY_CLUSTER) or {}
         if not source.get("host"):
             return False
         port = source.get("port") or POSTGRES_PORT
-        places = (
-            conninfo.make_conninfo(host=host, port=port, connect_timeout=PING_SECONDS)
-            for host in dict.fromkeys(source["host"].split(","))
-        )
-        return any(pq.PGconn.ping(one.encode()) != pq.Ping.NO_RESPONSE for one in places)
+        hosts = {host: host for host in source["host"].split(",")}
+        return any(together(lambda host: answers(host, port), hosts).values())
 
 
 def has_site(session: Session) -> bool:

@@ -256,10 +256,19 @@ def _of_url(session: Session, url: SourceUrl, known: OtherSite | None) -> OtherS
     )
 
 
+def slot_left(source: OtherSite) -> str:
+    """The warning for a URL's server on which pgstead cannot drop its slot."""
+    drop = f"SELECT pg_drop_replication_slot('{source.slot}')"
+    return f"if {source.name} still runs, it keeps WAL for this cluster until you run {drop} there"
+
+
 def _of_stack(session: Session, pairing: Pairing, *, is_copy: bool) -> OtherSite | None:
     """The other stack as it is now, else as it was last seen; None if the two have parted."""
     known, is_named = pairing.other, follow_of(session.stack) is not None
-    if stands_alone(session.stack) or (known and not known.stack_id and not is_named):
+    had_url = known is not None and not known.stack_id and not is_named
+    if known and had_url and _follows(session):
+        session.warn(slot_left(known))
+    if had_url or stands_alone(session.stack):
         return None
     with ExitStack() as closing:
         try:

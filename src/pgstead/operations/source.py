@@ -1,13 +1,15 @@
-"""What `plan`, `up` and `destroy` do about the PostgreSQL that `follow.url` names."""
+"""What `plan`, `up`, `promote` and `destroy` do about the PostgreSQL that `follow.url` names."""
 
 from __future__ import annotations
 
 import platform
 from contextlib import suppress
 
+from pgstead.clusters.promotion import PatroniSite
 from pgstead.clusters.source import server
 from pgstead.clusters.source.checks import Follower, Obstacle, findings
-from pgstead.errors import PgsteadError, PlatformError, Refused, StateError
+from pgstead.clusters.source.shutdown import Shutdown
+from pgstead.errors import ClientError, PgsteadError, PlatformError, Refused, StateError
 from pgstead.modules.sites import pairing_of
 from pgstead.operations import sites
 from pgstead.operations.session import Session
@@ -40,6 +42,38 @@ def prepare(session: Session) -> None:
         server.prepare(url, follower.logins, follower.slot)
 
 
+def plan_shutdown(session: Session, here: PatroniSite) -> tuple[Shutdown | None, tuple[str, ...]]:
+    """How `promote` stops the source, or None if the user has to; and what the user should know.
+
+    Raises `Refused` or `NotReady` if it must not be stopped now.
+    """
+    url, other = sites.source_url(session), here.scope.first.other_site
+    why = "the stack file has no `follow.url`"
+    if url and other and other.slot:
+        try:
+            found = Shutdown.planned(here, here.system(), url, other.slot)
+            return found, tuple(found.risks()) if found.primaries else ()
+        except ClientError as error:
+            why = error.message
+    by_hand = (
+        f"pgstead cannot stop the source ({why}). Stop all its servers yourself once the command"
+        " waits for that: `patronictl pause --wait` if it has Patroni, then `pg_ctl stop -m fast`,"
+        " on standbys first"
+    )
+    return None, (by_hand,)
+
+
+def after_promotion(session: Session, shutdown: Shutdown | None) -> tuple[str, ...]:
+    """What is left to do once the cluster has taken the source's place."""
+    servers = shutdown.servers.values() if shutdown else ()
+    told = [f"remove `follow`, and run `pgstead up {session.file}`: that applies the file's roles"]
+    if any(one.paused for one in servers):
+        told.append("never resume the source's Patroni: it would take writes again")
+    elif not (shutdown and shutdown.primaries):
+        told.append("keep the source stopped: it may take writes again")
+    return tuple(told)
+
+
 def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
     """Drop the source's slot once nothing can use it; gives what is left to do."""
     try:
@@ -52,10 +86,7 @@ def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
         if delete_data and (url := sites.source_url(session)):
             server.drop_slot(url, other.slot)
             return ()
-    drop = f"SELECT pg_drop_replication_slot('{other.slot}')"
-    return (
-        f"if {other.name} still runs, it keeps WAL for this cluster until you run {drop} there",
-    )
+    return (sites.slot_left(other),)
 
 
 def _follower(session: Session) -> Follower:

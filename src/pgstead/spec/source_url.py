@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 __all__ = ["SourceUrl", "parse_url"]
 
 _EXAMPLE = "postgresql://postgres:PASSWORD@db1:5432,db2:5432/postgres"
-_TAKEN = {"host", "port", "user", "password", "dbname", "sslmode", "target_session_attrs"}
+_TAKEN = {"host", "port", "user", "password", "dbname", "sslmode"}
+_IGNORED = {"target_session_attrs", "connect_timeout", "application_name"}
 _VERIFIED, _UNVERIFIED = ("verify-full", "verify-ca"), ("require", "prefer")
 
 
@@ -38,12 +39,14 @@ def parse_url(url: str, ca: str | None = None) -> SourceUrl:
         raise ValueError(f"expected a URL like {_EXAMPLE}") from None
     if "sslrootcert" in parts:
         raise ValueError('take sslrootcert out of the URL, and add ca: "${file:PATH}" to `follow`')
-    if others := sorted(parts.keys() - _TAKEN):
+    if others := sorted(parts.keys() - _TAKEN - _IGNORED):
         raise ValueError(f"take {', '.join(others)} out of the URL: the members cannot use that")
-    hosts = tuple(parts.get("host", "").split(","))
+    hosts = tuple(dict.fromkeys(parts.get("host", "").split(",")))
     ports = {one or "5432" for one in parts.get("port", "").split(",")}
     is_whole = all(re.fullmatch(r"[\w.:-]+", one) for one in hosts) and parts.get("user")
-    if not is_whole or not all(one.isdecimal() and 0 < int(one) < 2**16 for one in ports):
+    has_ports = all(one.isdecimal() and 0 < int(one) < 2**16 for one in ports)
+    # With a bare @ in the password, libpq takes the rest of it for the host, which errors show.
+    if not (is_whole and has_ports) or (url.startswith("postgres") and url.count("@") > 1):
         raise ValueError(
             f"expected a user and hosts, as in {_EXAMPLE}; in a password, write @ as %40, / as %2F"
         )

@@ -20,6 +20,7 @@ SETTINGS = {
     "archive_mode": Setting("off"),
     "shared_preload_libraries": Setting(""),
     "data_checksums": Setting("on"),
+    "synchronous_standby_names": Setting(""),
 }
 POSTGRES = RoleSeen("postgres", True, True, True, scram.make("the same", b"salt"))
 LINE = AccessLine(1, "host", ("replication",), ("all",), "10.0.0.0", "255.0.0.0", "md5")
@@ -64,6 +65,8 @@ def postgres(**other: Any) -> dict[str, Any]:
         ({"locales": {"de_DE.utf8": "shop"}, "libc": "2.31"}, "warned: the source has glibc 2.31"),
         ({"locales": {"sv_SE.utf8": "shop"}, "libc": "2.36"}, "refused: database shop needs"),
         ({"without_tls": ["shop"]}, "warned: the cluster refuses clients without TLS"),
+        ({"unlisted": 1}, "warned: the source has standbys"),
+        ({"settings": {"synchronous_standby_names": Setting("ANY 1 (*)")}}, "warned: with *"),
         ({"tablespaces": ["fast"]}, "refused: the source has tablespaces"),
     ],
 )
@@ -82,6 +85,7 @@ def test_a_command_is_never_shown() -> None:
         ("hunter2", "expected a URL"),
         ("postgresql://me:hunter2@/postgres", "expected a user and hosts"),
         ("postgresql://me:a@hunter2@db/postgres", "write @ as %40"),
+        ("postgresql://me:a@hunter2/x@db/postgres", "write @ as %40"),
         ("postgresql://me:hunter2/x@db/postgres", "expected a user and hosts"),
         ("postgresql://me:hunter2@a:5432,b:5433/postgres", "the same port"),
         ("postgresql://me:hunter2@db?sslmode=verify-full", "without `ca`"),

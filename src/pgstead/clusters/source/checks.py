@@ -75,6 +75,7 @@ def findings(source: Source, follower: Follower) -> list[str]:
         _logins,
         _access,
         _slot,
+        _standbys,
         _locales,
         _clients,
         _contents,
@@ -233,6 +234,19 @@ def _slot(source: Source, follower: Follower) -> Iterator[str]:
         yield (
             f"`up` {'uses' if slot in source.slots else 'creates'} the slot {slot} on the source,"
             " which keeps WAL while the cluster is down; max_slot_wal_keep_size there limits that"
+        )
+
+
+def _standbys(source: Source, _: Follower) -> Iterator[str]:
+    if source.unlisted:
+        yield (
+            "the source has standbys that the URL does not list; list all that may take its place,"
+            " or the cluster does not follow a failover there"
+        )
+    if "*" in source.settings["synchronous_standby_names"].value:
+        yield (
+            "with * in the source's synchronous_standby_names, its commits may wait for this"
+            " cluster instead of its own standbys; name those there"
         )
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from pydantic import TypeAdapter
 
-from pgstead.agent.postgres.pgoptions import pgoptions
+from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.clients.postgres import (
     STATEMENT_SECONDS,
     AccessLine,
@@ -25,7 +25,16 @@ from pgstead.redaction import redact
 from pgstead.spec.models import Locale
 from pgstead.spec.source_url import SourceUrl
 
-CONNECT_SECONDS = 10
+CONNECT_SECONDS, PING_SECONDS = 10, 2
+
+STANDBYS = """
+select count(*) from pg_stat_replication join pg_stat_activity using (pid)
+ where datid is null and pg_stat_replication.state = 'streaming'"""
+
+# Patroni passes some settings on the command line; its file alone may be left from former times.
+_PATRONI = """
+select pg_read_file('patroni.dynamic.json', 0, 1000000, true) from pg_settings
+ where name = 'cluster_name' and source = 'command line'"""
 
 # pgstead's session overrides some settings, such as TimeZone; those are read from the files.
 _SETTINGS = """
@@ -70,7 +79,8 @@ class Source:
 
     `locales` are the system's that databases need, each with one such database; `libc` is the
     version that sorts by them. `patroni` is the dynamic configuration, if a Patroni runs the
-    server. `slots` says whether each physical one is in use.
+    server. `slots` says whether each physical one is in use. `unlisted` is how many more standbys
+    it has than the URL names.
     """
 
     major: int
@@ -88,14 +98,24 @@ class Source:
     extensions: frozenset[str] = frozenset()
     unlogged: Sequence[str] = ()
     without_tls: Sequence[str] = ()
+    unlisted: int = 0
+
+
+def answers(host: str, port: int | str) -> bool:
+    """Whether a PostgreSQL is there, if only starting or stopping; this needs no login."""
+    from psycopg import conninfo, pq  # noqa: PLC0415 - heavy
+
+    place = conninfo.make_conninfo(host=host, port=port, connect_timeout=PING_SECONDS)
+    return pq.PGconn.ping(place.encode()) != pq.Ping.NO_RESPONSE
 
 
 @contextmanager
-def primary(url: SourceUrl, database: str | None = None) -> Iterator[PostgresClient]:
-    """A session with the host that takes writes. Raises `ClientError`."""
+def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[PostgresClient]:
+    """With that host, or else with the one that takes writes. Raises `ClientError`."""
     import psycopg  # noqa: PLC0415 - heavy
 
-    login = Login(",".join(url.hosts), url.port, url.user, "", "", database or url.database)
+    hosts = host or ",".join(url.hosts)
+    login = Login(hosts, url.port, url.user, "", "", database or url.database)
     with pem_file(url.ca) as ca:
         try:
             connection = psycopg.connect(
@@ -106,7 +126,8 @@ def primary(url: SourceUrl, database: str | None = None) -> Iterator[PostgresCli
                 dbname=login.database,
                 sslmode=url.sslmode,
                 sslrootcert=ca if url.ca else "/nonexistent",
-                target_session_attrs="read-write",
+                target_session_attrs="any" if host else "read-write",
+                client_encoding=PINNED["client_encoding"],  # PGCLIENTENCODING overrides options
                 connect_timeout=CONNECT_SECONDS,
                 application_name="pgstead",
                 options=pgoptions(statement_timeout=f"{STATEMENT_SECONDS}s"),
@@ -117,8 +138,10 @@ def primary(url: SourceUrl, database: str | None = None) -> Iterator[PostgresCli
             raise ClientError(
                 f"cannot log in to the source {url}: {said}", hint=_hint(said)
             ) from None
-        with connection:
-            yield PostgresClient(connection, login)
+        with closing(connection):
+            server = PostgresClient(connection, login)
+            server.last_value(pin_newer(server.version // 10_000) + "select true")
+            yield server
 
 
 def _hint(said: str) -> str:
@@ -133,7 +156,7 @@ def _hint(said: str) -> str:
 
 def version_and_locale(url: SourceUrl) -> tuple[str, str | None]:
     """Its major version, and its locale if a stack can have that. Raises `ClientError`."""
-    with primary(url) as server:
+    with session(url) as server:
         home, locale = server.databases().get("postgres"), None
         if home is None:
             hint = "run CREATE DATABASE postgres there"
@@ -145,7 +168,7 @@ def version_and_locale(url: SourceUrl) -> tuple[str, str | None]:
 
 def read(url: SourceUrl) -> Source:
     """Changes nothing. Raises `ClientError`, also for a login that is no superuser."""
-    with primary(url) as server:
+    with session(url) as server:
         if server.rows("show is_superuser") != [("on",)]:
             raise ClientError(
                 f"{url.user} is no superuser of the source {url}",
@@ -155,10 +178,9 @@ def read(url: SourceUrl) -> Source:
         extensions: set[str] = set()
         unlogged: list[str] = []
         for name in (one[0] for one in databases if one[1]):
-            with primary(url, name) as inside:
+            with session(url, database=name) as inside:
                 extensions.update(inside.extensions())
                 unlogged += [f"{name}.{table}" for (table,) in inside.rows(_UNLOGGED)]
-        patroni = server.rows("select pg_read_file('patroni.dynamic.json', 0, 1000000, true)")[0][0]
         return Source(
             major=server.version // 10_000,
             settings={name: Setting(*rest) for name, *rest in server.rows(_SETTINGS)},
@@ -167,7 +189,7 @@ def read(url: SourceUrl) -> Source:
             locales={locale: one[0] for one in databases for locale in one[2:4]},
             libc=server.rows(_LIBC)[0][0],
             uses_icu=any(one[4] == "i" for one in databases),
-            patroni=json.loads(patroni) if patroni else None,
+            patroni=patroni_settings(server),
             slots={name: active for name, logical, active in slots if not logical},
             logical_slots=[name for name, logical, _ in slots if logical],
             senders=server.rows("select count(*) from pg_stat_replication")[0][0],
@@ -175,12 +197,19 @@ def read(url: SourceUrl) -> Source:
             extensions=frozenset(extensions),
             unlogged=unlogged,
             without_tls=[name for (name,) in server.rows(_WITHOUT_TLS)],
+            unlisted=max(server.rows(STANDBYS)[0][0] + 1 - len(url.hosts), 0),
         )
+
+
+def patroni_settings(server: PostgresClient) -> Mapping[str, Any] | None:
+    """The dynamic configuration that the server's Patroni saved last; None without a Patroni."""
+    texts = [text for (text,) in server.rows(_PATRONI) if text]
+    return dict(json.loads(texts[0])) if texts else None
 
 
 def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
     """Create the logins and the slot if they are missing; no password is ever replaced."""
-    with primary(url) as server:
+    with session(url) as server:
         there = server.roles()
         for role in logins:
             seen = there.get(role.name)
@@ -198,7 +227,7 @@ def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
 
 def drop_slot(url: SourceUrl, slot: str) -> None:
     """Raises `ClientError`, also while the slot is in use."""
-    with primary(url) as server:
+    with session(url) as server:
         server.rows(
             "select pg_drop_replication_slot(slot_name) from pg_replication_slots"
             " where slot_name = %s",
