@@ -42,8 +42,8 @@ runuser -u postgres -- psql -c "ALTER ROLE postgres PASSWORD '{password}'"
 """
 
 
-def cluster(follow: dict[str, str] | None, **parameters: object) -> dict[str, Any]:
-    postgres = {"members": 2, "parameters": {"wal_level": "logical", **parameters}}
+def cluster(follow: dict[str, str] | None, size: int = 2, **parameters: object) -> dict[str, Any]:
+    postgres = {"members": size, "parameters": {"wal_level": "logical", **parameters}}
     return {**SMALL, "postgres": {**postgres, **({"follow": follow} if follow else {})}}
 
 
@@ -128,12 +128,12 @@ def test_a_lived_in_server_moves_in(own_folder: Path, monkeypatch: pytest.Monkey
         assert lived_in.differences(before, after, unlogged=False, slots=False) == []
         assert holders(source.password, shop.folder, shop.root, source.folder) == []
 
-        shop.write(cluster(None, max_connections=230), backup={"verify": False})
+        shop.write(cluster(None, 3, max_connections=230), backup={"verify": False})
         LOG.info(shop.run("up", str(shop.file), "--yes").stdout)
         is_an_ordinary_stack(shop)
-        shop.run(
-            "drill", str(shop.file), "--fault", "kill-leader", "--yes", "--assert", "lost == 0"
-        )
+        changed = lived_in.differences(after, lived_in.contents(admin), unlogged=False, slots=False)
+        assert [one for one in changed if "was absent" not in one] == []
+        said(shop, "drill", *FAILOVER, code=0)
 
 
 def test_without_tls_as_postgres_and_stopped_by_hand(
@@ -151,7 +151,7 @@ def test_without_tls_as_postgres_and_stopped_by_hand(
         shop.up()
         assert source.sql(f"{SLOTS} AND active") == [(f"pgstead_{shop.name.replace('-', '_')}",)]
         shop.destroy()
-        assert source.sql(SLOTS) == []
+        assert (source.sql(SLOTS), source.sql(HAS_PASSWORD)) == ([], [("admin",), ("postgres",)])
 
         shop.up()
         for file in holders(source.password, shop.folder, shop.root):
@@ -273,6 +273,4 @@ def test_debians_server_moves_to_three_hosts(
         shop.up()
         shop.becomes_whole(180)
         assert not shop.plan()
-        shop.run(
-            "drill", str(shop.file), "--fault", "kill-leader", "--yes", "--assert", "lost == 0"
-        )
+        said(shop, "drill", *FAILOVER, code=0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import platform
 from contextlib import suppress
 
@@ -14,6 +15,9 @@ from pgstead.modules.sites import pairing_of
 from pgstead.operations import sites
 from pgstead.operations.session import Session
 from pgstead.spec.follow import AT
+
+_LACKED = "source_logins"
+"""Among the materials: what `server.undo` takes."""
 
 
 def check(session: Session) -> None:
@@ -38,8 +42,16 @@ def prepare(session: Session) -> None:
     """Give the source what a new cluster needs to copy it."""
     if url := sites.url_to_copy(session):
         follower = _follower(session)
+        missing = server.lacking(url, follower.logins)
+        logins = [one for one in follower.logins if one.name in missing]
+        lacked = _lacked(session) | {one.name: (missing[one.name], one.password) for one in logins}
+        session.materials.remember(_LACKED, json.dumps(lacked))
         session.materials.save()  # the source must not get a password that is not kept
-        server.prepare(url, follower.logins, follower.slot)
+        server.prepare(url, logins, follower.slot)
+
+
+def _lacked(session: Session) -> dict[str, tuple[bool, str]]:
+    return dict(json.loads(session.materials.recall(_LACKED) or "{}"))
 
 
 def plan_shutdown(session: Session, here: PatroniSite) -> tuple[Shutdown | None, tuple[str, ...]]:
@@ -75,7 +87,7 @@ def after_promotion(session: Session, shutdown: Shutdown | None) -> tuple[str, .
 
 
 def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
-    """Drop the source's slot once nothing can use it; gives what is left to do."""
+    """Undo `prepare` once the copy is deleted; gives what is left to do."""
     try:
         other = pairing_of(session.materials).other if session.state.materials() else None
     except StateError:  # the machines of a state whose key is lost can be removed, too
@@ -84,7 +96,7 @@ def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
         return ()
     with suppress(PgsteadError):
         if delete_data and (url := sites.source_url(session)):
-            server.drop_slot(url, other.slot)
+            server.undo(url, other.slot, _lacked(session))
             return ()
     return (sites.slot_left(other),)
 

@@ -20,7 +20,7 @@ from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import agents, other_site, sites, source
+from pgstead.operations import agents, other_site, source
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking

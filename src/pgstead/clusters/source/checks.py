@@ -182,7 +182,7 @@ def _logins(source: Source, follower: Follower) -> Iterator[str]:
     if changing:
         yield (
             f"the first `up` after the promotion changes the password of {_listed(changing)}; to"
-            " keep one, give it as the role's `password`"
+            " keep one, give it in the stack file"
         )
 
 

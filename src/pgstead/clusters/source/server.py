@@ -20,7 +20,7 @@ from pgstead.clients.postgres import (
 )
 from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError
-from pgstead.membership import Role
+from pgstead.membership import OWN_SLOTS, Role
 from pgstead.redaction import redact
 from pgstead.spec.models import Locale
 from pgstead.spec.source_url import SourceUrl
@@ -60,6 +60,7 @@ select distinct usename::text from pg_stat_activity join pg_stat_ssl using (pid)
 
 _TABLESPACES = "select spcname::text from pg_tablespace where spcname !~ '^pg_' order by 1"
 _UNLOGGED = "select oid::regclass::text from pg_class where relpersistence = 'u' and relkind = 'r'"
+_NO_PASSWORD = "select format('alter role %%I password null', %s::text)"  # noqa: S105
 _SLOTS = "select slot_name::text, slot_type = 'logical', active from pg_replication_slots"
 
 
@@ -207,29 +208,47 @@ def patroni_settings(server: PostgresClient) -> Mapping[str, Any] | None:
     return dict(json.loads(texts[0])) if texts else None
 
 
+def lacking(url: SourceUrl, logins: Iterable[Role]) -> dict[str, bool]:
+    """Those that have no password there, each with whether the role is missing too."""
+    with session(url) as server:
+        there = server.roles()
+    found = {role.name: there.get(role.name) for role in logins}
+    return {k: not one for k, one in found.items() if not (one and (one.verifier or one.md5))}
+
+
 def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
-    """Create the logins and the slot if they are missing; no password is ever replaced."""
+    """Create the slot if it is missing, and these logins, which were `lacking`."""
     with session(url) as server:
         there = server.roles()
         for role in logins:
-            seen = there.get(role.name)
             with server.transaction():
-                if seen is None:
+                if role.name not in there:
                     server.create_role(role.name)
                     server.alter_role(
                         role.name, superuser=role.superuser, replication=role.replication
                     )
-                if seen is None or not (seen.verifier or seen.md5):
-                    server.set_password(role.name, role.password)
+                server.set_password(role.name, role.password)
         if slot not in (one.name for one in server.slots()):
             server.rows("select pg_create_physical_replication_slot(%s, true)", slot)
 
 
-def drop_slot(url: SourceUrl, slot: str) -> None:
-    """Raises `ClientError`, also while the slot is in use."""
+def undo(url: SourceUrl, slot: str, lacked: Mapping[str, tuple[bool, str]]) -> None:
+    """Drop the slot, and the logins of `prepare`: whether each was missing, and its password.
+
+    They stay if another stack follows too, or somebody has given them another password. Raises
+    `ClientError`, also while the slot is in use.
+    """
     with session(url) as server:
-        server.rows(
-            "select pg_drop_replication_slot(slot_name) from pg_replication_slots"
-            " where slot_name = %s",
-            slot,
-        )
+        slots = [name for name, logical, _ in server.rows(_SLOTS) if not logical]
+        if slot not in slots:
+            return
+        server.rows("select pg_drop_replication_slot(%s)", slot)
+        if any(one.startswith(OWN_SLOTS) and one != slot for one in slots):
+            return
+        there = server.roles()
+        for name, (was_missing, password) in lacked.items():
+            if (seen := there.get(name)) and seen.verifier and seen.verifier.matches(password):
+                server.rows(server.rows(_NO_PASSWORD, name)[0][0])
+                if was_missing:
+                    with suppress(ClientError):  # it has got rights since
+                        server.drop_role(name)
