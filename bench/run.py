@@ -9,6 +9,7 @@ import domains
 import drill
 import failover
 import hosts
+import imports
 import inspection
 import looking
 import machine
@@ -36,6 +37,7 @@ if __name__ == "__main__":
         pooler,
         speed,
         upgrade,
+        imports,
         drill,
         failover,
     )

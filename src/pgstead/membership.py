@@ -47,7 +47,7 @@ STANDBY_CLUSTER = "standby_cluster"
 """The key of Patroni's dynamic configuration with which a cluster follows another."""
 
 OWN_SCHEMAS = ("pgstead_drill", "pgstead_way_back")
-"""What drills and major upgrades add to a database for a while."""
+"""What drills, major upgrades and imports add to a database for a while."""
 
 GRANT_GROUPS = "pgstead:"
 """How the names of the roles begin that hold the privileges of `grants`."""

@@ -57,6 +57,7 @@ FEATURES = {
     ),
     "hosts": Feature("the platform of hosts with SSH", "hosts|ssh", "unit/reach/"),
     "images": Feature("machine images and container images", "image|first_boot"),
+    "imports": Feature("moving a database in: `pgstead import`", "import(?![a-z])"),
     "inspection": Feature("sessions, statements and tables: `pgstead inspect`", "inspect"),
     "libvirt": Feature(
         "the platform libvirt, with virtual machines and containers",

@@ -25,6 +25,7 @@ from pgstead.cli import (
     etcd,
     history,
     image,
+    imports,
     init,
     inspection,
     logs,
@@ -89,6 +90,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
         "rebuild": rebuild.rebuild,
         "reindex": reindex.reindex,
         "upgrade": upgrades.upgrade,
+        "import": imports.import_,
         "etcd": etcd.commands,
     },
     "Back up and restore": {

@@ -50,7 +50,7 @@ def _below(status: Status) -> Iterator[Text]:
             yield Text(words, style="dim")
     for sentence in filter(None, (*status.backups, status.alerts)):
         yield Text(sentence, style="dim")
-    for sentence in status.upgrade:
+    for sentence in (*status.upgrade, *status.imports):
         yield Text(sentence, style="yellow")
     yield from _versions(status.versions)
     yield from _agents(status)
@@ -138,6 +138,7 @@ def as_json(status: Status) -> dict[str, Any]:
         "postgresql": list(status.postgresql),
         "follows": status.follows,
         "sites": [asdict(link) for link in status.sites],
+        "imports": list(status.imports),
     }
 
 

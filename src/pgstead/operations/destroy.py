@@ -52,6 +52,7 @@ def destroy(
         data = Data.DELETE if delete_data else Data.KEEP
         recorded = session.state.recorded()
         asking.warn((*session.unadopted, *other_site.before_destroying(session)))
+        asking.warn(_of_import(session))
         providers = _providers(session)
         made = _side_by_side(make_plan((), recorded, observe(recorded, providers)))
         doomed = _to_delete(session, made, data=delete_data, backups=delete_backups)
@@ -83,6 +84,19 @@ def destroy(
         places = (*kept, backups) if backups else kept
         deleted = replace(doomed, old_data=gone)
         return Destroyed(removed, places, deleted, backups=backups, repositories=elsewhere)
+
+
+def _of_import(session: Session) -> tuple[str, ...]:
+    if not session.importing.exists():
+        return ()
+    from pgstead.operations.imports.record import Record  # noqa: PLC0415 - start-up time
+
+    record = Record.read(session)
+    first = (
+        "an import is not finished: `pgstead import --back` first leaves its source open, with all"
+        " rows and nothing of pgstead's"
+    )
+    return (first, *(f"otherwise, {one}" for one in (record.left_in_source() if record else ())))
 
 
 def _hold_agents(session: Session) -> None:

@@ -57,7 +57,8 @@ class Status:
     is at work, or can be rolled back. `postgresql` are the versions that its servers say they run.
     `agent_events` are the last of its agents', the oldest first. `fast_failover` is a sentence for
     each cluster whose agents have that task. `notices` are worth knowing, and no problems.
-    `sites` are the one that it follows, or those that follow it.
+    `sites` are the one that it follows, or those that follow it. `imports` are sentences about
+    an import that goes well.
     """
 
     name: str
@@ -76,6 +77,7 @@ class Status:
     fast_failover: tuple[str, ...] = ()
     notices: tuple[str, ...] = ()
     sites: tuple[SiteLink, ...] = ()
+    imports: tuple[str, ...] = ()
 
     @property
     def follows(self) -> bool:

@@ -500,6 +500,11 @@ class Session:
         return self.journal("upgrade")
 
     @property
+    def importing(self) -> Entry:
+        """An import, until it is finished or undone (`operations.imports`)."""
+        return self.journal("import")
+
+    @property
     def unfinished(self) -> Mapping[str, Refused]:
         """Why other commands have to wait, by the command that finishes what was interrupted."""
         found: dict[str, Refused] = {}

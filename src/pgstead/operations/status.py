@@ -108,9 +108,10 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     known = {one.machine: one for one in earlier.members} if earlier else {}
     readers, previous = Readers(), session.materials.server_passwords
     real = conditions and session.platform.kind != "memory"
-    with ThreadPoolExecutor(5) as pool:
+    with ThreadPoolExecutor(6) as pool:
         read = pool.submit(readers.read, groups, previous) if real else None
         reported = pool.submit(agents.look, session) if conditions else None
+        importing = pool.submit(_import, session) if real else None
         upgrade = pool.submit(_upgrade, session, groups) if conditions else None
         settings = pool.submit(_settings, session, groups) if conditions else None
         asking = pool.submit(_programs, session) if conditions else None
@@ -136,7 +137,9 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         if not isinstance(one, Notice) and about(one).split(" ", 2)[-1] not in told
     ]
     links, apart = site_links.look(groups, seen.patroni, session.file) if real else ((), ())
-    lasting = (*apart, *failing, *seen.expiring, *wrong, *seen.overdue, *unsent)
+    imports = importing.result() if importing else ()
+    stuck = (one for one in imports if isinstance(one, Problem))
+    lasting = (*apart, *failing, *seen.expiring, *wrong, *seen.overdue, *unsent, *stuck)
     programs = asking.result() if asking else {}
     runs = {
         one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
@@ -156,6 +159,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         tuple(sorted(filter(None, runs))),
         notices=tuple(one for one in found if isinstance(one, Notice)),
         sites=links,
+        imports=tuple(one for one in imports if not isinstance(one, Problem)),
     )
     if reported:
         now = agents.added(session, now, reported.result(), SHOWN_EVENTS)
@@ -233,7 +237,16 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
         upgrade=earlier.upgrade,
         postgresql=earlier.postgresql,
         notices=earlier.notices,
+        imports=earlier.imports,
     )
+
+
+def _import(session: Session) -> tuple[str, ...]:
+    if not session.importing.exists():
+        return ()
+    from pgstead.operations.imports.progress import progress  # noqa: PLC0415 - start-up time
+
+    return progress(session)
 
 
 def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:

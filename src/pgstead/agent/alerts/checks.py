@@ -370,7 +370,7 @@ def _check_subscriptions(server: CheckedServer) -> Iterator[Problem]:
         name = shown_name(one["name"])
         who = f"subscription {name} of database {shown_name(one['database'])}"
         if one["name"].startswith("pgstead_"):  # the command that made it compares the rows
-            if one["name"].startswith("pgstead_import") and one["enabled"] and not one["receives"]:
+            if one["name"].startswith("pgstead_import") and not one["receives"]:
                 yield Problem(f"{who} {_NO_WORKER}; `pgstead import {server.file}` shows why", who)
             continue
         if one["failed_over"]:

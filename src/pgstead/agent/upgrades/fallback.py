@@ -186,14 +186,15 @@ DROP SCHEMA pgstead_way_back CASCADE;
 # lose their checks, triggers and limits on the owner until it takes over. That is done in the
 # catalog, since adding a check again would read the whole table while nobody can write. Functions,
 # which indexes, domains and generated columns still call, get a search path.
-RELAX = """
-CREATE SCHEMA pgstead_way_back;
+RELAX_RELATIONS = """
 CREATE TABLE pgstead_way_back.relations AS
 SELECT oid AS id, relchecks, relhastriggers, relforcerowsecurity, relacl FROM pg_class
 WHERE relkind = 'r' AND pg_relation_is_publishable(oid)
   AND (relchecks > 0 OR relhastriggers OR relforcerowsecurity OR relacl IS NOT NULL);
 UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl) = (0, 'f', 'f', NULL)
 WHERE oid IN (SELECT id FROM pgstead_way_back.relations);
+"""
+RELAX_FUNCTIONS = """
 CREATE TABLE pgstead_way_back.functions AS
 SELECT p.oid AS id, proconfig FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal')
@@ -202,6 +203,15 @@ UPDATE pg_proc SET proconfig = proconfig || format('search_path=%s, %s', proname
   (SELECT string_agg(name, ', ') FROM (SELECT quote_ident(nspname) AS name FROM pg_namespace
     WHERE nspname !~ '^pg_' ORDER BY nspname <> 'public', oid LIMIT 100) AS schemas))
 WHERE oid IN (SELECT id FROM pgstead_way_back.functions);
+"""
+RELAX = f"CREATE SCHEMA pgstead_way_back;{RELAX_RELATIONS}{RELAX_FUNCTIONS}"
+RESTORE_RELATIONS = """
+UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl)
+  = (was.relchecks, was.relhastriggers, was.relforcerowsecurity, was.relacl)
+FROM pgstead_way_back.relations AS was WHERE oid = id;
+"""
+RESTORE_FUNCTIONS = """
+UPDATE pg_proc SET proconfig = was.proconfig FROM pgstead_way_back.functions AS was WHERE oid = id;
 """
 
 # A subscription's worker has no connection options. The settings of its owner, a role without a
@@ -228,10 +238,7 @@ FROM pg_subscription WHERE subname = :'slot' \gexec
 SELECT to_regclass('pgstead_way_back.relations') IS NOT NULL AS relaxed \gset
 BEGIN;
 \if :relaxed
-UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl)
-  = (was.relchecks, was.relhastriggers, was.relforcerowsecurity, was.relacl)
-FROM pgstead_way_back.relations AS was WHERE oid = id;
-UPDATE pg_proc SET proconfig = was.proconfig FROM pgstead_way_back.functions AS was WHERE oid = id;
+{RESTORE_RELATIONS}{RESTORE_FUNCTIONS}
 \endif
 DROP SCHEMA IF EXISTS pgstead_way_back CASCADE;
 COMMIT;

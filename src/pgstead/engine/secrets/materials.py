@@ -25,6 +25,9 @@ PASSWORD_BYTES = 24
 BACKUP_KEY, RECOVERY = "backup", "recovery"
 """The passwords that encrypt the backups, and the copies of the state."""
 
+IMPORT_SOURCE = "import-source"
+"""The connection string of the server that is being imported."""
+
 BACKUP_PLACES = "backup-places"
 """What is remembered of repositories (`operations.backups.places`)."""
 
@@ -302,7 +305,8 @@ class StoredMaterials:
         stays, since they outlive the stack file's `backup`.
         """
         with self._guard:
-            self._rows.ask(f"remembered/{BACKUP_PLACES}")
+            for name in (BACKUP_PLACES, IMPORT_SOURCE):
+                self._rows.ask(f"remembered/{name}")
             for name in (BACKUP_KEY, RECOVERY):
                 self._rows.ask(f"password/{name}")
             self._rows.prune(spared="applied")

@@ -97,7 +97,7 @@ def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
     """Whether the upgrades that the stack file asks for would work. No server is interrupted."""
     with open_session(file, command=f"{UPGRADE} --check") as session:
         session.must_exist()
-        _refuse_two_sites(session)
+        _refuse_other_servers(session)
         found = []
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
@@ -106,10 +106,15 @@ def check(file: Path, *, say: Callable[[str], None]) -> tuple[Checked, ...]:
         return tuple(found)
 
 
-def _refuse_two_sites(session: Session) -> None:
+def _refuse_other_servers(session: Session) -> None:
     hint = f"destroy {session.stack.name}, upgrade the site that leads, and bring this one up again"
     refuse_following(session, "it has that site's major version", hint)
     refuse_followed(session, "a major upgrade")
+    if session.importing.exists():
+        raise Refused(
+            f"an import into {session.stack.name} is not finished",
+            hint="end it first, with `pgstead import --finish` after the cut-over or with `--back`",
+        )
 
 
 def upgrade(
@@ -140,7 +145,7 @@ def upgrade(
             else:
                 work.bring_back()
         else:
-            _refuse_two_sites(session)
+            _refuse_other_servers(session)
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
             checked = work.checked()

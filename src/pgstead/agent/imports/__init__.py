@@ -1,0 +1,1 @@
+"""What an import does on the leader's machine."""

@@ -1,0 +1,134 @@
+"""Dump and restore a database on the leader's machine, whose programs have the target's version.
+
+Run as `dump.py VERB OPTIONS`; the options and the answer are JSON. Passwords are in the file
+`passwords`, so connection strings can be arguments.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Any
+
+JOBS = str(min(max(os.cpu_count() or 1, 2), 4))
+
+
+class Dump:
+    """The dump of one database, in a folder beside the data."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        self.options = options
+        self.folder = Path(f"{options['data']}.import")
+
+    def _run(self, program: str, *words: object, settings: str = "") -> str:
+        done = subprocess.run(
+            [f"{self.options['programs']}/{program}", "--no-password", *map(str, words)],
+            env={
+                "PGPASSFILE": self.options["passwords"],
+                "PGOPTIONS": settings,
+                "PGCONNECT_TIMEOUT": "10",
+                "LC_ALL": "C",
+            },
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+            check=False,
+        )
+        if done.returncode:
+            # Further lines quote statements and rows.
+            lines = [one for one in done.stderr.splitlines() if one.startswith(program)]
+            errors = [one for one in lines if "error" in one] or lines
+            sys.exit(errors[0] if errors else f"{program} ended with exit code {done.returncode}")
+        return done.stdout
+
+    def take_over(self) -> IO[str]:
+        """End what an interrupted pgstead left running. The lock lasts while the file is open."""
+        os.umask(0o077)
+        with suppress(PermissionError):  # it leads its own session already
+            os.setpgid(0, 0)
+        file = Path(f"{self.folder}.lock").open("a+", encoding="ascii")  # noqa: SIM115
+        for _ in range(300):
+            with suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                file.truncate(0)
+                file.write(str(os.getpid()))
+                file.flush()
+                return file
+            file.seek(0)
+            with suppress(ValueError, ProcessLookupError):
+                os.killpg(int(file.read()), signal.SIGKILL)
+            time.sleep(0.1)
+        sys.exit(f"an earlier dump still holds {self.folder}.lock")
+
+    def look(self) -> dict[str, Any]:
+        """Free bytes, and the identity of the server that this machine reaches as the source."""
+        asked = "SELECT extract(epoch FROM pg_postmaster_start_time())::int8"
+        started = self._run("psql", "-XAtc", asked, "-d", self.options["source"])
+        return {"free": shutil.disk_usage(self.options["data"]).free, "started": int(started)}
+
+    def dump(self) -> dict[str, Any]:
+        """Dump the source as the snapshot sees it, and restore its empty tables."""
+        with self.take_over():
+            shutil.rmtree(self.folder, ignore_errors=True)
+            self._run(
+                "pg_dump",
+                *("--format=directory", "--compress=1", "--no-sync", "--no-subscriptions"),
+                *("--jobs", JOBS, "--file", self.folder, "--lock-wait-timeout=120s"),
+                *("--snapshot", self.options["snapshot"], "-d", self.options["source"]),
+                settings="-c lc_monetary=C",
+            )
+            self._restore("--section=pre-data")
+        return {}
+
+    def load(self) -> dict[str, Any]:
+        """Restore the rows, then indexes and constraints."""
+        with self.take_over():
+            self._restore("--section=data", "--section=post-data", "--jobs", JOBS)
+            shutil.rmtree(self.folder)
+        return {}
+
+    def _restore(self, *words: str) -> None:
+        # The last commit, which is pgstead's, waits for the standby. Event triggers stay quiet.
+        self._run(
+            "pg_restore",
+            *(*words, "--exit-on-error", "--no-tablespaces", "-d", self.options["target"]),
+            self.folder,
+            settings="-c lc_monetary=C -c synchronous_commit=local -c temp_file_limit=-1"
+            " -c session_replication_role=replica",
+        )
+
+    def clean(self) -> dict[str, Any]:
+        """Remove the dump and the files beside it."""
+        with self.take_over():
+            shutil.rmtree(self.folder, ignore_errors=True)
+            for file in self.folder.parent.glob(f"{self.folder.name}.*"):
+                file.unlink()
+        return {}
+
+
+def main(verb: str, text: str) -> None:
+    """Act as the owner of the data, whom PostgreSQL's socket trusts."""
+    options = json.loads(text)
+    if os.geteuid() == 0:
+        owner = os.stat(options["data"])
+        os.setgroups([])
+        os.setgid(owner.st_gid)
+        os.setuid(owner.st_uid)
+    os.chdir("/")
+    try:
+        json.dump(getattr(Dump(options), verb)(), sys.stdout)
+    finally:
+        with suppress(KeyError, FileNotFoundError):
+            os.unlink(options["passwords"])
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,1 @@
+"""Bring a database in from another PostgreSQL: what is said to both servers."""

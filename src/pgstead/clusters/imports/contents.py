@@ -1,0 +1,201 @@
+"""Compare the rows, sequences and large objects of two databases, and make them equal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from pgstead.clusters.imports import catalog
+from pgstead.clusters.imports.catalog import Table
+from pgstead.clusters.imports.sides import Database, literal
+from pgstead.errors import Refused
+from pgstead.parallel import together
+
+T = TypeVar("T")
+
+BUCKETS = 1 << 16
+"""Rows are sorted into so many by their hash; only buckets that differ are copied."""
+
+BATCH = 200
+"""Sequences in one statement."""
+
+PIECE = 1 << 22
+"""Bytes of a large object that are read at once."""
+
+# Statements that switch off what would react to copied rows, each with the one that undoes it.
+# The table's owner may run them. A superuser's `session_replication_role` spares foreign keys.
+_REACTIONS = """
+WITH changed AS (SELECT unnest({tables}::regclass[]) AS id),
+family AS (SELECT id FROM changed UNION SELECT pg_partition_ancestors(id) FROM changed)
+SELECT format('ALTER TABLE ONLY %s DISABLE %s %I', id, kind, name),
+  format('ALTER TABLE ONLY %s ENABLE %s %s %I',
+    id, CASE state WHEN 'A' THEN 'ALWAYS' WHEN 'R' THEN 'REPLICA' END, kind, name)
+FROM changed JOIN (
+  SELECT tgrelid, 'TRIGGER', tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal
+  UNION ALL SELECT ev_class, 'RULE', rulename, ev_enabled FROM pg_rewrite
+) AS reactions (relation, kind, name, state) ON relation = id WHERE state <> 'D'
+UNION ALL SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname),
+  format('ALTER TABLE %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %4$L',
+    conrelid::regclass, conname,
+    concat(pg_get_constraintdef(oid), CASE WHEN {in_haste} AND {plain} THEN ' NOT VALID' END),
+    obj_description(oid, 'pg_constraint'))
+FROM pg_constraint WHERE contype = 'f' AND conparentid = 0
+  AND current_setting('session_replication_role') <> 'replica'
+  AND (conrelid IN (TABLE family) OR confrelid IN (TABLE family))"""
+
+# A foreign key with a partitioned table cannot be validated later.
+_PLAIN = """convalidated
+  AND NOT EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid IN (conrelid, confrelid))"""
+
+_VALIDATIONS = f"""
+SELECT format('ALTER TABLE %s VALIDATE CONSTRAINT %I', conrelid::regclass, conname)
+FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND {_PLAIN}"""
+
+# Checks and indexes may call functions that rely on the application's search path.
+_SEARCH_EVERYWHERE = """
+SELECT set_config('search_path', concat('pg_catalog, ',
+  string_agg(quote_ident(nspname), ', ' ORDER BY nspname <> 'public', oid)), true)
+FROM pg_namespace WHERE nspname !~ '^pg_'"""
+
+_LARGE_OBJECTS = f"""
+SELECT m.oid, pg_get_userbyid(lomowner), ARRAY(
+    SELECT format('%s ON LARGE OBJECT %s TO %s', privilege_type, m.oid,
+      CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+    FROM aclexplode(lomacl) WHERE grantee <> lomowner ORDER BY 1),
+  (WITH RECURSIVE pieces (next, size, digest) AS (SELECT 0::bigint, {PIECE}, ''
+    UNION ALL SELECT next + {PIECE}, length(piece), md5(digest || md5(piece))
+    FROM pieces, lo_get(m.oid, next, {PIECE}) AS piece WHERE size = {PIECE})
+  SELECT digest FROM pieces ORDER BY next DESC LIMIT 1)
+FROM pg_largeobject_metadata m"""
+
+
+def both(ask: Callable[[Database], T], one: Database, other: Database) -> tuple[T, T]:
+    """What both answer, asked side by side."""
+    said = together(ask, {"one": one, "other": other})
+    return said["one"], said["other"]
+
+
+def _hash(table: Table) -> str:
+    return f"""hashtextextended(ROW({", ".join(table.columns)})::text COLLATE "C", 0)"""
+
+
+def _rows(table: Table) -> str:
+    return f"(SELECT * FROM ONLY {table.name} {table.where}) AS rows"
+
+
+def are_equal(one: Database, other: Database, table: Table) -> bool:
+    """Whether both have the same rows. A sum of hashes needs no key and no order."""
+    asked = f"SELECT count(*), sum({_hash(table)}) FROM {_rows(table)}"
+    ours, theirs = both(lambda database: database.rows(asked), one, other)
+    return ours == theirs
+
+
+def _differing_buckets(one: Database, other: Database, table: Table) -> list[int]:
+    asked = (
+        f"SELECT hash & {BUCKETS - 1}, count(*), sum(hash)"
+        f" FROM (SELECT {_hash(table)} AS hash FROM {_rows(table)} OFFSET 0) AS hashes GROUP BY 1"
+    )
+    ours, theirs = both(lambda database: set(database.rows(asked)), one, other)
+    return sorted({bucket for bucket, *_ in ours ^ theirs})
+
+
+def validations(database: Database) -> list[str]:
+    """Statements that validate the foreign keys again that are valid now."""
+    return database.column(_VALIDATIONS)
+
+
+def make_equal(
+    origin: Database, copy: Database, tables: Sequence[Table], *, in_haste: bool = False
+) -> None:
+    """Give `copy` the rows of these tables, and all sequences and large objects, and prove that.
+
+    Both must stand still, `origin` at least in a snapshot. Rows and large objects change in one
+    transaction. `in_haste` leaves `validations` for later. Raises `Refused` for a difference.
+    """
+    differing = [(one, _differing_buckets(origin, copy, one)) for one in tables]
+    changed = [(table, buckets) for table, buckets in differing if buckets]
+    with copy.transaction():
+        with _without_reactions(copy, [table.name for table, _ in changed], in_haste=in_haste):
+            for table, buckets in changed:
+                _replace(origin, copy, table, buckets)
+        unequal = [table.name for table, _ in changed if not are_equal(origin, copy, table)]
+        unequal += _copy_large_objects(origin, copy) + _copy_sequences(origin, copy)
+        if unequal:
+            raise Refused(f"{copy.title} differs after copying: {catalog.some(unequal)}")
+
+
+@contextmanager
+def _without_reactions(database: Database, tables: list[str], *, in_haste: bool) -> Iterator[None]:
+    if database.is_superuser:  # so that event triggers do not see it
+        database.rows("SET LOCAL session_replication_role = replica")
+    found = database.rows(
+        _REACTIONS.format(tables=literal(tables), in_haste=in_haste, plain=_PLAIN)
+    )
+    for off, _ in found:
+        database.rows(off)
+    yield
+    database.rows("SET CONSTRAINTS ALL IMMEDIATE")
+    for _, on in found:
+        database.rows(on)
+
+
+def _replace(origin: Database, copy: Database, table: Table, buckets: list[int]) -> None:
+    chosen = f"{_hash(table)} & {BUCKETS - 1} IN (SELECT unnest({literal(buckets)}::int8[]))"
+    if table.where:
+        chosen += f" AND ({table.where.strip()[len('WHERE') :]})"
+    columns = ", ".join(table.columns)
+    encoding = f"(ENCODING {literal(origin.value('SHOW server_encoding'))})"
+    copy.rows(f"DELETE FROM ONLY {table.name} WHERE {chosen}; {_SEARCH_EVERYWHERE}")
+    reading = f"COPY (SELECT {columns} FROM ONLY {table.name} WHERE {chosen}) TO STDOUT {encoding}"
+    writing = f"COPY {table.name} {f'({columns})' if columns else ''} FROM STDIN {encoding}"
+    with copy.errors(), copy.connection.cursor().copy(writing.encode()) as into:
+        for piece in _read(origin, reading):
+            into.write(piece)
+    copy.rows("RESET search_path")
+
+
+def _read(database: Database, statement: str) -> Iterator[Any]:
+    with database.errors(), database.connection.cursor().copy(statement.encode()) as out:
+        yield from out
+
+
+def _large_objects(database: Database) -> dict[int, tuple[Any, ...]]:
+    return {row[0]: row[1:] for row in database.rows(_LARGE_OBJECTS)}
+
+
+def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
+    """Returns those that still differ."""
+    wanted, there = both(_large_objects, origin, copy)
+    if wanted == there:
+        return []
+    for oid in (one for one in there if there[one] != wanted.get(one)):
+        copy.rows(f"SELECT lo_unlink({oid})")
+    for oid, (owner, grants, _) in (one for one in wanted.items() if one[1] != there.get(one[0])):
+        copy.rows(f"SELECT lo_create({oid})")
+        at = 0
+        while piece := origin.value(f"SELECT lo_get({oid}, {at}, {PIECE})"):
+            copy.rows(f"SELECT lo_put({oid}, {at}, decode('{piece.hex()}', 'hex'))")
+            at += len(piece)
+        role = copy.value(f"SELECT quote_ident({literal(owner)})")
+        copy.rows(f"ALTER LARGE OBJECT {oid} OWNER TO {role}")
+        for grant in grants:
+            copy.rows(f"GRANT {grant}")
+    there = _large_objects(copy)
+    return [f"large object {one}" for one in wanted | there if wanted.get(one) != there.get(one)]
+
+
+def _positions(database: Database, names: Sequence[str]) -> set[tuple[Any, ...]]:
+    asked = [f"SELECT {literal(one)}::text, last_value, is_called FROM {one}" for one in names]
+    batches = (" UNION ALL ".join(asked[at : at + BATCH]) for at in range(0, len(asked), BATCH))
+    return {row for batch in batches for row in database.rows(batch)}
+
+
+def _copy_sequences(origin: Database, copy: Database) -> list[str]:
+    """Returns those that still differ."""
+    names = [name for name, *_ in catalog.sequences(origin)]
+    wanted, there = both(lambda database: _positions(database, names), origin, copy)
+    moved = wanted - there
+    if moved:
+        copy.rows("".join(f"SELECT setval({', '.join(map(literal, one))});" for one in moved))
+    return [f"sequence {name}" for name, *_ in moved - _positions(copy, [one[0] for one in moved])]

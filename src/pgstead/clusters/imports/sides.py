@@ -1,0 +1,178 @@
+"""The two sides of an import, and a session in one of their databases."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import psycopg
+from psycopg import sql
+from psycopg.conninfo import conninfo_to_dict
+
+from pgstead import redaction
+from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
+from pgstead.errors import ClientError, SpecError
+
+NAME = "pgstead_import"
+"""Of the publication and of pgstead's sessions; the prefix of slots, subscriptions and copies."""
+
+SOURCE, TARGET = "the source", "the target"
+
+READING = {"row_security": "off", "lc_monetary": "C", "xmloption": "content"}
+"""With these, a policy that would hide rows is an error, and both sides print a row alike."""
+
+_PATIENCE = {
+    "connect_timeout": "10",
+    "keepalives_idle": "10",
+    "keepalives_interval": "5",
+    "keepalives_count": "3",
+}
+
+
+class ServerError(ClientError):
+    """A statement failed; `code` is its SQLSTATE, if the server sent one."""
+
+    code: str | None = None
+
+
+def quoted(name: str) -> str:
+    """A name as SQL spells it."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def literal(value: object) -> str:
+    """A value as SQL spells it."""
+    return sql.Literal(value).as_string()
+
+
+def own_name(stack: str, database: str) -> str:
+    """Of a database's slot and subscription, and of its copy until the cut-over."""
+    return f"{NAME}_{hashlib.sha256(f'{stack}/{database}'.encode()).hexdigest()[:16]}"
+
+
+class Database:
+    """A session; each statement is committed by itself unless it is in a `transaction`."""
+
+    def __init__(self, connection: psycopg.Connection[Any], title: str) -> None:
+        self.connection, self.title = connection, title
+
+    @contextmanager
+    def errors(self) -> Iterator[None]:
+        """Turn the driver's errors into `ServerError`; details, which may quote rows, are cut."""
+        try:
+            yield
+        except psycopg.Error as error:
+            failed = ServerError(f"{self.title}: {_first_line(error)}")
+            failed.code = error.sqlstate
+            raise failed from None
+
+    def rows(self, statements: str) -> list[tuple[Any, ...]]:
+        """The rows of the last statement, if it gives any."""
+        with self.errors():
+            cursor = self.connection.execute(statements.encode(), prepare=False)
+            while cursor.nextset():
+                pass
+            return cursor.fetchall() if cursor.description else []
+
+    def column(self, statement: str) -> list[Any]:
+        """The first value of each row."""
+        return [row[0] for row in self.rows(statement)]
+
+    def value(self, statement: str) -> Any:
+        """The first value of the first row; None without rows."""
+        return next(iter(self.column(statement)), None)
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Commit everything within together, or nothing of it."""
+        with self.errors(), self.connection.transaction():
+            yield
+
+    @contextmanager
+    def snapshot(self, exported: str = "") -> Iterator[None]:
+        """See the database as it is at the first query, or as that snapshot does."""
+        with self.transaction():
+            self.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            if exported:
+                self.rows(f"SET TRANSACTION SNAPSHOT {literal(exported)}")
+            yield
+
+    @property
+    def major(self) -> int:
+        """The server's major version."""
+        return self.connection.info.server_version // 10_000
+
+    @property
+    def pid(self) -> int:
+        """Its process on the server."""
+        return self.connection.info.backend_pid
+
+    @property
+    def is_superuser(self) -> bool:
+        """Whether its login is one."""
+        return self.connection.info.parameter_status("is_superuser") == "on"
+
+
+@dataclass(frozen=True, slots=True)
+class Side:
+    """A server, by libpq's parameters."""
+
+    title: str
+    parameters: Mapping[str, str] = field(repr=False)
+
+    @contextmanager
+    def database(self, name: str, **more: str) -> Iterator[Database]:
+        """A session in that database. Raises `ServerError`."""
+        title = f"{self.title}, database {name}"
+        given: dict[str, Any] = {
+            **_PATIENCE,
+            **self.parameters,
+            "dbname": name,
+            "application_name": NAME,
+            "options": f"{self.parameters.get('options', '')} {pgoptions(0, **READING)}",
+            "client_encoding": "UTF8",
+            **more,
+        }
+        try:
+            connection = psycopg.connect(
+                autocommit=True, cursor_factory=psycopg.ClientCursor, **given
+            )
+        except psycopg.Error as error:
+            raise ServerError(f"{title}: {_first_line(error)}") from None
+        try:
+            session = Database(connection, title)
+            if pins := pin_newer(session.major):
+                session.rows(pins)
+            yield session
+        finally:
+            connection.close()
+
+    def __str__(self) -> str:
+        """Where it is."""
+        return ":".join(filter(None, map(self.parameters.get, ("host", "port"))))
+
+
+def source_of(url: str) -> Side:
+    """The source that a URL or a connection string names. Raises `SpecError`."""
+    example = "write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE, with %40 for an @"
+    redaction.remember([url])
+    try:
+        given = {key: str(value) for key, value in conninfo_to_dict(url).items()}
+    except psycopg.Error:  # libpq's words would quote the password
+        raise SpecError("the source's URL cannot be read", hint=example) from None
+    redaction.remember([given.get("password", ""), given.get("sslpassword", "")])
+    if "@" in given.get("host", ""):
+        raise SpecError("the source's URL has more than one @", hint=example)
+    for key in ("host", "user"):
+        if not given.get(key):
+            raise SpecError(f"the source's URL names no {key}", hint=example)
+    if "," in given["host"]:
+        given.setdefault("target_session_attrs", "primary")
+    return Side(SOURCE, given)
+
+
+def _first_line(error: BaseException) -> str:
+    return next((line.strip() for line in str(error).splitlines() if line.strip()), repr(error))

@@ -1,0 +1,1 @@
+"""`pgstead import`: check, copy and follow, cut over, and return or finish."""

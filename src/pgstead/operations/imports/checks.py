@@ -1,0 +1,328 @@
+"""What an import would copy and change, and what is in its way. Nothing is changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from pgstead.agent.alerts.problems import in_words
+from pgstead.clusters.imports import catalog, fence, roles
+from pgstead.clusters.imports.catalog import OWN, Table, some
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
+from pgstead.errors import CommandFailed, SpecError
+from pgstead.operations.imports.ends import Ends
+from pgstead.operations.imports.record import Moving, Record
+
+OLDEST = 12
+LONGEST_NAME = 63
+
+COPY_RATE, COMPARE_RATE = 20e6, 60e6
+"""Bytes a second, on the low side of what `make bench` measures on two cores."""
+
+SYSTEM = "SELECT system_identifier::text FROM pg_control_system()"
+_STARTED = "SELECT extract(epoch FROM pg_postmaster_start_time())::int8"
+
+_DATABASES = """
+SELECT datname, datallowconn AND has_database_privilege(oid, 'CONNECT'),
+  pg_has_role(datdba, 'USAGE')
+FROM pg_database WHERE NOT datistemplate ORDER BY 1"""
+
+_REPLICATION = """
+SELECT current_setting('wal_level'),
+  current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
+  current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
+  current_setting('max_slot_wal_keep_size', true)"""
+
+_WORKERS = """
+SELECT least(current_setting('max_logical_replication_workers')::int,
+    current_setting('max_worker_processes')::int - 1, current_setting('max_replication_slots')::int)
+  - (SELECT count(*) FROM pg_subscription)"""
+
+_LEFT_BEHIND = f"""{OWN}
+SELECT ARRAY(SELECT subname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+    WHERE datname = current_database()),
+  ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()),
+  ARRAY(SELECT name FROM relations WHERE reltablespace <> 0),
+  ARRAY(SELECT name FROM relations WHERE relkind = 'm')"""
+
+_LARGE_OBJECTS = """
+SELECT count(*), count(*) FILTER (WHERE NOT pg_has_role(lomowner, 'USAGE')),
+  pg_relation_size('pg_largeobject') FROM pg_largeobject_metadata"""
+
+_SETTINGS = ("TimeZone", "DateStyle", "IntervalStyle", "default_transaction_isolation")
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A database of the source: its bytes, and those `apart`, which the cut-over has to read."""
+
+    source: str
+    target: str
+    tables: int
+    size: int
+    apart: int
+
+
+@dataclass(slots=True)
+class Checked:
+    """What `pgstead import --check` finds; `method` is `logical` or `dump`.
+
+    `changes` are what the import does to the source. `no_way_back` is why `--back` would fail.
+    """
+
+    source: str
+    source_version: int
+    target_version: int
+    method: str = "logical"
+    databases: list[Found] = field(default_factory=list)
+    roles: list[str] = field(default_factory=list)
+    changes: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    no_way_back: list[str] = field(default_factory=list)
+    copy_seconds: int = 0
+    cut_over_seconds: int = 0
+
+
+def check(ends: Ends, names: Sequence[str], *, offline: bool) -> tuple[Checked, Record]:
+    """Look at both sides. `names` are NAME or NAME=NEW; by default, the URL's database or all."""
+    first = ends.source.parameters.get("dbname")
+    server = ends.there(first or ends.find_home([]) or "postgres")
+    checked = Checked(str(ends.source), server.major, ends.here.major)
+    if not OLDEST <= server.major <= ends.here.major:
+        checked.problems.append(
+            f"the source runs PostgreSQL {server.major}: an import takes {OLDEST} to"
+            f" {ends.here.major}, which is the stack's version"
+        )
+        return checked, Record("", "", offline, [])
+    chosen = _chosen(ends, server, names or ([first] if first else []), checked)
+    home = ends.find_home([one.source for one in chosen])
+    record = Record(server.value(SYSTEM), home or "", offline, chosen)
+    if home is None:
+        checked.problems.append(
+            "the login needs a database that is not imported, such as postgres or template1:"
+            " only from there can it close the others"
+        )
+    checked.problems += _of_servers(ends, server)
+    if checked.problems:
+        return checked, record
+    if not offline and (reason := _cannot_replicate(ends, server, chosen, checked)):
+        record.offline = True
+        checked.notes.append(f"the source cannot be followed: {reason}")
+    checked.method = "dump" if record.offline else "logical"
+    for one in chosen:
+        with ends.source.database(one.source) as database:
+            _of_database(ends, database, one, checked)
+    _of_roles(ends, server, checked)
+    checked.notes += _other_settings(ends, record.home)
+    checked.problems += _of_machine(ends, server, record.home, checked)
+    checked.copy_seconds = round(5 + sum(one.size for one in checked.databases) / COPY_RATE)
+    reading = sum(one.apart / COMPARE_RATE + one.tables / 2000 for one in checked.databases)
+    checked.cut_over_seconds = round(2 + reading)
+    return checked, record
+
+
+def _chosen(ends: Ends, server: Database, names: Sequence[str], checked: Checked) -> list[Moving]:
+    there = {name: rights for name, *rights in server.rows(_DATABASES)}
+    if not names:
+        names = [one for one, (_, owned) in there.items() if owned and one != "postgres"]
+        names = [one for one in names if not roles.PROVIDERS.match(one)]
+        if left := [one for one in there if one not in names]:
+            checked.notes.append(f"not imported unless named with --database: {some(left)}")
+        if not names:
+            checked.problems.append("the login owns no database: name one with --database")
+    chosen: list[Moving] = []
+    for given in dict.fromkeys(names):
+        name, _, new = (given, "", given) if given in there else given.rpartition("=")
+        if name not in there or not new:
+            raise SpecError(f"the source has no database {given}", hint=f"it has {some(there)}")
+        if any(name == one.source or new == one.target for one in chosen):
+            raise SpecError(f"--database {given} repeats a name", hint="name each database once")
+        chosen.append(Moving(name, new, own_name(ends.session.state.stack_id, name)))
+        checked.problems += (f"{name}: {one}" for one in _of_names(ends, chosen[-1], *there[name]))
+    return chosen
+
+
+def _of_names(ends: Ends, moving: Moving, connects: bool, owned: bool) -> Iterator[str]:  # noqa: FBT001
+    new, renaming = moving.target, f"add --database {moving.source}=NEW_NAME"
+    if not connects:
+        yield "the login may not connect to it"
+    elif not owned:
+        yield "only its owner can close it at the cut-over; GRANT the login that role"
+    if new in ("postgres", "template0", "template1") or len(new.encode()) > LONGEST_NAME:
+        yield f"the target cannot have it as {new}; {renaming}"
+    elif thing := occupant(ends, new):
+        yield f"the target's database {new} is not empty ({thing}); drop it, or {renaming}"
+
+
+def has_database(server: Database, name: str) -> bool:
+    """Whether the server has one of that name."""
+    return bool(server.value(f"SELECT true FROM pg_database WHERE datname = {literal(name)}"))
+
+
+def occupant(ends: Ends, name: str) -> str | None:
+    """Something in the target's database of that name; None if that is empty or absent."""
+    if not has_database(ends.here, name):
+        return None
+    with ends.target.database(name) as database:
+        return catalog.holds(database)
+
+
+def _of_servers(ends: Ends, server: Database) -> Iterator[str]:
+    if server.value("SELECT pg_is_in_recovery()"):
+        yield "the source is a standby: name its primary"
+    if ends.here.value("SELECT pg_is_in_recovery()"):
+        yield "this cluster follows another one, and takes no writes"
+    if all(server.value(one) == ends.here.value(one) for one in (SYSTEM, _STARTED)):
+        yield "the source is this stack itself"
+
+
+def _cannot_replicate(ends: Ends, server: Database, chosen: list[Moving], checked: Checked) -> str:
+    ((level, slots, senders, limit),) = server.rows(_REPLICATION)
+    needed = len(chosen) + 1
+    if level != "logical":
+        return f"its wal_level is {level}, not logical"
+    if min(slots, senders) < needed:
+        return f"it needs {needed} free ones of max_replication_slots and of max_wal_senders"
+    try:
+        with ends.source.database(chosen[0].source, replication="database"):
+            pass
+    except ServerError as error:
+        return f"the login needs REPLICATION ({error.message.rpartition(':  ')[2]})"
+    if ends.here.value(_WORKERS) < len(chosen):
+        checked.problems.append(
+            f"to follow {len(chosen)} databases, raise max_logical_replication_workers,"
+            " max_worker_processes and max_replication_slots in the stack's `parameters`"
+        )
+    if limit in (None, "-1"):
+        checked.notes.append(
+            "the source keeps WAL without limit while the import stalls: `pgstead status` tells"
+            " of that, and max_slot_wal_keep_size there (since PostgreSQL 13) prevents it"
+        )
+    return ""
+
+
+def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checked) -> None:
+    name, online = moving.source, checked.method == "logical"
+    tables = catalog.tables(database)
+    followed = to_follow(database, tables) if online else []
+    published = {one.name for one in followed}
+    apart = [one for one in tables if one.name not in published]
+    sequences = catalog.sequences(database)
+    ((large, foreign, large_size),) = database.rows(_LARGE_OBJECTS)
+    ((subscriptions, slots, placed, views),) = database.rows(_LEFT_BEHIND)
+    size = database.value("SELECT pg_database_size(current_database())")
+    unfollowed = large_size + sum(one.size for one in apart)
+    checked.databases.append(Found(name, moving.target, len(tables), size, unfollowed))
+
+    def each(into: list[str], *findings: tuple[Sequence[str], str]) -> None:
+        into.extend(f"{name}: {words}: {some(things)}" for things, words in findings if things)
+
+    unreadable = [one.name for one in tables if not one.readable]
+    unreadable += [one for one, readable, _ in sequences if not readable]
+    unreadable += [f"{foreign} large objects"] if foreign else []
+    hiding = [one.name for one in tables if one.hides_rows]
+    each(
+        checked.problems,
+        (unreadable, "GRANT the login their owner's role, since it may not read"),
+        (hiding, "give the login BYPASSRLS, since row security would hide rows of"),
+        (fence.staying(database, name), "the login cannot end the sessions of these roles"),
+    )
+    checked.problems += (f"{name}: {one}" for one in _of_contents(ends, database))
+    others = [one.name for one in tables if not one.owned]
+    others += [one for one, _, settable in sequences if not settable]
+    each(checked.no_way_back, (others, "the login does not own"))
+    each(
+        checked.notes,
+        ([one.name for one in apart] * online, "not followed, but copied during the cut-over"),
+        (views, "materialized views are refreshed just before the cut-over"),
+        (placed, "moved to the default tablespace"),
+        (subscriptions, "subscriptions are not copied"),
+        (slots, "slots are not copied, so their readers have to begin again"),
+    )
+    if large:
+        checked.notes.append(f"{name}: {large} large objects are compared during the cut-over")
+    if followed:
+        checked.changes.append(f"{name}: publication {NAME}, and slot {moving.own}")
+    keyless = [one.name for one in followed if one.needs_identity]
+    each(checked.changes, (keyless, "REPLICA IDENTITY FULL for tables without a key"))
+    checked.changes.append(f"{name}: closed to all clients from the cut-over on")
+
+
+def to_follow(database: Database, tables: Sequence[Table]) -> list[Table]:
+    """Those that can be published."""
+    return [one for one in tables if one.owned and catalog.can_follow(database, one)]
+
+
+def _of_contents(ends: Ends, database: Database) -> Iterator[str]:
+    available = ends.here.column("SELECT name FROM pg_available_extensions")
+    installed = database.column("SELECT extname FROM pg_extension")
+    if lacking := [one for one in installed if one not in available]:
+        yield f"add these to the stack's `extensions`, or drop them in the source: {some(lacking)}"
+    if "timescaledb" in installed:
+        yield "TimescaleDB's tables need its own tools; a physical copy (`follow`) carries them"
+    if database.value(f"SELECT true FROM pg_publication WHERE pubname = '{NAME}'"):
+        yield f"another import reads it; if that is gone, DROP PUBLICATION {NAME} and its slot"
+    asked = "SELECT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database"
+    for locale in set(database.column(f"{asked} WHERE datname = current_database()")):
+        try:
+            ends.here.rows(f"SELECT set_config('lc_time', {literal(locale)}, true)")
+        except ServerError:
+            yield (
+                f"the stack's machines lack the locale {locale}: name it as the `locale` of an"
+                " empty database in the stack file, and run `pgstead up`"
+            )
+
+
+def new_roles(ends: Ends, server: Database) -> list[roles.Role]:
+    """The source's roles that the target lacks."""
+    there = set(ends.here.column("SELECT rolname FROM pg_roles"))
+    return [one for one in roles.roles(server) if one.name not in there]
+
+
+def _of_roles(ends: Ends, server: Database, checked: Checked) -> None:
+    new = new_roles(ends, server)
+    checked.roles = [one.name for one in new]
+    kept = [one.name for one in roles.roles(server) if one.login and one.name not in checked.roles]
+    findings = {
+        "these roles get no password, since theirs is md5 or cannot be read; before the cut-over,"
+        " list them in the stack file's `roles` with their `password`, and run `pgstead up`": [
+            one.name for one in new if one.login and not one.verifier
+        ],
+        "these roles lose SUPERUSER and REPLICATION, unless the stack file gives that": [
+            one.name for one in new if one.mighty
+        ],
+        "these roles exist in the target, and keep the passwords that they have there": kept,
+    }
+    checked.notes += (f"{words}: {some(names)}" for words, names in findings.items() if names)
+
+
+def _other_settings(ends: Ends, home: str) -> Iterator[str]:
+    """Those that change what queries mean. pgstead's own sessions override them, so ask without."""
+    asked = f"SELECT name, setting FROM pg_settings WHERE name = ANY ({literal(list(_SETTINGS))})"
+    with (
+        ends.source.database(home, options="-c search_path=pg_catalog") as source,
+        ends.target.database("postgres", options="-c search_path=pg_catalog") as target,
+    ):
+        theirs, ours = dict(source.rows(asked)), dict(target.rows(asked))
+    for name, value in theirs.items():
+        if value != ours[name] and {value, ours[name]} - {"UTC", "Etc/UTC", "GMT"}:
+            yield f"{name} is {value} there and {ours[name]} here: `parameters` can set it"
+
+
+def _of_machine(ends: Ends, server: Database, home: str, checked: Checked) -> Iterator[str]:
+    try:
+        found = ends.call("look", home)
+    except CommandFailed as error:
+        yield f"the stack's machines must reach the source by its URL: {error.message}"
+        return
+    finally:
+        ends.clean_machines()
+    if found["started"] != server.value(_STARTED):
+        yield f"from {ends.leader}, the URL leads to another server: use an address that all reach"
+    needed = sum(one.size for one in checked.databases) * 3 // 2
+    if found["free"] < needed:
+        yield (
+            f"{ends.leader} has {in_words(found['free'])} free, and the data with its dump needs"
+            f" {in_words(needed)}"
+        )

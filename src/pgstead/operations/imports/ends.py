@@ -1,0 +1,206 @@
+"""Reach both ends of an import: the source, the stack's leader, and that leader's machine."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from psycopg.conninfo import make_conninfo
+
+from pgstead import agent, redaction
+from pgstead.agent.postgres.pgoptions import pgoptions
+from pgstead.clients.postgres import CONNECT_SECONDS, Login, verified
+from pgstead.clients.tls import pem_file
+from pgstead.clusters.backups.calls import LONGEST
+from pgstead.clusters.groups import group
+from pgstead.clusters.imports.sides import (
+    NAME,
+    READING,
+    TARGET,
+    Database,
+    ServerError,
+    Side,
+    source_of,
+)
+from pgstead.clusters.postgres.provider import Target, targets, wait_primary
+from pgstead.connection import passfile_line
+from pgstead.engine.secrets.materials import IMPORT_SOURCE
+from pgstead.errors import CommandFailed, PlatformError, SpecError
+from pgstead.machine import File, directory_of, of_version, path
+from pgstead.modules.parts.scripts import python
+from pgstead.modules.patroni_server.machine import SOCKETS
+from pgstead.operations.session import Session
+from pgstead.reach.base import real_path
+from pgstead.spec.text_encoding import NotText, decoded
+
+VARIABLE = "PGSTEAD_SOURCE"
+
+HOMES = ("postgres", "template1", "defaultdb")
+"""Databases that most servers have. A database can be closed only from another one."""
+
+_FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
+_OF_THIS_COMPUTER = ("password", "passfile", "service", "options")
+
+
+def given_url(file: Path | None) -> str | None:
+    """The source's URL from that file, or else from the environment. Raises `SpecError`."""
+    if file is None:
+        return os.environ.get(VARIABLE, "").strip() or None
+    if "://" in str(file) or (str(file).startswith("postgres") and ":/" in str(file)):
+        raise SpecError(
+            "--source-file takes a file's name: other users can read a command's arguments",
+            hint=f"put the URL into a file, or into {VARIABLE}",
+        )
+    try:
+        return decoded(file.read_bytes()).strip()
+    except OSError as error:
+        raise SpecError(f"{file} cannot be read: {error.strerror}") from None
+    except NotText:
+        raise SpecError(f"{file} is no text", hint="it should hold the source's URL") from None
+
+
+class Ends:
+    """Sessions on both sides, which last as long as the stack's `session`."""
+
+    def __init__(self, session: Session, url: str | None) -> None:
+        session.must_exist()
+        self.session = session
+        url = url or session.materials.recall(IMPORT_SOURCE)
+        if url is None:
+            raise SpecError(
+                "the source is not named",
+                hint=f"set {VARIABLE} to postgresql://USER:PASSWORD@HOST:5432/DATABASE, or put"
+                " that into a file and add --source-file FILE",
+            )
+        self.source = source_of(url)
+        self.closing: ExitStack = session.closing
+
+    def remember_source(self, server: Database) -> None:
+        """Keep the URL in the state, encrypted, with the password that libpq has found for it."""
+        found = {"password": server.connection.info.password} | {
+            key: str(Path(value).resolve())
+            for key, value in self.source.parameters.items()
+            if key in _FILES and value != "system"
+        }
+        redaction.remember([found["password"]])
+        self.source = replace(self.source, parameters={**self.source.parameters, **found})
+        if self.session.held is not None:
+            self.session.materials.remember(IMPORT_SOURCE, make_conninfo(**self.source.parameters))
+            self.session.materials.save()
+
+    @cached_property
+    def servers(self) -> Target:
+        """The stack's PostgreSQL."""
+        found = list(targets(group(self.session.machines)).values())
+        if len(found) != 1:
+            raise SpecError("an import needs a stack with one PostgreSQL")
+        return found[0]
+
+    @cached_property
+    def leader(self) -> str:
+        """The machine that takes writes."""
+        return wait_primary(self.servers)
+
+    @cached_property
+    def target(self) -> Side:
+        """The leader, for its superuser."""
+        (host, port, ca), role = self.servers.servers[self.leader], self.servers.access.superuser
+        login = Login(host, port, role.name, role.password, ca)
+        given = verified(login, self.closing.enter_context(pem_file(ca)), 5 * CONNECT_SECONDS)
+        return Side(TARGET, {key: str(value) for key, value in given.items()})
+
+    @cached_property
+    def here(self) -> Database:
+        """A session in the target's database postgres."""
+        return self.closing.enter_context(self.target.database("postgres"))
+
+    def there(self, database: str) -> Database:
+        """A session in a database of the source."""
+        return self.closing.enter_context(self.source.database(database))
+
+    def find_home(self, imported: list[str]) -> str | None:
+        """A database of the source that is not imported, and lets this login in."""
+        for name in (one for one in HOMES if one not in imported):
+            with suppress(ServerError), self.source.database(name):
+                return name
+        return None
+
+    # -- the leader's machine
+
+    def _beside_data(self, machine: str, ending: str = "") -> str:
+        directories = self.session.machine(machine).software.directories
+        return next(one.path for one in directories if one.data) + ending
+
+    def _push(self, machine: str, ending: str, text: str) -> str:
+        place = self._beside_data(machine, f".import.{ending}")
+        reach = self.session.platform.reach(machine)
+        reach.push(File(place, text, mode=0o600, owner="postgres", secret=True))
+        return real_path(reach, place)
+
+    @cached_property
+    def _from_leader(self) -> dict[str, Any]:
+        """How the leader reaches the source. All members get the URL's certificates."""
+        given = {k: v for k, v in self.source.parameters.items() if k not in _OF_THIS_COMPUTER}
+        for key in (one for one in _FILES if given.get(one, "system") != "system"):
+            try:
+                text = Path(given[key]).read_text("utf-8")
+            except (OSError, UnicodeError):
+                raise SpecError(f"{key} of the source cannot be read: {given[key]}") from None
+            given[key] = self._push(self.leader, key, text)
+            for machine in self.servers.servers.keys() - {self.leader}:
+                with suppress(PlatformError):  # if it ever leads, the import stalls and says so
+                    self._push(machine, key, text)
+        return {"keepalives_idle": "30", "application_name": NAME, **given}
+
+    def subscribed(self, database: str) -> str:
+        """The connection string of a subscription, with the password."""
+        password = self.source.parameters.get("password") or None
+        more = {"dbname": database, "password": password, "options": pgoptions(0, **READING)}
+        return make_conninfo(**{"connect_timeout": "10", **self._from_leader, **more})
+
+    def call(self, verb: str, database: str, copy: str = NAME, **more: str) -> Any:
+        """What `agent/imports/dump.py` answers on the leader. Raises `CommandFailed`."""
+        role, given = self.servers.access.superuser, self.source.parameters
+        own = passfile_line(role.name, role.password).replace("*:*:*:", f"*:*:{copy}:", 1)
+        lines = own + passfile_line(given["user"], given.get("password", ""))
+        reach = self.session.platform.reach(self.leader)
+        target = {"host": real_path(reach, SOCKETS), "port": self.target.parameters["port"]}
+        options = {
+            "programs": of_version(directory_of("postgresql"), str(self.here.major)),
+            "passwords": self._push(self.leader, "pgpass", lines),
+            "source": make_conninfo(**{**self._from_leader, "dbname": database}),
+            "target": make_conninfo(**target, user=role.name, dbname=copy),
+        }
+        return self._run(self.leader, verb, options | more)
+
+    def _run(self, machine: str, verb: str, options: dict[str, str]) -> Any:
+        given = json.dumps({"data": path(self._beside_data(machine)), **options})
+        words = [python(self.session.facts), *agent.command("imports/dump.py", verb, given)[1:]]
+        done = self.session.platform.reach(machine).run(words, timeout=LONGEST)
+        if done.code != 0:
+            raise CommandFailed(
+                f"{machine}: {done.stderr.strip() or f'exit code {done.code}'}",
+                hint="correct that, and run the same command again; `pgstead import --back` undoes"
+                " what was done",
+            )
+        return json.loads(done.stdout)
+
+    def clean_machines(self) -> None:
+        """Remove dumps and passwords from the machines that answer."""
+        for machine in self.servers.servers:
+            with suppress(PlatformError, CommandFailed):
+                self._run(machine, "clean", {})
+        vars(self).pop("_from_leader", None)
+
+    @contextmanager
+    def copy(self, name: str) -> Iterator[Database]:
+        """A session in a database of the target, which its event triggers do not see."""
+        with self.target.database(name) as session:
+            session.rows("SET session_replication_role = replica; SET temp_file_limit = -1")
+            yield session

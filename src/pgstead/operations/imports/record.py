@@ -1,0 +1,87 @@
+"""What the state keeps of an import, so that each step can be continued or undone."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from pgstead.clusters.imports.sides import NAME
+
+if TYPE_CHECKING:
+    from pgstead.operations.session import Session
+
+
+class Stage(StrEnum):
+    """Which side serves. From `OPENING` on, the target has all data, and may have more."""
+
+    COPYING = "copying"
+    CLOSING = "closing"
+    OPENING = "opening"
+    MOVED = "moved"
+    RETURNING = "returning"
+    RETURNED = "returned"
+
+    @property
+    def is_after_cut_over(self) -> bool:
+        """Whether the target has taken over."""
+        return self not in (Stage.COPYING, Stage.CLOSING)
+
+
+@dataclass(slots=True)
+class Moving:
+    """A database by its names on both sides, and the `own` one of its copy, slot and subscription.
+
+    `copied` is the digest of the source's schema once the copy is whole, and `timeline` the
+    target's at that time. `identities` are the replica identities that tables had before;
+    `read_only` and `connection_limit` are the source's. `validations` end a return.
+    """
+
+    source: str
+    target: str
+    own: str
+    copied: str = ""
+    timeline: str = ""
+    follows: bool = False
+    identities: dict[str, str] = field(default_factory=dict)
+    read_only: bool = False
+    connection_limit: int = -1
+    validations: list[str] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Record:
+    """`system` identifies the source, and `home` is a database there that is not imported.
+
+    `roles` are those that the import has created in the target.
+    """
+
+    system: str
+    home: str
+    offline: bool
+    databases: list[Moving]
+    stage: Stage = Stage.COPYING
+    roles: list[str] = field(default_factory=list)
+
+    @classmethod
+    def read(cls, session: Session) -> Record | None:
+        """That of the stack's import; None if there is none."""
+        found = session.importing.read()
+        if found is None:
+            return None
+        databases = [Moving(**one) for one in found["databases"]]
+        return cls(**{**found, "databases": databases, "stage": Stage(found["stage"])})
+
+    def write(self, session: Session, stage: Stage | None = None) -> None:
+        """Store it, before the step that it describes."""
+        self.stage = stage or self.stage
+        session.importing.write(asdict(self))
+
+    def left_in_source(self) -> list[str]:
+        """How to undo by hand what following needs, while that is still there."""
+        return [
+            f"run this in database {one.source} of the source, or its disk fills:"
+            f" SELECT pg_drop_replication_slot('{one.own}'); DROP PUBLICATION {NAME}"
+            for one in self.databases
+            if one.follows and self.stage in (Stage.COPYING, Stage.CLOSING, Stage.OPENING)
+        ]

@@ -1,0 +1,695 @@
+"""The steps of an import. Each looks at both sides first, so an interrupted one can be run again.
+
+A database is copied under a name of pgstead's own, and gets its real name at the cut-over. So no
+application can write to a half-made copy, and nothing of the user's is overwritten.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import cached_property
+from pathlib import Path
+
+from pgstead.clusters.backups.calls import LONGEST
+from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
+from pgstead.clusters.imports.catalog import Table, some
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, quoted
+from pgstead.engine.secrets.materials import IMPORT_SOURCE
+from pgstead.errors import PgsteadError, Refused, SpecError
+from pgstead.operations.imports import checks
+from pgstead.operations.imports.checks import Checked, has_database
+from pgstead.operations.imports.ends import Ends
+from pgstead.operations.imports.record import Moving, Record, Stage
+from pgstead.operations.session import open_session
+from pgstead.waiting import interruption, waiting_for
+
+Say = Callable[[str], None]
+
+CLOSED_SECONDS = 20.0
+"""How long the source stays closed for a copy that does not catch up."""
+
+AGAIN = "the source serves as before; `pgstead import` copies the database again"
+
+_VIEWS = (
+    f"{catalog.OWN} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"
+)
+_TIMELINE = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)"
+
+
+@dataclass(frozen=True, slots=True)
+class Imported:
+    """How an import stands after a command; `seconds` is how long neither side took writes.
+
+    `stage` is following, copied, moved, returned, cancelled or finished.
+    """
+
+    stage: str
+    databases: tuple[str, ...]
+    seconds: float | None = None
+    notes: tuple[str, ...] = ()
+
+
+def check(
+    file: Path, *, url: str | None = None, databases: Sequence[str] = (), offline: bool = False
+) -> Checked:
+    """What an import from that URL would do, and what is in its way. Changes nothing."""
+    with open_session(file) as session:
+        if Record.read(session) is not None:
+            raise Refused(
+                f"an import into {session.stack.name} has begun already",
+                hint="`pgstead status` shows how far it is, and `pgstead import` continues it",
+            )
+        return checks.check(Ends(session, url), databases, offline=offline)[0]
+
+
+def start(
+    file: Path,
+    *,
+    url: str | None = None,
+    databases: Sequence[str] = (),
+    offline: bool = False,
+    accept: Callable[[Checked], bool],
+    say: Say,
+) -> Imported | None:
+    """Copy the databases, follow them, and compare them; None if the user declined.
+
+    It continues an import that has begun, and copies again what has changed its schema or differs.
+    """
+    with open_session(file, command="import") as session:
+        ends, record = Ends(session, url), Record.read(session)
+        if record is None:
+            checked, record = checks.check(ends, databases, offline=offline)
+            if checked.problems:
+                raise Refused("\n  ".join(("the import is not possible yet:", *checked.problems)))
+            if not accept(checked):
+                return None
+            ends.remember_source(ends.there(record.home))
+            record.write(session)
+        elif (offline and not record.offline) or not all(
+            any(name in (one.source, f"{one.source}={one.target}") for one in record.databases)
+            for name in databases
+        ):
+            raise SpecError(
+                "an import with other options has begun",
+                hint="`pgstead import` continues it, and `pgstead import --back` undoes it",
+            )
+        with _continuable():
+            return Import(ends, record, say).copy()
+
+
+def cut_over(
+    file: Path, *, url: str | None = None, accept: Callable[[str], bool], say: Say
+) -> Imported | None:
+    """Close the source, prove that the target is equal, and open it. `accept` gets a question."""
+    with _begun(file, url, say) as begun:
+        return begun.cut_over(accept)
+
+
+def back(
+    file: Path, *, url: str | None = None, accept: Callable[[str], bool], say: Say
+) -> Imported | None:
+    """Return to the source with all rows written since the cut-over; before it, undo the import."""
+    with _begun(file, url, say) as begun:
+        return begun.back(accept) if begun.record.stage.is_after_cut_over else begun.cancel(accept)
+
+
+def finish(
+    file: Path, *, url: str | None = None, accept: Callable[[str], bool], say: Say
+) -> Imported | None:
+    """Stay with the target, and forget the source."""
+    with _begun(file, url, say) as begun:
+        return begun.finish(accept)
+
+
+@contextmanager
+def _begun(file: Path, url: str | None, say: Say) -> Iterator[Import]:
+    with open_session(file, command="import") as session:
+        session.must_exist()
+        if (record := Record.read(session)) is None:
+            raise Refused(
+                f"no import into {session.stack.name} has begun",
+                hint="`pgstead import --check` shows what one would do",
+            )
+        with _continuable():
+            yield Import(Ends(session, url), record, say)
+
+
+@contextmanager
+def _continuable() -> Iterator[None]:
+    try:
+        yield
+    except ServerError as error:
+        error.hint = error.hint or "run the same command again to continue"
+        raise
+
+
+@dataclass(slots=True)
+class _Pair:
+    """Sessions in a database and in its copy. Tables that are `left` are not known to be equal."""
+
+    moving: Moving
+    source: Database
+    copy: Database
+    left: list[Table] = field(default_factory=list)
+
+
+@dataclass
+class Import:
+    """An import that has begun."""
+
+    ends: Ends
+    record: Record
+    say: Say
+    notes: list[str] = field(default_factory=list)
+
+    @cached_property
+    def home(self) -> Database:
+        """A session in the source, outside the imported databases."""
+        found = self.ends.there(self.record.home)
+        if found.value(checks.SYSTEM) != self.record.system:
+            raise Refused(
+                f"{self.ends.source} is not the server from which the import began",
+                hint="give the URL of that one",
+            )
+        self.ends.remember_source(found)
+        return found
+
+    def _note(self, stage: Stage | None = None) -> None:
+        self.record.write(self.ends.session, stage)
+
+    def _result(self, stage: str, seconds: float | None = None) -> Imported:
+        names = tuple(one.target for one in self.record.databases)
+        return Imported(stage, names, seconds, tuple(dict.fromkeys(self.notes)))
+
+    @property
+    def _names(self) -> str:
+        return some([one.source for one in self.record.databases])
+
+    @contextmanager
+    def _pair(self, one: Moving, name: str = "") -> Iterator[_Pair]:
+        with (
+            self.ends.source.database(one.source) as source,
+            self.ends.copy(name or one.own) as copy,
+        ):
+            yield _Pair(one, source, copy)
+
+    # -- copying
+
+    def copy(self) -> Imported:
+        """Have a whole copy of each database, which follows unless the import is offline."""
+        if self.record.stage.is_after_cut_over:
+            raise self._is_over()
+        self._reopen()
+        self._copy_roles()
+        for one in self.record.databases:
+            if reason := self._why_not_whole(one):
+                if one.copied:
+                    self.say(f"{one.source}: {reason}, so it is copied again")
+                self._copy(one)
+                if reason := self._why_not_whole(one):
+                    raise Refused(f"{one.source}: {reason}", hint=AGAIN)
+        follows = any(one.follows for one in self.record.databases)
+        return self._result("following" if follows else "copied")
+
+    def _is_over(self) -> Refused:
+        hints = {
+            Stage.OPENING: "`pgstead import --cut-over` completes it",
+            Stage.MOVED: "`pgstead import --finish` ends the import, and `--back` returns",
+        }
+        return Refused(
+            f"the cut-over to {self.ends.session.stack.name} has taken place",
+            hint=hints.get(self.record.stage, "`pgstead import --back` completes the return"),
+        )
+
+    def _copy_roles(self) -> None:
+        self.record.roles += [
+            one.name
+            for one in checks.new_roles(self.ends, self.home)
+            if one.name not in self.record.roles
+        ]
+        self._note()
+        given = self.ends.servers.access.roles
+        made = [one for one in self.record.roles if all(one != each.name for each in given)]
+        listed = [one.name for one in given[1:] if not (one.managed_by_patroni or one.replication)]
+        self._not_set(roles.copy_roles(self.home, self.ends.here, made=made, listed=listed))
+
+    def _not_set(self, settings: list[str]) -> None:
+        if settings:
+            self.notes.append(f"these settings were not copied: {some(settings)}")
+
+    def _why_not_whole(self, one: Moving) -> str:
+        if not one.copied or not has_database(self.ends.here, one.own):
+            return "its copy is missing"
+        with self._pair(one) as pair:
+            return self._schema_change(pair, of_copy=True) or self._follow_and_compare(pair)
+
+    def _copy(self, one: Moving) -> None:
+        ends = self.ends
+        one.copied = ""
+        self._note()
+        ends.clean_machines()
+        self._release_source(one)
+        self._drop_copy(one)
+        with ends.source.database(one.source) as source, ExitStack() as holding:
+            tables = [] if self.record.offline else catalog.tables(source)
+            followed = checks.to_follow(source, tables)
+            one.identities = {t.name: t.identity for t in followed if t.needs_identity}
+            one.follows = bool(followed)
+            self._note()
+            roles.create_database(ends.here, one.own, roles.properties(source))
+            if followed:
+                self.say(f"{one.source}: publish {len(followed)} tables")
+                replication.publish(source, followed)
+                first = replication.first_snapshot(ends.source, one.source, one.own)
+                snapshot = holding.enter_context(first)
+                with source.snapshot(snapshot):
+                    schema = catalog.schema(source)
+            else:
+                holding.enter_context(source.snapshot())
+                snapshot = source.value("SELECT pg_export_snapshot()")
+                schema = catalog.schema(source)
+            self.say(f"{one.source}: dump, and restore the schema")
+            with waiting_for(f"the dump of {one.source}", LONGEST):
+                ends.call("dump", one.source, one.own, snapshot=snapshot)
+            with ends.copy(one.own) as copy:
+                self._load(one, copy, schema)
+                if followed:
+                    replication.subscribe(source, copy, one.own, ends.subscribed(one.source))
+        one.copied, one.timeline = schema.digest, ends.here.value(_TIMELINE)
+        self._note()
+
+    def _load(self, one: Moving, copy: Database, schema: catalog.Schema) -> None:
+        self.say(f"{one.source}: restore rows and indexes")
+        with replication.finding_functions(copy), waiting_for(f"the copy of {one.source}", LONGEST):
+            self.ends.call("load", one.source, one.own)
+            copy.rows(f"DROP PUBLICATION IF EXISTS {NAME}")
+            copy.rows("ANALYZE")
+        if differing := schema.differences(catalog.schema(copy)):
+            raise Refused(
+                f"{one.source}: the copy's schema differs from the source's: {some(differing)}",
+                hint="the source serves as before; `pgstead import --back` undoes the import",
+            )
+
+    def _follow_and_compare(self, pair: _Pair) -> str:
+        """Why the copy is of no use; empty if all that it follows is equal. Writes go on."""
+        one, source, copy = pair.moving, pair.source, pair.copy
+        if changed := self._schema_change(pair):
+            return changed
+        tables, followed = catalog.tables(source), catalog.published(source)
+        pair.left = [table for table in tables if table.name not in followed]
+        if not one.follows:
+            return ""
+        slot = replication.slot(source, one.own)
+        if slot is None or slot.lost:
+            return "the source has lost the import's slot"
+        replication.follow(copy, one.own, self.ends.subscribed(one.source))
+        self.say(f"{one.source}: catch up, and compare {len(followed)} tables")
+        try:
+            replication.catch_up(source, copy, one.own)
+        except replication.Stalled:
+            if self.ends.here.value(_TIMELINE) == one.timeline:
+                raise
+            return "it has lost changes in a failover"
+        with self.ends.source.database(one.source) as locker:
+            for table in (each for each in tables if each.name in followed):
+                with waiting_for(f"the comparison of {table.name}", LONGEST):
+                    equal = replication.is_equal_now(source, locker, copy, one.own, table)
+                if equal is None:
+                    pair.left.append(table)
+                    self.notes.append(
+                        f"{one.source}: {table.name} is too busy to be compared while it is written"
+                        " to; the cut-over reads it"
+                    )
+                elif not equal:
+                    return f"the rows of {table.name} differ"
+        return ""
+
+    def _schema_change(self, pair: _Pair, *, of_copy: bool = False) -> str:
+        """What has changed in the source's schema since it was copied, or in that `of_copy`."""
+        now = catalog.schema(pair.source)
+        is_same = now.digest == pair.moving.copied
+        if is_same and not of_copy:
+            return ""
+        with pair.copy.connection.transaction(force_rollback=True):
+            replication.tighten(pair.copy)
+            names = now.differences(catalog.schema(pair.copy))
+        if is_same and not names:
+            return ""
+        return f"its schema has changed ({some(names) or 'a definition, privilege or comment'})"
+
+    def _release_source(self, one: Moving) -> None:
+        """Undo what was changed in a database of the source, which must let pgstead in."""
+        if not one.follows:
+            return
+        replication.drop_slots(self.home, one.own)
+        if has_database(self.home, one.source):
+            with self.ends.source.database(one.source) as source:
+                replication.unpublish(source, one.identities)
+
+    def _drop_copy(self, one: Moving) -> None:
+        here = self.ends.here
+        if has_database(here, one.own):
+            with suppress(ServerError):  # one that was half dropped refuses this
+                fence.unlock(here, one.own)
+                with self.ends.copy(one.own) as copy:
+                    replication.unsubscribe(copy, one.own)
+            here.rows(f"DROP DATABASE {one.own} WITH (FORCE)")
+
+    # -- the cut-over
+
+    def cut_over(self, accept: Callable[[str], bool]) -> Imported | None:
+        """Writes stop only for what does not grow with the followed tables."""
+        seconds = None
+        if self.record.stage in (Stage.RETURNING, Stage.RETURNED):
+            raise self._is_over()
+        if not self.record.stage.is_after_cut_over:
+            self._reopen()
+            if not accept(f"Close {self._names} on {self.ends.source}, and open the copy here?"):
+                return None
+            seconds = self._move()
+        if self.record.stage is Stage.OPENING:
+            self._open()
+            self._tidy()
+            self._note(Stage.MOVED)
+        return self._result("moved", seconds)
+
+    def _move(self) -> float:
+        """The sessions last from the comparison on: a failover of either side ends them."""
+        ends, databases = self.ends, self.record.databases
+        self._copy_roles()
+        with ExitStack() as sessions:
+            for one in databases:
+                if not one.copied or not has_database(ends.here, one.own):
+                    raise Refused(f"{one.source} is not copied yet", hint="run `pgstead import`")
+            pairs = [sessions.enter_context(self._pair(one)) for one in databases]
+            for pair in pairs:
+                if reason := self._follow_and_compare(pair):
+                    raise Refused(f"{pair.moving.source}: {reason}", hint=AGAIN)
+            properties = [self._prepare(pair) for pair in pairs]
+            for pair in (one for one in pairs if one.moving.follows):
+                replication.catch_up(pair.source, pair.copy, pair.moving.own)
+            self._note(Stage.CLOSING)
+            self.say(f"close {self._names} on {ends.source}")
+            began = time.monotonic()
+            with self._or_else(self._reopen):
+                for pair in pairs:
+                    fence.close(self.home, pair.moving.source, keep=[pair.source.pid])
+                for pair in pairs:
+                    self._complete(pair)
+                for one, like in zip(databases, properties, strict=True):
+                    superuser = ends.servers.access.superuser.name
+                    self._not_set(roles.give_properties(ends.here, one.own, like, superuser))
+                self._note(Stage.OPENING)
+        self._open()
+        return time.monotonic() - began
+
+    def _prepare(self, pair: _Pair) -> roles.Properties:
+        """Everything that can be done while the source still serves."""
+        one, here = pair.moving, self.ends.here
+        if staying := fence.staying(self.home, one.source):
+            raise Refused(
+                f"{one.source}: the login cannot end the sessions of {some(staying)}",
+                hint="end them, or GRANT pg_signal_backend to the login",
+            )
+        if one.follows:
+            try:
+                self._refresh(pair)
+            finally:
+                replication.follow(pair.copy, one.own, self.ends.subscribed(one.source))
+        if has_database(here, one.target):
+            self._drop_if_empty(one.target)
+        like = roles.properties(pair.source)
+        one.read_only = fence.is_read_only(self.home, one.source)
+        one.connection_limit = like.connection_limit
+        return like
+
+    def _refresh(self, pair: _Pair) -> None:
+        """Materialized views, with the tables' policies in force: the copy stops following."""
+        if not (views := pair.source.column(_VIEWS)):
+            return
+        self.say(f"{pair.moving.source}: refresh {some(views)}")
+        replication.halt(pair.copy, pair.moving.own)
+        with replication.finding_functions(pair.copy), waiting_for("the refresh", LONGEST):
+            for view in views:
+                pair.copy.rows(f"SET LOCAL row_security = on; REFRESH MATERIALIZED VIEW {view}")
+
+    def _drop_if_empty(self, name: str) -> None:
+        here = self.ends.here
+        fence.unlock(here, name)
+        read_only = fence.is_read_only(here, name)
+        with self.ends.target.database(name) as database:
+            if not (thing := catalog.holds(database)):
+                fence.close(here, name, keep=[database.pid])
+                if thing := catalog.holds(database):
+                    fence.reopen(here, name, read_only=read_only)
+        if thing:
+            raise Refused(
+                f"the target's database {name} is not empty any more: it has {thing}",
+                hint="the source serves as before; drop or rename that database",
+            )
+        here.rows(f"DROP DATABASE {quoted(name)} WITH (FORCE)")
+
+    def _complete(self, pair: _Pair) -> None:
+        """Bring a copy up to its closed source, and prove that nothing is left out."""
+        one, source, copy = pair.moving, pair.source, pair.copy
+        if one.follows:
+            replication.catch_up(source, copy, one.own, within=CLOSED_SECONDS)
+        replication.halt(copy, one.own)
+        theirs, ours = contents.both(catalog.schema, source, copy)
+        if (names := theirs.differences(ours)) or theirs.digest != one.copied:
+            told = some(names) or "a definition, privilege or comment"
+            raise Refused(f"{one.source}: its schema has changed ({told})", hint=AGAIN)
+        with waiting_for(f"the rest of {one.source} to be copied", LONGEST):
+            contents.make_equal(source, copy, pair.left)
+        if not one.follows:
+            self._refresh(pair)
+        replication.restore_identities(copy, one.identities)
+
+    @contextmanager
+    def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
+        """If anything fails, also by Ctrl-C, the side that was closed serves again."""
+        try:
+            yield
+        except BaseException:
+            interruption.clear()
+            try:
+                undo()
+            except PgsteadError as error:
+                self.say(f"it may still be closed ({error.message}); run the same command again")
+            raise
+
+    def _reopen(self) -> None:
+        if self.record.stage is Stage.CLOSING:
+            vars(self).pop("home", None)  # its session may be what has failed
+            self._open_source()
+            self._note(Stage.COPYING)
+            self.say(f"{self.ends.source} serves again")
+
+    def _open_source(self) -> None:
+        for one in self.record.databases:
+            fence.reopen(self.home, one.source, read_only=one.read_only)
+
+    def _open(self) -> None:
+        here = self.ends.here
+        for one in (each for each in self.record.databases if has_database(here, each.own)):
+            fence.close(here, one.own, keep=())
+            with here.transaction():
+                fence.reopen(here, one.own, read_only=one.read_only)
+                here.rows(f"ALTER DATABASE {one.own} CONNECTION LIMIT {one.connection_limit}")
+                here.rows(f"ALTER DATABASE {one.own} RENAME TO {quoted(one.target)}")
+            self.say(f"{one.target} is open here")
+
+    def _tidy(self) -> None:
+        """Remove what following took, from both sides. The source stays closed."""
+        for one in (each for each in self.record.databases if each.follows):
+            with self.ends.copy(one.target) as copy:
+                replication.unsubscribe(copy, one.own)
+            replication.drop_slots(self.home, one.own)
+            with self._inside_source(one) as source:
+                replication.unpublish(source, one.identities)
+        self.ends.clean_machines()
+
+    @contextmanager
+    def _inside_source(self, one: Moving) -> Iterator[Database]:
+        """The only session in a closed database of the source."""
+        with ExitStack() as sessions:
+            fence.unlock(self.home, one.source)
+            keep = []
+            try:
+                source = sessions.enter_context(self.ends.source.database(one.source))
+                keep.append(source.pid)
+            finally:
+                fence.close(self.home, one.source, keep=keep)
+            yield source
+
+    # -- the end
+
+    def back(self, accept: Callable[[str], bool]) -> Imported | None:
+        """Write what differs to the source. That needs no slot, so it survives failovers."""
+        seconds = None
+        if self.record.stage is Stage.OPENING:
+            raise self._is_over()
+        if self.record.stage is not Stage.RETURNED:
+            self._serve_again()
+            if not accept(f"Close {self._names} here, and return to {self.ends.source}?"):
+                return None
+            seconds = self._return()
+        self._open_source()
+        for one in (each for each in self.record.databases if each.validations):
+            with (
+                self.ends.source.database(one.source) as source,
+                waiting_for(f"the foreign keys of {one.source} to be validated", LONGEST),
+            ):
+                for statement in one.validations:
+                    source.rows(statement)
+        self._put_aside()
+        return self._end("returned", seconds)
+
+    def _return(self) -> float:
+        """Writes stop only for the rows that have changed while all the others were copied."""
+        with self._or_else(self._serve_again), ExitStack() as sessions:
+            pairs = [self._returning(one, sessions) for one in self.record.databases]
+            self._note(Stage.RETURNING)
+            watched = [self._copy_back(pair) for pair in pairs]
+            self.say(f"close {self._names} here, and copy the last changes")
+            began = time.monotonic()
+            for pair in pairs:
+                fence.close(self.ends.here, pair.moving.target, keep=[pair.copy.pid])
+            for pair, noted in zip(pairs, watched, strict=True):
+                self._must_fit(pair)
+                left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
+                with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
+                    contents.make_equal(pair.copy, pair.source, left, in_haste=True)
+            self._note(Stage.RETURNED)
+            self._open_source()
+            seconds = time.monotonic() - began
+            for pair in pairs:
+                changes.unwatch(pair.copy)
+        return seconds
+
+    def _copy_back(self, pair: _Pair) -> dict[str, changes.Watched]:
+        name, tables = pair.moving.target, catalog.tables(pair.copy)
+        self.say(f"{name}: copy what has changed to the source, while writes go on")
+        watched = changes.watch(pair.copy, tables)
+        with pair.copy.snapshot(), waiting_for(f"the changes of {name}", LONGEST):
+            contents.make_equal(pair.copy, pair.source, tables)
+        return watched
+
+    def _returning(self, one: Moving, sessions: ExitStack) -> _Pair:
+        if not (one.read_only or fence.is_read_only(self.home, one.source)):
+            raise Refused(
+                f"{one.source} was opened for writes in the source after the cut-over, and a"
+                " return would delete what was written there",
+                hint="this cluster serves as before. Save those rows, run ALTER DATABASE"
+                f" {quoted(one.source)} SET {fence.READ_ONLY} = on there, and try again",
+            )
+        source = sessions.enter_context(self._inside_source(one))
+        pair = _Pair(one, source, sessions.enter_context(self.ends.copy(one.target)))
+        self._must_fit(pair)
+        if not source.is_superuser:
+            one.validations = sorted({*one.validations, *contents.validations(source)})
+        if views := source.column(_VIEWS):
+            self.notes.append(f"{one.source}: refresh these materialized views: {some(views)}")
+        return pair
+
+    def _must_fit(self, pair: _Pair) -> None:
+        """Rows need the same tables on both sides; other objects are only named."""
+        theirs, ours = contents.both(catalog.schema, pair.source, pair.copy)
+        names = theirs.differences(ours)
+        if vital := [
+            one
+            for one in names
+            if one.startswith("columns of ")
+            or (one.startswith("sequence ") and one not in theirs.objects)
+        ]:
+            raise Refused(
+                f"{pair.moving.target}: the schema was changed since the cut-over: {some(vital)}",
+                hint="this cluster serves as before. Make the same change in the source (see"
+                " docs/import.md), or undo it here",
+            )
+        if names:
+            self.notes.append(f"{pair.moving.source}: these differ in the source: {some(names)}")
+
+    def _serve_again(self) -> None:
+        if self.record.stage is Stage.RETURNING:
+            for one in self.record.databases:
+                fence.reopen(self.ends.here, one.target, read_only=one.read_only)
+            for one in self.record.databases:
+                with self.ends.copy(one.target) as copy:
+                    changes.unwatch(copy)
+            self._note(Stage.MOVED)
+            self.say("this cluster serves again")
+
+    def _put_aside(self) -> None:
+        here = self.ends.here
+        closed = "SELECT datname FROM pg_database WHERE NOT datallowconn AND datname = "
+        for one in (
+            each for each in self.record.databases if here.value(closed + literal(each.target))
+        ):
+            start = one.target.encode()[:36].decode(errors="ignore")
+            kept = f"{start}_returned_{datetime.now(UTC):%Y%m%d_%H%M%S}"
+            here.rows(f"ALTER DATABASE {quoted(one.target)} RENAME TO {quoted(kept)}")
+            self.notes.append(f"the closed database {kept} stays here; drop it when you are sure")
+
+    def cancel(self, accept: Callable[[str], bool]) -> Imported | None:
+        """The source comes first: its slots must go, whatever has become of this cluster."""
+        self._reopen()
+        if not accept(f"Delete the copy of {self._names}, and undo the changes in the source?"):
+            return None
+        for one in self.record.databases:
+            one.copied = ""
+        self._note()
+        try:
+            for one in self.record.databases:
+                self._release_source(one)
+            self.say(f"{self.ends.source} is as it was")
+        except ServerError as error:
+            if "home" in vars(self) or not accept(f"{error.message}\nLeave the source as it is?"):
+                raise
+            self.notes += self.record.left_in_source()
+        self.ends.clean_machines()
+        for one in self.record.databases:
+            self._drop_copy(one)
+        listed = {one.name for one in self.ends.servers.access.roles}
+        for name in (one for one in self.record.roles if one not in listed):
+            with suppress(ServerError):  # it has got something of its own meanwhile
+                self.ends.here.rows(f"DROP ROLE IF EXISTS {quoted(name)}")
+        return self._end("cancelled")
+
+    def finish(self, accept: Callable[[str], bool]) -> Imported | None:
+        """The source stays closed, so that no forgotten client writes there."""
+        if not self.record.stage.is_after_cut_over:
+            raise Refused(
+                "the source still serves",
+                hint="`pgstead import --cut-over` comes first; `--back` undoes the import",
+            )
+        if self.record.stage is Stage.RETURNED:
+            raise self._is_over()
+        if not accept(f"Forget {self.ends.source}? You cannot return with --back afterwards."):
+            return None
+        self._serve_again()
+        if self.record.stage is Stage.OPENING:
+            self._open()
+            try:
+                self._tidy()
+            except ServerError as error:
+                self.notes.append(error.message)
+                self.notes += self.record.left_in_source()
+        for one in self.record.databases:
+            self.notes.append(
+                f"{one.source} stays closed in the source. To open it: ALTER DATABASE"
+                f" {quoted(one.source)} ALLOW_CONNECTIONS true; ALTER DATABASE {quoted(one.source)}"
+                f" RESET {fence.READ_ONLY}"
+            )
+        return self._end("finished")
+
+    def _end(self, stage: str, seconds: float | None = None) -> Imported:
+        session = self.ends.session
+        session.importing.clear()
+        session.materials.forget(IMPORT_SOURCE)
+        session.materials.save()
+        return self._result(stage, seconds)

@@ -1,0 +1,261 @@
+"""A database that is in use moves in from another server, and back."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from support.imports import PASSWORD, Shop, Source, selling, source, sql
+from support.lived_in import DATABASE, ODD, contents, differences
+from support.members import eventually, kill
+from support.stack import SMALL, Stack, stack_in
+
+OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.timeout(1500),
+    pytest.mark.skipif(
+        not (OLD.is_dir() and NEW.is_dir()), reason="PostgreSQL 15 and 17 are not both installed"
+    ),
+]
+
+FOREIGN_KEYS = "FROM pg_constraint WHERE contype = 'f'"
+
+LEFT_IN_SOURCE = """
+SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
+  UNION ALL SELECT pubname FROM pg_publication WHERE pubname <> 'unread'
+  UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f')"""
+
+
+@contextmanager
+def both_sides(folder: Path, *settings: str, **postgres: Any) -> Iterator[tuple[Source, Stack]]:
+    """PostgreSQL 15 with the lived-in databases, and an empty cluster of 17."""
+    folder.chmod(0o755)
+    (folder / "pg-17").symlink_to(NEW)
+    with (
+        source(folder, OLD / "bin", *settings) as old,
+        stack_in(folder, "t-import", deadline=600) as stack,
+    ):
+        old.fill()
+        own = {
+            "version": 17,
+            "roles": {"shopkeeper": {"password": "of the shopkeeper"}},
+            "databases": {DATABASE: {"owner": "shopkeeper"}},
+        }
+        platform = {"kind": "local", "binaries": {"postgresql": f"{folder}/pg-*/bin"}}
+        stack.write(
+            {**SMALL, "postgres": {**SMALL["postgres"], **own, **postgres}}, platform=platform
+        )
+        stack.up()
+        stack.environment["PGSTEAD_SOURCE"] = old.login
+        yield old, stack
+
+
+def importing(stack: Stack, *words: str, code: int = 0) -> str:
+    done = stack.run("import", str(stack.file), "--yes", *words, code=code)
+    assert PASSWORD not in done.stdout + done.stderr
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def admin(stack: Stack) -> str:
+    return stack.dsn("--admin", "--with-password")
+
+
+def application(stack: Stack) -> str:
+    return stack.dsn("--role", "shopkeeper", "--with-password")
+
+
+def unequal(old: Source, stack: Stack) -> list[str]:
+    """What differs in the imported databases; the source's are opened to read them."""
+    for name in (DATABASE, ODD):
+        quoted = name.replace('"', '""')
+        sql(old.uri(), f'ALTER DATABASE "{quoted}" ALLOW_CONNECTIONS true', "postgres")
+    found = differences(contents(admin(stack)), contents(old.uri()))
+    return [one for one in found if one.startswith((f"{DATABASE}:", f"{ODD}:"))]
+
+
+def the_copy(stack: Stack) -> str:
+    asked = (
+        "SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid"
+        f" WHERE subconninfo LIKE '%{DATABASE}%'"
+    )
+    return str(sql(admin(stack), asked, "postgres"))
+
+
+def test_a_lived_in_database_moves_in_and_back_under_load(own_folder: Path) -> None:
+    with both_sides(own_folder) as (old, stack):
+        _what_is_in_the_way_is_named(old, stack)
+        with selling(old.application, application(stack)) as shop:
+            assert "following" in importing(stack)
+            del stack.environment["PGSTEAD_SOURCE"]
+            assert f"import of {DATABASE}: following" in str(stack.status(code=0)["imports"])
+            _change_what_is_not_followed(old.application, "before")
+            assert shop.errors == []
+            importing(stack, "--cut-over")
+            shop.goes_on(1)
+            assert shop.lost(admin(stack)) == set()
+        _both_are_equal_but_for_the_ledger(old, stack)
+        with selling(application(stack), old.application) as later:
+            _change_what_is_not_followed(application(stack), "after")
+            sql(application(stack), "DELETE FROM orders WHERE id % 7 = 0")
+            assert "_returned_" in importing(stack, "--back")
+            later.goes_on(1)
+        assert shop.lost(old.uri()) | later.lost(old.uri()) == set()
+        assert sql(old.uri(), "SELECT count(*) FROM orders WHERE id % 7 = 0") == 0
+        assert sql(old.uri(), "SELECT count(*) FROM staging WHERE what = 'after'") == 1
+        assert sql(old.uri(), "SELECT lo_get(body) FROM documents WHERE name = 'after'") == b"after"
+        assert sql(old.uri(), f"SELECT array_agg(convalidated) {FOREIGN_KEYS}") == [True, True]
+        assert sql(old.uri(), LEFT_IN_SOURCE) == []
+        assert stack.status()["imports"] == []
+
+
+def _what_is_in_the_way_is_named(old: Source, stack: Stack) -> None:
+    before = contents(old.uri())
+    sql(old.uri(), "ALTER ROLE admin NOBYPASSRLS")
+    assert "would hide rows of: public.secrets" in importing(stack, "--check", code=1)
+    sql(old.uri(), "ALTER ROLE admin BYPASSRLS")
+    sql(application(stack), "CREATE TABLE precious (n int)")
+    assert "is not empty (public.precious)" in importing(stack, code=1)
+    sql(application(stack), "DROP TABLE precious")
+    checked = stack.json("import", str(stack.file), "--check")
+    assert {one["source"] for one in checked["databases"]} == {DATABASE, ODD}
+    assert (checked["method"], checked["no_way_back"]) == ("logical", [])
+    assert "public.keyless, public.total" in str(checked["changes"])
+    assert "public.notes, public.staging" in str(checked["notes"])
+    assert differences(before, contents(old.uri())) == []
+
+
+def _change_what_is_not_followed(uri: str, word: str) -> None:
+    sql(uri, f"INSERT INTO staging SELECT max(id) + 1, '{word}' FROM staging")
+    sql(uri, f"""UPDATE notes SET body = '"{word}"'""")
+    sql(uri, f"INSERT INTO documents VALUES ('{word}', lo_from_bytea(0, '{word}'))")
+    sql(uri, f"SELECT lo_put(body, 0, '{word}') FROM documents WHERE name = 'first'")
+
+
+def _both_are_equal_but_for_the_ledger(old: Source, stack: Stack) -> None:
+    with pytest.raises(psycopg.OperationalError, match="not currently accepting"):
+        sql(old.uri(), "SELECT 1")
+    left = [one.split(": ")[1] for one in unequal(old, stack)]
+    # The view has been refreshed.
+    written = ("ledger", "ledger_id_seq", "stock", "takings", "total")
+    assert left == [f"rows of {one}" for one in written]
+    assert sql(old.uri(), LEFT_IN_SOURCE) == []
+    assert sql(application(stack), "SHOW work_mem") == "8MB"
+
+
+@pytest.mark.exhaustive
+def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
+    own_folder: Path,
+) -> None:
+    with (
+        both_sides(own_folder, members=3) as (old, stack),
+        selling(old.application, application(stack)) as shop,
+    ):
+        for words in ("publish", "dump", "restore rows", "catch up"):
+            _kill_at(stack, words)
+        importing(stack)
+        _a_new_table_stops_the_cut_over(old, stack)
+        _a_lost_row_stops_the_cut_over(stack)
+        _a_stalled_copy_is_named(stack)
+        kill(stack, stack.leader())
+        stack.up()
+        importing(stack)
+        assert shop.errors == []
+        _a_failed_cut_over_opens_the_source(old, stack, shop)
+        _kill_at(stack, "close", "--cut-over")
+        assert "interrupted" in str(stack.status(code=None)["problems"])
+        importing(stack, "--cut-over")
+        shop.goes_on(1)
+        assert shop.lost(admin(stack)) == set()
+        assert sql(admin(stack), "SELECT n FROM late") == 7
+        assert "is not finished" in stack.run("upgrade", str(stack.file), "--check", code=1).stderr
+        _a_return_overwrites_nothing_unasked(old, stack)
+        for words in ("while writes go on", "close"):
+            _kill_at(stack, words, "--back")
+        importing(stack, "--back")
+        shop.goes_on(0)
+        assert shop.lost(old.uri()) == set()
+        assert sql(old.uri(), LEFT_IN_SOURCE) == []
+
+
+def _kill_at(stack: Stack, words: str, *flags: str) -> None:
+    with stack.start("import", str(stack.file), "--yes", *flags) as process:
+        assert process.stderr
+        said = [""]
+        while words not in said[-1]:
+            said.append(process.stderr.readline())
+            assert said[-1], "".join(said)
+        process.kill()
+
+
+def _a_new_table_stops_the_cut_over(old: Source, stack: Stack) -> None:
+    sql(old.application, "CREATE TABLE late AS SELECT 6 AS n; UPDATE late SET n = 7")
+    assert "table public.late" in importing(stack, "--cut-over", code=1)
+    assert "copied again" in importing(stack)
+
+
+def _a_lost_row_stops_the_cut_over(stack: Stack) -> None:
+    sql(admin(stack), "UPDATE copied SET what = 'other' WHERE id = 77", the_copy(stack))
+    assert "the rows of public.copied differ" in importing(stack, "--cut-over", code=1)
+    assert "copied again" in importing(stack)
+
+
+def _a_stalled_copy_is_named(stack: Stack) -> None:
+    name = the_copy(stack)
+    sql(admin(stack), f"ALTER SUBSCRIPTION {name} DISABLE", name)
+    eventually(lambda: "has stalled; the source keeps" in str(stack.status()["problems"]), 60)
+    assert "copied again" not in importing(stack)
+
+
+def _a_failed_cut_over_opens_the_source(old: Source, stack: Stack, shop: Shop) -> None:
+    asked = "ALTER TABLE emptied ADD COLUMN more int"
+    sql(admin(stack), asked, the_copy(stack))
+    said = importing(stack, "--cut-over", code=1)
+    assert "serves again" in said
+    assert "columns of public.emptied" in said
+    shop.goes_on(0)
+    assert "copied again" in importing(stack)
+
+
+def _a_return_overwrites_nothing_unasked(old: Source, stack: Stack) -> None:
+    setting = f"ALTER DATABASE {DATABASE} {{}} default_transaction_read_only"
+    sql(old.uri(), setting.format("RESET"), "postgres")
+    assert "was opened for writes" in importing(stack, "--back", code=1)
+    sql(old.uri(), f"{setting.format('SET')} = on", "postgres")
+    adding = "ALTER TABLE late ADD COLUMN more int"
+    sql(application(stack), adding)
+    assert "columns of public.late" in importing(stack, "--back", code=1)
+    sql(old.uri(), f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true", "postgres")
+    sql(old.login, f"BEGIN READ WRITE; {adding}; COMMIT")
+
+
+@pytest.mark.exhaustive
+def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
+    own_folder: Path,
+) -> None:
+    with both_sides(own_folder) as (old, stack):
+        before = contents(old.uri())
+        importing(stack, "--database", f"{DATABASE}=other")
+        assert "other options" in importing(stack, "--offline", code=2)
+        assert "still serves" in importing(stack, "--finish", code=1)
+        assert "undone" in importing(stack, "--back")
+        assert differences(before, contents(old.uri())) == []
+        assert sql(admin(stack), "SELECT to_regrole('tenant')") is None
+        sql(old.uri(), "ALTER ROLE admin NOREPLICATION")
+        assert "the login needs REPLICATION" in importing(stack)
+        assert sql(old.uri(), LEFT_IN_SOURCE) == []
+        _change_what_is_not_followed(old.application, "before")
+        sql(old.application, "DELETE FROM orders WHERE id % 7 = 0; DELETE FROM keyless WHERE n = 4")
+        sql(old.uri(), "REFRESH MATERIALIZED VIEW takings")
+        importing(stack, "--cut-over")
+        assert "stays closed" in importing(stack, "--finish")
+        assert unequal(old, stack) == []
+        stack.up()
+        stack.becomes_whole()

@@ -1,0 +1,194 @@
+"""A server to import from, as a managed service gives it, and an application that moves along."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+import threading
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from pgstead.waiting import wait
+from support import lived_in
+from support.backup_server import USER
+
+PASSWORD = "p@ss: of/the 'source'"
+"""Of the role `admin`, which is no superuser."""
+
+_ADMIN = """
+CREATE ROLE admin LOGIN REPLICATION BYPASSRLS PASSWORD 'p@ss: of/the ''source''';
+DO $$ DECLARE one regrole; BEGIN
+  FOR one IN SELECT oid FROM pg_roles WHERE oid >= 16384 AND rolname <> 'admin' LOOP
+    EXECUTE format('GRANT %s TO admin', one);
+  END LOOP;
+END $$"""
+
+_LEDGER = """
+ALTER TABLE events_2026 OWNER TO shopkeeper;
+DO $$ BEGIN EXECUTE format('ALTER LARGE OBJECT %s OWNER TO shopkeeper',
+  (SELECT body FROM documents WHERE name = 'second')); END $$;
+SET ROLE shopkeeper;
+CREATE TABLE ledger (id bigserial PRIMARY KEY, token uuid NOT NULL, seen int NOT NULL DEFAULT 0);
+CREATE TABLE stock (
+  day date, "the code" char(7), order_id bigint REFERENCES orders ON DELETE SET NULL, n int,
+  PRIMARY KEY (day, "the code"));
+INSERT INTO stock SELECT '2025-01-01'::date + n % 9, n, 1, 0 FROM generate_series(1, 20000) n;
+CREATE TABLE total (n bigint);
+INSERT INTO total VALUES (0);
+CREATE FUNCTION count_one() RETURNS trigger LANGUAGE plpgsql
+  AS 'BEGIN UPDATE total SET n = n + 1; RETURN NULL; END';
+CREATE TRIGGER counted AFTER INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION count_one();
+CREATE TABLE notes (body json);
+INSERT INTO notes VALUES ('{"a": 1}'), ('{"a": 1}')"""
+
+
+_RESTOCK = """
+UPDATE stock SET n = n + 1, day = day + n % 2 + 1
+WHERE "the code" = (lastval() % 20000 + 1)::char(7)
+"""
+
+
+def sql(uri: str, text: str, database: str = lived_in.DATABASE) -> Any:
+    """The first value that a statement gives, if any."""
+    with psycopg.connect(uri, dbname=database, autocommit=True) as session:
+        cursor = session.execute(text.encode())
+        return next(iter(cursor.fetchall()), [None])[0] if cursor.description else None
+
+
+@dataclass(frozen=True)
+class Source:
+    address: str
+    port: int
+
+    def uri(self, user: str = "postgres", password: str = "of the provider") -> str:
+        return make_conninfo(host=self.address, port=self.port, user=user, password=password)
+
+    @property
+    def login(self) -> str:
+        """What the provider gives its customer."""
+        return self.uri("admin", PASSWORD)
+
+    @property
+    def application(self) -> str:
+        return self.uri("shopkeeper", "of the shopkeeper")
+
+    def fill(self) -> None:
+        """The lived-in databases, and the tables of `Shop`."""
+        lived_in.before_backup(self.uri(), slot=False)
+        lived_in.after_backup(self.uri())
+        sql(self.uri(), _LEDGER)
+        sql(self.uri(), _ADMIN)
+
+
+@contextmanager
+def source(
+    folder: Path, programs: Path, *settings: str, address: str = "127.61.9.2"
+) -> Iterator[Source]:
+    """A server that was not made by pgstead, and has no TLS."""
+
+    def run(program: str, *words: object) -> None:
+        argv = [str(one) for one in (programs / program, *words)]
+        subprocess.run(argv, capture_output=True, check=True, cwd="/", user=USER)
+
+    with socket.create_server((address, 0)) as free:
+        port = free.getsockname()[1]
+    home = folder / f"source-{port}"
+    home.mkdir()
+    shutil.chown(home, USER)
+    (home / "password").write_text("of the provider")
+    data = home / "data"
+    run(
+        "initdb",
+        "-N",
+        "--locale=C.UTF-8",
+        "--pwfile",
+        home / "password",
+        "-Ascram-sha-256",
+        "-Upostgres",
+        data,
+    )
+    own = (f"listen_addresses = '{address}'", f"port = {port}", "unix_socket_directories = ''")
+    with (data / "postgresql.conf").open("a") as file:
+        file.write("\n".join((*own, "wal_level = logical", *settings, "")))
+    (data / "pg_hba.conf").write_text("host all all all scram-sha-256\n")
+    run("pg_ctl", "-D", data, "-l", home / "log", "start")
+    try:
+        yield Source(address, port)
+    finally:
+        run("pg_ctl", "-D", data, "-m", "immediate", "stop")
+
+
+@dataclass
+class Shop:
+    """Writes to whichever of its servers lets it, and keeps what was acknowledged, and when."""
+
+    uris: list[str]
+    acknowledged: list[tuple[uuid.UUID, float, int]] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+    end: threading.Event = field(default_factory=threading.Event)
+
+    def write(self) -> None:
+        at = 0
+        while not self.end.is_set():
+            try:
+                self._write_to(at)
+            except psycopg.Error as error:
+                self.errors.append(str(error))
+                at = (at + 1) % len(self.uris)
+                self.end.wait(0.05)
+
+    def _write_to(self, at: int) -> None:
+        options = {"dbname": lived_in.DATABASE, "connect_timeout": 3}
+        with psycopg.connect(self.uris[at], autocommit=True, **options) as session:
+            while not self.end.wait(0.01):
+                token = uuid.uuid4()
+                with session.transaction():
+                    session.execute("INSERT INTO ledger (token) VALUES (%s)", [token])
+                    session.execute("UPDATE ledger SET seen = seen + 1 WHERE id = lastval() / 2")
+                    session.execute(_RESTOCK)
+                self.acknowledged.append((token, time.monotonic(), at))
+
+    def goes_on(self, at: int) -> None:
+        """Wait until that server has acknowledged further rows."""
+        seen = len(self.acknowledged)
+        wait(
+            lambda: [one for *_, one in self.acknowledged[seen:]].count(at) > 20,
+            deadline=120,
+            what="further rows",
+            error=lambda: "".join(self.errors[-2:]),
+        )
+
+    @property
+    def longest_gap(self) -> float:
+        return max(late[1] - early[1] for early, late in pairwise(self.acknowledged))
+
+    def lost(self, admin: str) -> set[uuid.UUID]:
+        """Acknowledged rows that the server lacks. Its trigger must have fired once for each."""
+        tokens = {token for token, *_ in self.acknowledged}
+        assert sql(admin, "SELECT n = (SELECT count(*) FROM ledger) FROM total")
+        assert sql(admin, "SELECT sum(n) = (SELECT count(*) FROM ledger) FROM stock")
+        assert sql(admin, "SELECT count(*) FROM stock") == 20_000
+        return tokens - set(sql(admin, "SELECT array_agg(token) FROM ledger"))
+
+
+@contextmanager
+def selling(*uris: str) -> Iterator[Shop]:
+    shop = Shop(list(uris))
+    writer = threading.Thread(target=shop.write)
+    writer.start()
+    try:
+        shop.goes_on(0)
+        yield shop
+    finally:
+        shop.end.set()
+        writer.join()
