@@ -11,7 +11,17 @@ from typing import Any
 import psycopg
 import pytest
 
-from support.imports import PASSWORD, Shop, Source, selling, source, sql
+from support.imports import (
+    LEFT_IN_SOURCE,
+    Shop,
+    Source,
+    admin,
+    application,
+    importing,
+    selling,
+    source,
+    sql,
+)
 from support.lived_in import DATABASE, ODD, contents, differences
 from support.members import eventually, kill
 from support.stack import SMALL, Stack, stack_in
@@ -27,11 +37,6 @@ pytestmark = [
 ]
 
 FOREIGN_KEYS = "FROM pg_constraint WHERE contype = 'f'"
-
-LEFT_IN_SOURCE = """
-SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
-  UNION ALL SELECT pubname FROM pg_publication WHERE pubname <> 'unread'
-  UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f')"""
 
 
 @contextmanager
@@ -56,20 +61,6 @@ def both_sides(folder: Path, *settings: str, **postgres: Any) -> Iterator[tuple[
         stack.up()
         stack.environment["PGSTEAD_SOURCE"] = old.login
         yield old, stack
-
-
-def importing(stack: Stack, *words: str, code: int = 0) -> str:
-    done = stack.run("import", str(stack.file), "--yes", *words, code=code)
-    assert PASSWORD not in done.stdout + done.stderr
-    return " ".join((done.stdout + done.stderr).split())
-
-
-def admin(stack: Stack) -> str:
-    return stack.dsn("--admin", "--with-password")
-
-
-def application(stack: Stack) -> str:
-    return stack.dsn("--role", "shopkeeper", "--with-password")
 
 
 def unequal(old: Source, stack: Stack) -> list[str]:

@@ -21,9 +21,14 @@ from psycopg.conninfo import make_conninfo
 from pgstead.waiting import wait
 from support import lived_in
 from support.backup_server import USER
+from support.stack import Stack
 
 PASSWORD = "p@ss: of/the 'source'"
 """Of the role `admin`, which is no superuser."""
+
+_SELF_SIGNED = (
+    "openssl req -x509 -nodes -days 2 -subj /CN=source -keyout server.key -out server.crt"
+)
 
 _ADMIN = """
 CREATE ROLE admin LOGIN REPLICATION BYPASSRLS PASSWORD 'p@ss: of/the ''source''';
@@ -58,6 +63,26 @@ WHERE "the code" = (lastval() % 20000 + 1)::char(7)
 """
 
 
+LEFT_IN_SOURCE = """
+SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
+  UNION ALL SELECT pubname FROM pg_publication WHERE pubname <> 'unread'
+  UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f')"""
+
+
+def importing(stack: Stack, *words: str, code: int = 0) -> str:
+    done = stack.run("import", str(stack.file), "--yes", *words, code=code)
+    assert PASSWORD not in done.stdout + done.stderr
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def admin(stack: Stack) -> str:
+    return stack.dsn("--admin", "--with-password")
+
+
+def application(stack: Stack) -> str:
+    return stack.dsn("--role", "shopkeeper", "--with-password")
+
+
 def sql(uri: str, text: str, database: str = lived_in.DATABASE) -> Any:
     """The first value that a statement gives, if any."""
     with psycopg.connect(uri, dbname=database, autocommit=True) as session:
@@ -69,6 +94,7 @@ def sql(uri: str, text: str, database: str = lived_in.DATABASE) -> Any:
 class Source:
     address: str
     port: int
+    certificate: Path
 
     def uri(self, user: str = "postgres", password: str = "of the provider") -> str:
         return make_conninfo(host=self.address, port=self.port, user=user, password=password)
@@ -94,7 +120,7 @@ class Source:
 def source(
     folder: Path, programs: Path, *settings: str, address: str = "127.61.9.2"
 ) -> Iterator[Source]:
-    """A server that was not made by pgstead, and has no TLS."""
+    """A server that was not made by pgstead. TLS is the client's choice."""
 
     def run(program: str, *words: object) -> None:
         argv = [str(one) for one in (programs / program, *words)]
@@ -117,13 +143,20 @@ def source(
         "-Upostgres",
         data,
     )
+    subprocess.run(
+        [*_SELF_SIGNED.split(), "-addext", f"subjectAltName=IP:{address}"],
+        capture_output=True,
+        check=True,
+        cwd=data,
+        user=USER,
+    )
     own = (f"listen_addresses = '{address}'", f"port = {port}", "unix_socket_directories = ''")
     with (data / "postgresql.conf").open("a") as file:
-        file.write("\n".join((*own, "wal_level = logical", *settings, "")))
+        file.write("\n".join((*own, "wal_level = logical", "ssl = on", *settings, "")))
     (data / "pg_hba.conf").write_text("host all all all scram-sha-256\n")
     run("pg_ctl", "-D", data, "-l", home / "log", "start")
     try:
-        yield Source(address, port)
+        yield Source(address, port, data / "server.crt")
     finally:
         run("pg_ctl", "-D", data, "-m", "immediate", "stop")
 
