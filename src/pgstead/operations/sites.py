@@ -156,6 +156,7 @@ def read_other(session: Session) -> None:
     follow, pairing = follow_of(session.stack), pairing_of(session.materials)
     if follow is None and pairing.other is None:
         return
+    _check_path(session)
     is_copy = follow is not None and not _has_data(session, pairing)
     if follow is not None and not (is_copy or pairing.prefix or pairing.other):
         pairing = replace(pairing, prefix=_prefix_on_machines(session))
@@ -173,6 +174,22 @@ def read_other(session: Session) -> None:
         pairing = _as_copy(session, pairing, found)
     keep_pairing(session.materials, replace(pairing, other=found, is_declared=follow is not None))
     session.build_anew()
+
+
+def _check_path(session: Session) -> None:
+    """Raise `SpecError` if `follow.stack` cannot be another stack's file."""
+    named, file = resolved(session.stack, "stack"), other_file(session)
+    if named is None or file is None:
+        return
+    if "://" in named or "password=" in named:
+        words = 'is for the path of a stack file; write follow: {url: "${env:NAME}"} for a URL'
+    elif os.path.realpath(file) == os.path.realpath(session.file):
+        words = "names this file; give the path of the other site's stack file"
+    elif os.path.isdir(file):  # noqa: PTH112 - never raises
+        words = f"{file} is a folder; name the stack file in it"
+    else:
+        return
+    raise session.stack.source.error((*AT, "stack"), words)
 
 
 def _first_member(session: Session) -> str:
@@ -303,8 +320,11 @@ def _without(
     """What holds while the other stack cannot be opened."""
     source, is_named = session.stack.source, follow_of(session.stack) is not None
     if is_copy:
-        words = f"cannot follow that stack: {error.message}"
-        raise source.error((*AT, "stack"), words, hint=error.hint)
+        words, hint = f"cannot follow that stack: {error.message}", error.hint
+        with suppress(PgsteadError):
+            if (file := other_file(session)) and resolved(spec.load(file), "stack"):
+                hint = "its file has `follow`, too; remove that from the site that takes writes"
+        raise source.error((*AT, "stack"), words, hint=hint)
     if is_named and not (pairing.prefix or pairing.other):
         raise _not_empty(session)
     if pairing.is_declared and not is_named:

@@ -26,6 +26,13 @@ class Follow(Model):
         description="With `url`: the authority of its certificates in PEM, e.g. ${file:old.crt}.",
     )
 
+    @model_validator(mode="before")
+    @classmethod
+    def _mapping(cls, given: object) -> object:
+        if isinstance(given, str):
+            raise ValueError('expected {stack: PATH}, {url: "${env:NAME}"} or false')  # noqa: TRY004
+        return given
+
     @model_validator(mode="after")
     def _one(self) -> Follow:
         if (self.stack is None) == (self.url is None):

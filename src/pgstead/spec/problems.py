@@ -13,6 +13,7 @@ from pgstead.spec.nearest import suggestion
 from pgstead.spec.source import Tree, TreePath
 
 _SENSITIVE = re.compile(r"pass|secret|key$|private|token|credential|url|cert", re.IGNORECASE)
+_WITH_PASSWORD = re.compile(r"://.*:.*@|password *=")
 _LONGEST_SHOWN = 60
 
 _EXPECTED = {
@@ -159,6 +160,7 @@ def _given(value: Any, *, hidden: bool) -> str:
         return ", given a mapping"
     if isinstance(value, list | tuple):
         return ", given a list"
+    hidden = hidden or bool(_WITH_PASSWORD.search(str(value)))
     return f", given {_kind(value)}" if hidden else _shown(value)
 
 

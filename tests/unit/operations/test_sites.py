@@ -151,6 +151,14 @@ def test_a_cluster_with_data_cannot_begin_to_follow(east: Path) -> None:
         pending(write(file, follow=FOLLOW))
 
 
+def test_two_new_stacks_cannot_follow_each_other(east: Path) -> None:
+    write(east.parents[1] / "north" / "stack.yaml", follow={"stack": "../south/stack.yaml"})
+    south = write(east.parents[1] / "south" / "stack.yaml", follow={"stack": "../north/stack.yaml"})
+    with pytest.raises(SpecError) as raised:
+        pending(south)
+    assert "has `follow`, too" in str(raised.value.hint)
+
+
 def test_a_third_site_is_refused(west: Path) -> None:
     with pytest.raises(SpecError, match="east has another site already, west"):
         pending(write(west.parents[1] / "north" / "stack.yaml", follow=FOLLOW))
@@ -160,7 +168,10 @@ def test_a_third_site_is_refused(west: Path) -> None:
     ("postgres", "words"),
     [
         ({"follow": {"stack": "nowhere.yaml"}}, "no such file"),
-        ({"follow": {"stack": "stack.yaml"}}, "west is not up"),
+        ({"follow": {"stack": "stack.yaml"}}, "names this file"),
+        ({"follow": {"stack": "../east"}}, "is a folder"),
+        ({"follow": {"stack": "postgresql://me:hunter2@db"}}, "for a URL"),
+        ({"follow": "postgresql://me:hunter2@db"}, "expected {stack: PATH}.* given text$"),
         ({"follow": {}}, "needs either stack or url"),
         ({"follow": FOLLOW, "locale": "C"}, "leave it out"),
     ],
