@@ -1,8 +1,10 @@
 """A cluster follows a server that pgstead does not manage, and takes its place under load."""
 
 import logging
+import shutil
+import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -176,6 +178,44 @@ def test_without_tls_as_postgres_and_stopped_by_hand(
         shop.becomes_whole(120)
 
 
+def test_it_follows_a_failover_that_loses_writes(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An earlier copy of the source's data stands for its standby that was behind."""
+    with debian_style(wal_log_hints="on") as source, stack_in(own_folder, "t-url") as shop:
+        monkeypatch.setenv("OLD", source.url.replace("@", f"@127.0.0.2:{source.port},"))
+        source.sql("ALTER SYSTEM SET work_mem = '33MB'", "CREATE TABLE t AS SELECT 'kept' AS what")
+        shop.write(cluster(URL))
+        shop.up()
+        servers, data, behind = members(shop), source.folder / "data", source.folder / "behind"
+
+        def have(rows: str) -> bool:
+            query = "SELECT string_agg(what, ' ' ORDER BY what) FROM t"
+            with suppress(psycopg.OperationalError):
+                return all(servers.one(name, query) == rows for name in servers.postgres)
+            return False
+
+        source.stop()
+        subprocess.run(["cp", "-a", data, behind], check=True)
+        source.start()
+        source.sql("INSERT INTO t VALUES ('lost')")
+        eventually(lambda: have("kept lost"), 60)
+        source.control("stop", "-m", "immediate")
+        shutil.rmtree(data)
+        (behind.rename(data) / "standby.signal").touch()
+        source.start()
+        source.control("promote")
+        source.sql("INSERT INTO t VALUES ('new')", "CHECKPOINT")
+        eventually(lambda: have("kept new"), 120, seen=shop.status)
+        shop.becomes_whole(60)
+        assert all(servers.setting(name, "work_mem") != "33MB" for name in servers.postgres)
+        assert not shop.plan()
+        shop.destroy()
+        shop.file.unlink()
+        assert source.sql(HAS_PASSWORD) == [("admin",)]
+        assert source.sql("SELECT to_regrole('rewind'), to_regrole('replicator')") == [(None, None)]
+
+
 def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with two_stacks(own_folder, "t-url") as (old, new):
         old.write(SMALL)
@@ -239,7 +279,6 @@ def test_debians_server_moves_to_three_hosts(
         url = f"postgresql://postgres:{password}@{old.address}/postgres"
         monkeypatch.setenv("OLD", url)
         lived_in.before_backup(url, slot=False)
-        before = lived_in.contents(url)
         places = {name: one.address for name, one in lab.hosts.items() if one != old}
 
         def write(**postgres: object) -> None:
@@ -249,7 +288,7 @@ def test_debians_server_moves_to_three_hosts(
 
         write(follow=URL)
         LOG.info(shop.run("up", str(shop.file), "--yes").stderr)
-        admin = shop.dsn("--admin", "--database", "postgres")
+        before, admin = lived_in.contents(url), shop.dsn("--admin", "--database", "postgres")
         with writing_to(url, admin) as ledger:
             LOG.info(shop.json("promote", str(shop.file), "--yes"))
             ledger.goes_on()

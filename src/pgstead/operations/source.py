@@ -117,6 +117,7 @@ def _follower(session: Session) -> Follower:
         [one for one in locales if one],
         settings.extensions,
         _libc(session, machines[0].name),
+        rewinds=len(other.hosts) > 1,
     )
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.patroni.first_copy import drop_configuration
+from pgstead.agent.patroni.first_copy import drop_configuration, rewind
 from pgstead.clients import scram
 from pgstead.clients.postgres import AccessLine, RoleSeen
 from pgstead.clusters.source.checks import LIMITS, Follower, Obstacle, findings
@@ -73,6 +73,21 @@ def postgres(**other: Any) -> dict[str, Any]:
 def test_each_difference_is_named_once(given: dict[str, Any], words: str) -> None:
     (found,) = said(**given)
     assert found.startswith(words)
+
+
+def test_what_keeps_a_rewind_from_working_is_named() -> None:
+    settings = SETTINGS | {"data_checksums": Setting("off"), "wal_log_hints": Setting("off")}
+    source = Source(15, settings, {"rewind": replace(POSTGRES, name="rewind")}, [LINE])
+    follower = replace(FOLLOWER, roles=[Role("rewind", "another")], rewinds=True)
+    found = [one for one in findings(source, follower) if "a new copy" in one]
+    assert [one.split()[0] for one in found] == ["rewind", "turn", "let"]
+
+
+def test_a_rewind_keeps_the_own_configuration(tmp_path: Path) -> None:
+    (tmp_path / "postgresql.conf").write_text("ours")
+    script = 'cd "$1"; rm postgresql.conf; echo theirs | tee postgresql.auto.conf > x.conf.backup'
+    assert rewind(["sh", "-c", f"{script}; exit 3", "-D", str(tmp_path)]) == 3
+    assert {one.read_text() for one in tmp_path.iterdir()} == {"ours", ""}
 
 
 def test_a_command_is_never_shown() -> None:

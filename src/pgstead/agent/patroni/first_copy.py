@@ -1,4 +1,4 @@
-"""Patroni's method to copy a server that pgstead does not manage, without its configuration."""
+"""Copy a server that pgstead does not manage, or rewind to it, without its configuration."""
 
 from __future__ import annotations
 
@@ -24,7 +24,21 @@ def drop_configuration(data: Path) -> None:
         (data / name).touch(0o600)
 
 
-def main() -> int:
+def rewind(command: list[str]) -> int:
+    """Run pg_rewind, which copies the source's configuration too, and put the own one back."""
+    if "-D" not in command:
+        return subprocess.run(command, check=False).returncode
+    data = Path(command[command.index("-D") + 1])
+    own = {one: one.read_bytes() for name in (*EMPTIED, *REMOVED) for one in data.glob(name)}
+    code = subprocess.run(command, check=False).returncode
+    drop_configuration(data)
+    for file, content in own.items():
+        file.touch(0o600)
+        file.write_bytes(content)
+    return code
+
+
+def copy() -> int:
     """Patroni passes the password in a file, and removes the folder after a failure."""
     parser = argparse.ArgumentParser()
     for name in ("programs", "source", "slot", "datadir", "connstring"):
@@ -42,4 +56,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(rewind(sys.argv[2:]) if sys.argv[1:2] == ["rewind"] else copy())

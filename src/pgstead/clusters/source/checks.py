@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 from pgstead.agent.alerts.checks import harmless, shown_name
 from pgstead.clients.postgres import AccessLine
-from pgstead.clusters.source.server import Source
+from pgstead.clusters.source.server import REWIND, Source
 from pgstead.membership import Role
 from pgstead.modules.parts.extensions import KNOWN
 from pgstead.spec.parameters.known import fixed
@@ -42,7 +42,10 @@ class Obstacle(str):
 
 @dataclass(frozen=True, slots=True)
 class Follower:
-    """The new cluster. `libc` is None if its machines cannot be asked yet."""
+    """The new cluster. `libc` is None if its machines cannot be asked yet.
+
+    It `rewinds` if the source has several servers: their failover may lose what it has already.
+    """
 
     major: int | None
     parameters: Mapping[str, str]
@@ -52,11 +55,13 @@ class Follower:
     locales: Collection[str] = ()
     extensions: Collection[str] = ()
     libc: str | None = None
+    rewinds: bool = False
 
     @property
     def logins(self) -> list[Role]:
-        """The roles that the source must have."""
-        return [one for one in self.roles if one.name in _LOGINS]
+        """The roles that the source should have."""
+        names = (*_LOGINS, REWIND) if self.rewinds else _LOGINS
+        return [one for one in self.roles if one.name in names]
 
 
 def findings(source: Source, follower: Follower) -> list[str]:
@@ -73,6 +78,7 @@ def findings(source: Source, follower: Follower) -> list[str]:
         _settings,
         _libraries,
         _logins,
+        _rewind,
         _access,
         _slot,
         _standbys,
@@ -150,7 +156,7 @@ def _libraries(source: Source, follower: Follower) -> Iterator[str]:
 
 
 def _logins(source: Source, follower: Follower) -> Iterator[str]:
-    for role in follower.logins:
+    for role in (one for one in follower.logins if one.name in _LOGINS):
         seen, name = source.roles.get(role.name), role.name
         right = "superuser" if role.superuser else "replication"  # also its key in `passwords`
         if seen is None:
@@ -176,7 +182,8 @@ def _logins(source: Source, follower: Follower) -> Iterator[str]:
     changing = [
         shown_name(role.name)
         for role in follower.roles
-        if role.name not in _LOGINS and role.password and (seen := source.roles.get(role.name))
+        if role.name not in (*_LOGINS, REWIND) and role.password
+        if (seen := source.roles.get(role.name))
         if seen.md5 or (seen.verifier and not seen.verifier.matches(role.password))
     ]
     if changing:
@@ -186,16 +193,46 @@ def _logins(source: Source, follower: Follower) -> Iterator[str]:
         )
 
 
-def _access(source: Source, follower: Follower) -> Iterator[str]:
-    """An address may be translated on its way, so only the lack of any line is certain."""
-    lines = [
+def _rewind(source: Source, follower: Follower) -> Iterator[str]:
+    else_copy = "or a failover there that loses writes makes a new copy necessary"
+    for role in (one for one in follower.logins if one.name == REWIND):
+        seen, settings = source.roles.get(REWIND), source.settings
+        if seen is None or not (seen.verifier or seen.md5):
+            yield f"`up` sets up the login {REWIND} on the source, with the rights for pg_rewind"
+        elif not (seen.verifier and seen.verifier.matches(role.password)):
+            yield (
+                f"{REWIND} has another password on the source; give that as `passwords.rewind`,"
+                f" {else_copy}"
+            )
+        if settings["data_checksums"].value == settings["wal_log_hints"].value == "off":
+            yield f"turn on wal_log_hints on the source, {else_copy}"
+        if lacking := _not_admitted(source, follower, REWIND, ("all", "postgres")):
+            yield (
+                f"let {REWIND} into the database postgres from {_listed(lacking)} in the source's"
+                f" pg_hba.conf, {else_copy}"
+            )
+
+
+def _not_admitted(
+    source: Source, follower: Follower, role: str, databases: Collection[str]
+) -> list[str]:
+    lines = _lines(source, role, databases)
+    return [at for at in follower.addresses if not any(_covers(one, at) for one in lines)]
+
+
+def _lines(source: Source, role: str, databases: Collection[str]) -> list[AccessLine]:
+    return [
         one
         for one in source.access
-        if one.kind != "local" and "replication" in one.databases and one.method != "reject"
-        if any(role in ("all", "replicator") or role.startswith("+") for role in one.roles)
+        if one.kind != "local" and set(databases) & set(one.databases) and one.method != "reject"
+        if any(name in ("all", role) or name.startswith("+") for name in one.roles)
     ]
-    if lacking := [at for at in follower.addresses if not any(_covers(one, at) for one in lines)]:
-        yield (str if lines else Obstacle)(
+
+
+def _access(source: Source, follower: Follower) -> Iterator[str]:
+    """An address may be translated on its way, so only the lack of any line is certain."""
+    if lacking := _not_admitted(source, follower, "replicator", ("replication",)):
+        yield (str if _lines(source, "replicator", ("replication",)) else Obstacle)(
             f"the source's pg_hba.conf does not let {_listed(lacking)} replicate; add a line"
             " `host replication replicator ADDRESS/32 scram-sha-256` for each there, and reload"
         )

@@ -19,6 +19,7 @@ from pgstead.clients.postgres import (
     RoleSeen,
 )
 from pgstead.clients.tls import pem_file
+from pgstead.clusters.postgres.content import HOME, REWIND_FUNCTIONS
 from pgstead.errors import ClientError
 from pgstead.membership import OWN_SLOTS, Role
 from pgstead.redaction import redact
@@ -26,6 +27,7 @@ from pgstead.spec.models import Locale
 from pgstead.spec.source_url import SourceUrl
 
 CONNECT_SECONDS, PING_SECONDS = 10, 2
+REWIND = "rewind"
 
 STANDBYS = """
 select count(*) from pg_stat_replication join pg_stat_activity using (pid)
@@ -218,7 +220,7 @@ def lacking(url: SourceUrl, logins: Iterable[Role]) -> dict[str, bool]:
 
 def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
     """Create the slot if it is missing, and these logins, which were `lacking`."""
-    with session(url) as server:
+    with session(url, database=HOME) as server:
         there = server.roles()
         for role in logins:
             with server.transaction():
@@ -228,6 +230,8 @@ def prepare(url: SourceUrl, logins: Iterable[Role], slot: str) -> None:
                         role.name, superuser=role.superuser, replication=role.replication
                     )
                 server.set_password(role.name, role.password)
+                for function in REWIND_FUNCTIONS if role.name == REWIND else ():
+                    server.grant_execute(function, REWIND)
         if slot not in (one.name for one in server.slots()):
             server.rows("select pg_create_physical_replication_slot(%s, true)", slot)
 
@@ -238,7 +242,7 @@ def undo(url: SourceUrl, slot: str, lacked: Mapping[str, tuple[bool, str]]) -> N
     They stay if another stack follows too, or somebody has given them another password. Raises
     `ClientError`, also while the slot is in use.
     """
-    with session(url) as server:
+    with session(url, database=HOME) as server:
         slots = [name for name, logical, _ in server.rows(_SLOTS) if not logical]
         if slot not in slots:
             return
@@ -250,5 +254,7 @@ def undo(url: SourceUrl, slot: str, lacked: Mapping[str, tuple[bool, str]]) -> N
             if (seen := there.get(name)) and seen.verifier and seen.verifier.matches(password):
                 server.rows(server.rows(_NO_PASSWORD, name)[0][0])
                 if was_missing:
+                    for function in REWIND_FUNCTIONS if name == REWIND else ():
+                        server.rows(f"revoke execute on function {function} from rewind")
                     with suppress(ClientError):  # it has got rights since
                         server.drop_role(name)

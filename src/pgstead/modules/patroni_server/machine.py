@@ -81,6 +81,7 @@ SLOT_CHECK = f"{SCRIPTS}/lost_slots.py"
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
+REWIND = f"{SCRIPTS}/rewind.sh"
 STATE = "/var/lib/patroni"
 PORT = 5432
 OLDEST = (4, 0)
@@ -274,7 +275,10 @@ def _first_copy(context: Context) -> Software:
         return Software()
     text = agent.source("patroni/first_copy.py")
     file = File(f"{SCRIPTS}/{FIRST_COPY}.py", text, mode=0o644, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(file,))
+    program = f"{directory_of('postgresql')}/pg_rewind"
+    words = shlex.join((python(context.facts), "-IS", path(file.path), "rewind", program))
+    rewind = File(REWIND, f'#!/bin/sh\nexec {words} "$@"\n', mode=0o755, on_change=OnChange.RELOAD)
+    return Software(directories=folders(), files=(file, rewind))
 
 
 def _first_copy_command(context: Context) -> str | None:
@@ -385,6 +389,7 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "first_copy": _first_copy_command(context),
+        "rewind": path(REWIND),
         "pre_promote": (
             shlex.join(_slot_command(context, peer, tls))
             if is_logical(variables.postgres)
