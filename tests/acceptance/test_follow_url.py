@@ -4,7 +4,7 @@ import logging
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -75,6 +75,12 @@ def _read(file: Path) -> bytes:
         return file.read_bytes()
     except FileNotFoundError:
         return b""
+
+
+def was_ended(reader: psycopg.Connection[Any]) -> None:
+    """By pgstead: PostgreSQL itself says "conflict with recovery", and half a minute later."""
+    with pytest.raises(psycopg.errors.AdminShutdown):
+        reader.execute("SELECT")
 
 
 def is_an_ordinary_stack(shop: Stack) -> None:
@@ -209,6 +215,8 @@ def test_it_follows_a_failover_that_loses_writes(
         eventually(lambda: have("kept new"), 120, seen=shop.status)
         shop.becomes_whole(60)
         assert all(servers.setting(name, "work_mem") != "33MB" for name in servers.postgres)
+        saved = "SELECT pg_read_file('patroni.dynamic.json')::jsonb ? 'standby_cluster'"
+        assert all(servers.one(name, saved) for name in servers.postgres)
         assert not shop.plan()
         shop.destroy()
         shop.file.unlink()
@@ -244,7 +252,7 @@ def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPa
         ours, admin = members(new), new.dsn("--admin", "--database", "postgres")
         with writing_to(f"{url}?target_session_attrs=read-write", admin) as ledger:
             old.run("switchover", str(old.file), "--yes")
-            theirs.execute(old.leader(), "CREATE TABLE later ()")
+            theirs.execute(leader := old.leader(), "CREATE TABLE later ()")
             arrived = "SELECT to_regclass('later') IS NOT NULL"
             eventually(lambda: all(ours.one(name, arrived) for name in ours.postgres), 90)
             new.becomes_whole(60)
@@ -252,7 +260,13 @@ def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPa
             patch_config(scope, {"pause": True})
             saved = "SELECT pg_read_file('patroni.dynamic.json')::jsonb ? 'pause'"
             eventually(lambda: all(theirs.one(name, saved) for name in scope.members), 60)
-            done = new.json("promote", str(new.file), "--yes")
+            with ExitStack() as readers:
+                for name in ours.postgres:
+                    reader = readers.enter_context(ours.connection(name))
+                    reader.execute("BEGIN; TABLE later")
+                    readers.callback(was_ended, reader)
+                theirs.execute(leader, "DROP TABLE later")
+                done = new.json("promote", str(new.file), "--yes")
             LOG.info(done)
             assert any("never resume" in one for one in done["warnings"])
             ledger.goes_on()

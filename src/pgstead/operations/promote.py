@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
+from pgstead.clusters.postgres import replay
 from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps
@@ -160,6 +162,10 @@ class Promotion:
 
     def steps(self) -> Steps:
         """The steps of the way that was planned."""
+        with replay.unhindered(self.pair.here.scope) if self.ours.follows else nullcontext():
+            yield from self._steps()
+
+    def _steps(self) -> Steps:
         pair, way = self.pair, self.way
         here, other, name = pair.here, pair.other, pair.other_name
         skip = promotion.SKIPPED_TIMELINES if pair.is_stack else 0

@@ -1,4 +1,4 @@
-"""Copy a server that pgstead does not manage, or rewind to it, without its configuration."""
+"""Copy a server that pgstead does not manage, or rewind to any site, without its configuration."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ def drop_configuration(data: Path) -> None:
 
 
 def rewind(command: list[str]) -> int:
-    """Run pg_rewind, which copies the source's configuration too, and put the own one back."""
+    """Run pg_rewind, which copies the source's configuration too, and put the own one back.
+
+    With the other site's patroni.dynamic.json, this one would take writes after a loss of etcd.
+    """
     if "-D" not in command:
         return subprocess.run(command, check=False).returncode
     data = Path(command[command.index("-D") + 1])

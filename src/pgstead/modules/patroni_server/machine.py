@@ -271,7 +271,7 @@ def _slot_check(variables: PatroniServer) -> Software:
 
 
 def _first_copy(context: Context) -> Software:
-    if _first_copy_command(context) is None:
+    if context.other_site is None:
         return Software()
     text = agent.source("patroni/first_copy.py")
     file = File(f"{SCRIPTS}/{FIRST_COPY}.py", text, mode=0o644, on_change=OnChange.RELOAD)
@@ -389,7 +389,7 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "first_copy": _first_copy_command(context),
-        "rewind": path(REWIND),
+        "rewind": path(REWIND) if context.other_site else None,
         "pre_promote": (
             shlex.join(_slot_command(context, peer, tls))
             if is_logical(variables.postgres)
