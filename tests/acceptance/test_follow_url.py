@@ -224,6 +224,27 @@ def test_it_follows_a_failover_that_loses_writes(
         assert source.sql("SELECT to_regrole('rewind'), to_regrole('replicator')") == [(None, None)]
 
 
+def test_a_copy_is_tried_while_the_source_runs_on(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with debian_style() as source, stack_in(own_folder, "t-url") as shop:
+        monkeypatch.setenv("OLD", source.url)
+        shop.write(cluster(URL))
+        shop.up()
+        assert "follows the source at 127.0.0.1" in said(shop, "status", code=0)
+        shop.write(cluster(None))
+        assert "pg_drop_replication_slot" in said(shop, "up", "--yes", code=0)
+        assert "--accept-loss" in said(shop, "promote", "--yes", code=1)
+        said(shop, "promote", "--yes", "--accept-loss", code=0)
+        shop.up()
+        with psycopg.connect(shop.dsn()) as application:
+            application.execute("CREATE TABLE tried ()")
+        source.sql("CREATE TABLE goes_on ()")
+        verifies = "SELECT current_setting('primary_conninfo') ~ 'verify-full'"
+        standby = next(name for name, role in shop.roles().items() if role != "leader")
+        eventually(lambda: bool(members(shop).one(standby, verifies)), 30)
+
+
 def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with two_stacks(own_folder, "t-url") as (old, new):
         old.write(SMALL)

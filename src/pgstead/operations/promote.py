@@ -140,18 +140,14 @@ class Promotion:
         way = promotion.choose(here.name, ours, name, theirs, closed=closed)
         if way is Way.SWAP and wanted.accept_loss and theirs and theirs.lead is None:
             way = Way.FORCE
+        if way is Way.TAKE_OVER and self.pair.has_parted:
+            way = Way.FORCE
         if wanted.discard is not None:
             way = self._discarding(way)
         self.way = way
         loss = self._loss(closed=closed)
         if way is Way.FORCE and not wanted.accept_loss:
-            why = self.pair.why_not or "it has no leader that answers"
-            if not self.pair.is_stack:
-                why = f"{here.name} receives no WAL from it, and has not seen it shut down"
-            raise Refused(
-                f"{name} cannot be reached: {why}. {loss}",
-                hint=f"nothing was changed; if {name} is lost, add --accept-loss",
-            )
+            raise self._needs_flag(loss)
         if way is Way.REJOIN:
             self._check_rejoin(loss)
         if way is Way.TAKE_OVER:
@@ -175,6 +171,8 @@ class Promotion:
             yield from self._shutdown.steps(self._writes_stop)
         elif way is Way.TAKE_OVER:
             yield from promotion.take_over(here, name, pair.source_runs, self._writes_stop)
+        elif way is Way.FORCE and pair.has_parted:
+            yield Step(f"promote {here.name}", here.lead)
         elif way is Way.FORCE:
             yield from promotion.force(here, name, pair.source_runs, skip=skip)
         yield Step(f"wait until {here.name} takes writes", self._wait_writes)
@@ -194,7 +192,7 @@ class Promotion:
                 f" applications away from it, and run `pgstead promote {pair.session.file}` again"
             )
             warnings = (words,)
-        elif not pair.is_stack and self.way is not Way.NOTHING:
+        elif not (pair.is_stack or pair.has_parted) and self.way is not Way.NOTHING:
             warnings = source.after_promotion(pair.session, self._shutdown)
         return Promoted(
             pair.here.name,
@@ -206,6 +204,17 @@ class Promotion:
             lead.last_commit if lead and self.way is Way.FORCE else None,
             warnings,
         )
+
+    def _needs_flag(self, loss: str) -> Refused:
+        here, name = self.pair.here.name, self.pair.other_name
+        if self.pair.has_parted:
+            hint = "nothing was changed; --accept-loss makes it a cluster of its own"
+            return Refused(f"{here} has no other site any more. {loss}", hint=hint)
+        why = self.pair.why_not or "it has no leader that answers"
+        if not self.pair.is_stack:
+            why = f"{here} receives no WAL from it, and has not seen it shut down"
+        hint = f"nothing was changed; if {name} is lost, add --accept-loss"
+        return Refused(f"{name} cannot be reached: {why}. {loss}", hint=hint)
 
     def _discarding(self, way: Way) -> Way:
         here, name = self.pair.here.name, self.pair.other_name

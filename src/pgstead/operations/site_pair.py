@@ -32,7 +32,7 @@ class Pair:
 
     @property
     def other_name(self) -> str:
-        """Its stack's name, or a URL's host."""
+        """Its stack's name, or "the source"."""
         known = self.here.scope.first.other_site
         return known.name if known else "the source"
 
@@ -41,6 +41,11 @@ class Pair:
         """Whether the other site is one of pgstead's."""
         known = self.here.scope.first.other_site
         return bool(known and known.stack_id)
+
+    @property
+    def has_parted(self) -> bool:
+        """Whether the cluster has no other site any more, although it may still follow."""
+        return self.here.scope.first.other_site is None
 
     def reversed(self) -> Pair:
         """As the other site sees it."""

@@ -260,7 +260,7 @@ def _of_url(session: Session, url: SourceUrl, known: OtherSite | None) -> OtherS
     major, locale = (known.major, known.locale) if known else source_server.version_and_locale(url)
     is_superusers = url.user == "postgres" and url.password
     return OtherSite(
-        url.hosts[0],
+        "the source",
         url.hosts,
         url.port,
         ca=url.ca,
@@ -428,7 +428,7 @@ def inherit(session: Session) -> None:
         if following:
             session.warn(
                 f"{mine.name} has no other site, and stays read-only with the data that it has:"
-                f" `pgstead promote {session.file}` makes it take writes"
+                f" `pgstead promote {session.file} --accept-loss` makes it take writes"
             )
         return
     is_copy = following is None and not session.state.recorded() and pairing.is_declared
