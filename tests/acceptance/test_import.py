@@ -119,7 +119,7 @@ def _what_is_in_the_way_is_named(old: Source, stack: Stack) -> None:
     assert {one["source"] for one in checked["databases"]} == {DATABASE, ODD}
     assert (checked["method"], checked["no_way_back"]) == ("logical", [])
     assert "public.keyless, public.total" in str(checked["changes"])
-    assert "public.notes, public.staging" in str(checked["notes"])
+    assert "public.bare, public.notes, public.staging" in str(checked["notes"])
     assert differences(before, contents(old.uri())) == []
 
 
@@ -149,6 +149,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         both_sides(own_folder, members=3) as (old, stack),
         selling(old.application, application(stack)) as shop,
     ):
+        sql(old.application, "CREATE UNLOGGED SEQUENCE fleeting")
         for words in ("publish", "dump", "restore rows", "catch up"):
             _kill_at(stack, words)
         importing(stack)
@@ -158,6 +159,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         kill(stack, stack.leader())
         stack.up()
         importing(stack)
+        _a_client_without_a_password_stops_the_cut_over(old, stack)
         assert shop.errors == []
         _a_failed_cut_over_opens_the_source(old, stack, shop)
         _kill_at(stack, "close", "--cut-over")
@@ -166,6 +168,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         shop.goes_on(1)
         assert shop.lost(admin(stack)) == set()
         assert sql(admin(stack), "SELECT n FROM late") == 7
+        assert not sql(admin(stack), "SELECT pg_has_role('visitor', 'tenant', 'MEMBER')")
         assert "is not finished" in stack.run("upgrade", str(stack.file), "--check", code=1).stderr
         _a_return_overwrites_nothing_unasked(old, stack)
         for words in ("while writes go on", "close"):
@@ -203,6 +206,15 @@ def _a_stalled_copy_is_named(stack: Stack) -> None:
     sql(admin(stack), f"ALTER SUBSCRIPTION {name} DISABLE", name)
     eventually(lambda: "has stalled; the source keeps" in str(stack.status()["problems"]), 60)
     assert "copied again" not in importing(stack)
+
+
+def _a_client_without_a_password_stops_the_cut_over(old: Source, stack: Stack) -> None:
+    sql(old.uri(), "CREATE ROLE visitor LOGIN PASSWORD 'unseen' IN ROLE tenant ROLE admin")
+    with psycopg.connect(old.uri("visitor", "unseen"), dbname=DATABASE):
+        assert "pgstead up`: admin, visitor" in importing(stack, "--check")
+        assert "no password here: visitor" in importing(stack, "--cut-over", code=1)
+    assert sql(admin(stack), "SELECT pg_has_role('visitor', 'tenant', 'MEMBER')", "postgres")
+    sql(old.uri(), "REVOKE tenant FROM visitor")
 
 
 def _a_failed_cut_over_opens_the_source(old: Source, stack: Stack, shop: Shop) -> None:

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
 from support.hosts.lab import GATEWAY, PROXY, Lab
 from support.imports import LEFT_IN_SOURCE, admin, application, importing, selling, source, sql
-from support.members import eventually
 from support.stack import FEW_CHECKS, LONG_STALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
@@ -69,6 +69,16 @@ def _follows_after_the_leader_died(lab: Lab, stack: Stack) -> None:
     (leader,) = (one for one in stack.status()["members"] if one["role"] == "leader")
     (host,) = (one for one in lab.hosts.values() if leader["address"].startswith(f"{one.address}:"))
     host.power_off()
-    eventually(lambda: str(stack.status()["imports"]).count("following") == 2, 240)
-    host.power_on()
+    try:
+        wait(
+            lambda: str(stack.status()["imports"]).count("following") == 2,
+            deadline=240,
+            what="the new leader to follow",
+            error=lambda: (
+                str(stack.status()["problems"])
+                + stack.run("logs", str(stack.file), code=None).stdout[-6000:]
+            ),
+        )
+    finally:
+        host.power_on()
     stack.becomes_whole(300)

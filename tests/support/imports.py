@@ -53,6 +53,8 @@ INSERT INTO total VALUES (0);
 CREATE FUNCTION count_one() RETURNS trigger LANGUAGE plpgsql
   AS 'BEGIN UPDATE total SET n = n + 1; RETURN NULL; END';
 CREATE TRIGGER counted AFTER INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION count_one();
+CREATE TABLE bare ();
+INSERT INTO bare DEFAULT VALUES;
 CREATE TABLE notes (body json);
 INSERT INTO notes VALUES ('{"a": 1}'), ('{"a": 1}')"""
 

@@ -127,6 +127,7 @@ def _show(done: Imported | None, form: Format) -> None:
 def _told(checked: Checked) -> Iterator[str]:
     """What an import would do, in sentences."""
     from pgstead.agent.alerts.problems import in_words  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.imports.catalog import counted  # noqa: PLC0415
 
     how = "logical replication" if checked.method == "logical" else "dump and restore"
     yield (
@@ -135,7 +136,8 @@ def _told(checked: Checked) -> Iterator[str]:
     )
     for one in checked.databases:
         renamed = "" if one.source == one.target else f" as {one.target}"
-        yield f"  database {one.source}{renamed}: {one.tables} tables, {in_words(one.size)}"
+        tables = counted(one.tables, "table")
+        yield f"  database {one.source}{renamed}: {tables}, {in_words(one.size)}"
     if checked.roles:
         yield f"  roles: {', '.join(checked.roles)}"
     sections = {

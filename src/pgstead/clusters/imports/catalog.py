@@ -57,11 +57,13 @@ FROM relations WHERE relkind NOT IN ('i', 'I')
 UNION ALL SELECT 'columns of ' || name,
   string_agg(concat_ws(' ', attname, format_type(atttypid, atttypmod), attnotnull, attidentity,
     attgenerated, atthasdef), ', ' ORDER BY attname),
-  string_agg((attnum, attacl, attcollation, adbin)::text, '' ORDER BY attname)
+  string_agg((attnum, attacl, attcollation, attstorage, attstattarget, adbin)::text, ''
+    ORDER BY attname)
 FROM relations JOIN pg_attribute ON attrelid = oid AND attnum > 0 AND NOT attisdropped
 LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
 WHERE relkind IN ('r', 'p', 'f', 'c') GROUP BY name
-UNION ALL SELECT 'index ' || name, indisunique::text, (indkey, indclass, indexprs, indpred)::text
+UNION ALL SELECT 'index ' || name, indisunique::text,
+  (indkey, indclass, indexprs, indpred, indisclustered)::text
 FROM relations JOIN pg_index ON indexrelid = oid WHERE indisvalid OR relkind = 'I'
 UNION ALL SELECT format('constraint %s of %s', conname, name), contype::text,
   (c.oid, convalidated, condeferrable, condeferred)::text
@@ -151,6 +153,8 @@ def tables(database: Database) -> list[Table]:
 
 def can_follow(database: Database, table: Table) -> bool:
     """Whether replication can carry it: without a key, each column needs an equality operator."""
+    if not table.columns:
+        return False
     if table.kind != "keyless" or not table.readable or table.hides_rows:
         return table.kind != "apart"
     try:
@@ -186,6 +190,11 @@ def holds(database: Database) -> str | None:
     """One thing that a user has put into it; None if it is empty."""
     found: str | None = database.value(_HOLDS)
     return found
+
+
+def counted(number: int, noun: str) -> str:
+    """So many of them, for a message."""
+    return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
 def some(names: Collection[str]) -> str:

@@ -178,6 +178,11 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
             copy.rows(f"SELECT lo_put({oid}, {at}, decode('{piece.hex()}', 'hex'))")
             at += len(piece)
         role = copy.value(f"SELECT quote_ident({literal(owner)})")
+        if not copy.value(f"SELECT pg_has_role({literal(owner)}, 'USAGE')"):
+            raise Refused(
+                f"{copy.title}: large object {oid} belongs to {owner}, which the login lacks",
+                hint=f"run GRANT {role} TO {copy.value('SELECT current_user')} there, and retry",
+            )
         copy.rows(f"ALTER LARGE OBJECT {oid} OWNER TO {role}")
         for grant in grants:
             copy.rows(f"GRANT {grant}")
@@ -189,6 +194,12 @@ def _positions(database: Database, names: Sequence[str]) -> set[tuple[Any, ...]]
     asked = [f"SELECT {literal(one)}::text, last_value, is_called FROM {one}" for one in names]
     batches = (" UNION ALL ".join(asked[at : at + BATCH]) for at in range(0, len(asked), BATCH))
     return {row for batch in batches for row in database.rows(batch)}
+
+
+def damaged_sequences(database: Database) -> list[str]:
+    """A standby that is promoted soon after an unlogged sequence was made has it without a row."""
+    names = [name for name, *_ in catalog.sequences(database)]
+    return sorted({*names} - {name for name, *_ in _positions(database, names)})
 
 
 def _copy_sequences(origin: Database, copy: Database) -> list[str]:

@@ -20,6 +20,8 @@ SESSIONS = """
 FROM pg_stat_activity WHERE datname = {name} AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
   AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)"""
 
+_CLIENTS = f"SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{NAME}'"
+
 # A session that is still logging in holds this lock, and is not in pg_stat_activity yet.
 _ARRIVING = """
 SELECT pid, 'a new session' FROM pg_locks JOIN pg_database d ON objid = d.oid
@@ -86,13 +88,17 @@ def reopen(server: Database, name: str, *, read_only: bool) -> None:
     unlock(server, name)
 
 
+def clients(server: Database, name: str) -> list[str]:
+    """The roles that have sessions there, besides pgstead's."""
+    return server.column(_CLIENTS.format(name=literal(name)))
+
+
 def staying(server: Database, name: str) -> list[str]:
     """The roles that have sessions there which this login could not end."""
     if server.is_superuser:
         return []
     return server.column(
-        f"SELECT DISTINCT usename::text {SESSIONS.format(name=literal(name))}"
-        f" AND application_name <> '{NAME}'"
-        " AND ((SELECT rolsuper FROM pg_roles WHERE oid = usesysid) OR NOT"
+        f"{_CLIENTS.format(name=literal(name))} AND"
+        " ((SELECT rolsuper FROM pg_roles WHERE oid = usesysid) OR NOT"
         " (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))"
     )

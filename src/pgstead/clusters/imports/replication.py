@@ -30,6 +30,9 @@ STALL_SECONDS = 30.0
 SMALL = 64 << 20
 """Up to so many bytes, a table is first compared without pausing its writers."""
 
+_OLDEST_WRITER = """
+SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL ORDER BY age(backend_xid) DESC"""
+
 _LOCK_NOT_AVAILABLE = "55P03"
 _IDENTITIES = {"d": "DEFAULT", "n": "NOTHING", "i": "NOTHING"}
 """A table whose identity is an index that was dropped behaves as one without."""
@@ -94,7 +97,9 @@ def first_snapshot(source: Side, database: str, name: str) -> Iterator[str]:
     """A snapshot, and a slot with all later changes. The slot goes if pgstead dies meanwhile."""
     with source.database(database, replication="database") as sender:
         sender.rows(f"SET lock_timeout = '{SLOT_SECONDS}s'")
-        with waiting_for("the source's open transactions to end", SLOT_SECONDS):
+        oldest = sender.value(_OLDEST_WRITER)
+        what = "the source's open transactions to end"
+        with waiting_for(f"{what} (process {oldest})" if oldest else what, SLOT_SECONDS):
             ((_, _, snapshot, _),) = sender.rows(
                 f"CREATE_REPLICATION_SLOT {name}_first TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT"
             )
@@ -190,8 +195,8 @@ def _mark(source: Database) -> str:
 
 
 def _has_applied(copy: Database, name: str, mark: str) -> bool:
-    """The worker notes `latest_end_lsn` at a keepalive, after all that was sent before it."""
-    asked = f"SELECT latest_end_lsn >= '{mark}' FROM pg_stat_subscription WHERE subname = '{name}'"
+    """The worker takes a message only when it has committed the transactions before it."""
+    asked = f"SELECT received_lsn >= '{mark}' FROM pg_stat_subscription WHERE subname = '{name}'"
     return bool(copy.value(asked))
 
 

@@ -20,9 +20,11 @@ QUIET = (
 
 _ROLES = """
 SELECT rolname, rolcanlogin, rolsuper OR rolreplication, rolpassword,
-  concat_ws(' ', CASE WHEN NOT rolinherit THEN 'NO' END || 'INHERIT',
-    CASE WHEN rolcreatedb THEN 'CREATEDB' END, CASE WHEN rolcreaterole THEN 'CREATEROLE' END,
-    CASE WHEN rolbypassrls THEN 'BYPASSRLS' END, 'CONNECTION LIMIT ' || rolconnlimit,
+  concat_ws(' ', concat(CASE WHEN NOT rolinherit THEN 'NO' END, 'INHERIT'),
+    concat(CASE WHEN NOT rolcreatedb THEN 'NO' END, 'CREATEDB'),
+    concat(CASE WHEN NOT rolcreaterole THEN 'NO' END, 'CREATEROLE'),
+    concat(CASE WHEN NOT rolbypassrls THEN 'NO' END, 'BYPASSRLS'),
+    'CONNECTION LIMIT ' || rolconnlimit,
     'VALID UNTIL ' || quote_literal(rolvaliduntil))
 FROM {catalog} WHERE rolname !~ '^pg_' ORDER BY 1"""
 
@@ -91,20 +93,30 @@ def copy_roles(
     """Create or update the roles to be `made`; returns the settings that the target refuses.
 
     These and the users' `listed` roles get their memberships and settings. None becomes a superuser
-    or a member of one.
+    or a member of one. What the source has taken from the `made` ones since is taken here too.
     """
     there = {one.name: one for one in roles(target)}
-    for role in (one for one in roles(source) if one.name in made):
+    wanted = [one for one in roles(source) if one.name in made]
+    for name in (there.keys() & made) - {one.name for one in wanted}:
+        target.rows(f"ALTER ROLE {quoted(name)} NOLOGIN")
+    for role in wanted:
         password = f"PASSWORD {literal(role.verifier)}" if role.verifier else ""
         with target.transaction():
             target.rows(QUIET)
             target.rows(
                 f"{'ALTER' if role.name in there else 'CREATE'} ROLE {quoted(role.name)}"
-                f" {'LOGIN' if role.login else 'NOLOGIN'} {role.attributes} {password}"
+                f" {'LOGIN' if role.login else 'NOLOGIN'} {role.attributes} {password};"
+                f"ALTER ROLE {quoted(role.name)} RESET ALL"
             )
     theirs = {one for one in (*made, *listed) if not PROVIDERS.match(one)}
     groups = set(target.column("SELECT rolname FROM pg_roles WHERE NOT rolsuper"))
-    for group, member, admin, inherit, may_set in source.rows(_MEMBERSHIPS):
+    memberships = source.rows(_MEMBERSHIPS)
+    for group, member in {one[:2] for one in target.rows(_MEMBERSHIPS)} - {
+        one[:2] for one in memberships
+    }:
+        if member in made or (member in theirs and group in made):
+            target.rows(f"REVOKE {quoted(group)} FROM {quoted(member)} CASCADE")
+    for group, member, admin, inherit, may_set in memberships:
         if member in theirs and group in groups:
             options = ["ADMIN OPTION"] if admin else []
             options += [] if inherit is None else [f"INHERIT {inherit}", f"SET {may_set}"]
@@ -112,6 +124,12 @@ def copy_roles(
             target.rows(f"GRANT {quoted(group)} TO {quoted(member)} {given}")
     settings = [one for one in source.rows(_SETTINGS.format(database=0)) if one[0] in theirs]
     return list(_set(target, settings))
+
+
+def shut_out(source: Database, target: Database) -> list[str]:
+    """The roles that can log in to the source, and have no password in the target."""
+    there = {one.name for one in roles(target) if one.verifier}
+    return [one.name for one in roles(source) if one.login and one.name not in there]
 
 
 def properties(database: Database) -> Properties:

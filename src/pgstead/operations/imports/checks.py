@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from pgstead.agent.alerts.problems import in_words
 from pgstead.clusters.imports import catalog, fence, roles
-from pgstead.clusters.imports.catalog import OWN, Table, some
+from pgstead.clusters.imports.catalog import OWN, Table, counted, some
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
 from pgstead.errors import CommandFailed, SpecError
 from pgstead.operations.imports.ends import Ends
@@ -21,6 +21,8 @@ COPY_RATE, COMPARE_RATE = 20e6, 60e6
 
 SYSTEM = "SELECT system_identifier::text FROM pg_control_system()"
 _STARTED = "SELECT extract(epoch FROM pg_postmaster_start_time())::int8"
+
+_PUBLICATION = f"SELECT true FROM pg_publication WHERE pubname = '{NAME}'"
 
 _DATABASES = """
 SELECT datname, datallowconn AND has_database_privilege(oid, 'CONNECT'),
@@ -41,7 +43,8 @@ SELECT least(current_setting('max_logical_replication_workers')::int,
 _LEFT_BEHIND = f"""{OWN}
 SELECT ARRAY(SELECT subname::text FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
     WHERE datname = current_database()),
-  ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()),
+  ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()
+    AND NOT starts_with(slot_name, '{NAME}')),
   ARRAY(SELECT name FROM relations WHERE reltablespace <> 0),
   ARRAY(SELECT name FROM relations WHERE relkind = 'm')"""
 
@@ -84,8 +87,13 @@ class Checked:
     cut_over_seconds: int = 0
 
 
-def check(ends: Ends, names: Sequence[str], *, offline: bool) -> tuple[Checked, Record]:
-    """Look at both sides. `names` are NAME or NAME=NEW; by default, the URL's database or all."""
+def check(
+    ends: Ends, names: Sequence[str], *, offline: bool, begun: bool = False
+) -> tuple[Checked, Record]:
+    """Look at both sides. `names` are NAME or NAME=NEW; by default, the URL's database or all.
+
+    An import that has `begun` has what it needs for its copy.
+    """
     first = ends.source.parameters.get("dbname")
     server = ends.there(first or ends.find_home([]) or "postgres")
     checked = Checked(str(ends.source), server.major, ends.here.major)
@@ -106,16 +114,22 @@ def check(ends: Ends, names: Sequence[str], *, offline: bool) -> tuple[Checked, 
     checked.problems += _of_servers(ends, server)
     if checked.problems:
         return checked, record
-    if not offline and (reason := _cannot_replicate(ends, server, chosen, checked)):
+    if not (offline or begun) and (reason := _cannot_replicate(ends, server, chosen, checked)):
         record.offline = True
         checked.notes.append(f"the source cannot be followed: {reason}")
     checked.method = "dump" if record.offline else "logical"
     for one in chosen:
         with ends.source.database(one.source) as database:
             _of_database(ends, database, one, checked)
+            if not begun and database.value(_PUBLICATION):
+                checked.problems.append(
+                    f"{one.source}: another import reads it; if that is gone, DROP PUBLICATION"
+                    f" {NAME} and its slot"
+                )
     _of_roles(ends, server, checked)
     checked.notes += _other_settings(ends, record.home)
-    checked.problems += _of_machine(ends, server, record.home, checked)
+    if not begun:
+        checked.problems += _of_machine(ends, server, record.home, checked)
     checked.copy_seconds = round(5 + sum(one.size for one in checked.databases) / COPY_RATE)
     reading = sum(one.apart / COMPARE_RATE + one.tables / 2000 for one in checked.databases)
     checked.cut_over_seconds = round(2 + reading)
@@ -220,13 +234,12 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
 
     unreadable = [one.name for one in tables if not one.readable]
     unreadable += [one for one, readable, _ in sequences if not readable]
-    unreadable += [f"{foreign} large objects"] if foreign else []
+    unreadable += [counted(foreign, "large object")] if foreign else []
     hiding = [one.name for one in tables if one.hides_rows]
     each(
         checked.problems,
         (unreadable, "GRANT the login their owner's role, since it may not read"),
         (hiding, "give the login BYPASSRLS, since row security would hide rows of"),
-        (fence.staying(database, name), "the login cannot end the sessions of these roles"),
     )
     checked.problems += (f"{name}: {one}" for one in _of_contents(ends, database))
     others = [one.name for one in tables if not one.owned]
@@ -235,17 +248,18 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
     each(
         checked.notes,
         ([one.name for one in apart] * online, "not followed, but copied during the cut-over"),
+        (fence.staying(database, name), "before the cut-over, end the sessions of"),
         (views, "materialized views are refreshed just before the cut-over"),
         (placed, "moved to the default tablespace"),
         (subscriptions, "subscriptions are not copied"),
         (slots, "slots are not copied, so their readers have to begin again"),
     )
     if large:
-        checked.notes.append(f"{name}: {large} large objects are compared during the cut-over")
+        checked.notes.append(f"{name}: the cut-over compares {counted(large, 'large object')}")
     if followed:
         checked.changes.append(f"{name}: publication {NAME}, and slot {moving.own}")
-    keyless = [one.name for one in followed if one.needs_identity]
-    each(checked.changes, (keyless, "REPLICA IDENTITY FULL for tables without a key"))
+    if keyless := ", ".join(one.name for one in followed if one.needs_identity):
+        checked.changes.append(f"{name}: REPLICA IDENTITY FULL for tables without a key: {keyless}")
     checked.changes.append(f"{name}: closed to all clients from the cut-over on")
 
 
@@ -261,8 +275,6 @@ def _of_contents(ends: Ends, database: Database) -> Iterator[str]:
         yield f"add these to the stack's `extensions`, or drop them in the source: {some(lacking)}"
     if "timescaledb" in installed:
         yield "TimescaleDB's tables need its own tools; a physical copy (`follow`) carries them"
-    if database.value(f"SELECT true FROM pg_publication WHERE pubname = '{NAME}'"):
-        yield f"another import reads it; if that is gone, DROP PUBLICATION {NAME} and its slot"
     asked = "SELECT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database"
     for locale in set(database.column(f"{asked} WHERE datname = current_database()")):
         try:
@@ -283,12 +295,13 @@ def new_roles(ends: Ends, server: Database) -> list[roles.Role]:
 def _of_roles(ends: Ends, server: Database, checked: Checked) -> None:
     new = new_roles(ends, server)
     checked.roles = [one.name for one in new]
-    kept = [one.name for one in roles.roles(server) if one.login and one.name not in checked.roles]
+    coming = {one.name for one in new if one.verifier}
+    lacking = [one for one in roles.shut_out(server, ends.here) if one not in coming]
+    logins = (one.name for one in roles.roles(server) if one.login)
+    kept = [one for one in logins if one not in coming and one not in lacking]
     findings = {
         "these roles get no password, since theirs is md5 or cannot be read; before the cut-over,"
-        " list them in the stack file's `roles` with their `password`, and run `pgstead up`": [
-            one.name for one in new if one.login and not one.verifier
-        ],
+        " give each a `password` in the stack file's `roles`, and run `pgstead up`": lacking,
         "these roles lose SUPERUSER and REPLICATION, unless the stack file gives that": [
             one.name for one in new if one.mighty
         ],

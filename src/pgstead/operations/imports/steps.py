@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
-from pgstead.clusters.imports.catalog import Table, some
+from pgstead.clusters.imports.catalog import Table, counted, some
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, quoted
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused, SpecError
@@ -33,6 +33,9 @@ CLOSED_SECONDS = 20.0
 """How long the source stays closed for a copy that does not catch up."""
 
 AGAIN = "the source serves as before; `pgstead import` copies the database again"
+
+_PASSING = ("08", "40", "55", "57")
+"""Classes of SQLSTATE: a lost connection, a deadlock, a lock, a shutdown."""
 
 _VIEWS = (
     f"{catalog.OWN} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"
@@ -58,12 +61,16 @@ def check(
 ) -> Checked:
     """What an import from that URL would do, and what is in its way. Changes nothing."""
     with open_session(file) as session:
-        if Record.read(session) is not None:
+        record = Record.read(session)
+        if record is None:
+            return checks.check(Ends(session, url), databases, offline=offline)[0]
+        if record.stage is not Stage.COPYING or not session.is_idle:
             raise Refused(
-                f"an import into {session.stack.name} has begun already",
-                hint="`pgstead status` shows how far it is, and `pgstead import` continues it",
+                f"an import into {session.stack.name} is running, or has closed its source",
+                hint="`pgstead status` shows how far it is",
             )
-        return checks.check(Ends(session, url), databases, offline=offline)[0]
+        names = [f"{one.source}={one.target}" for one in record.databases]
+        return checks.check(Ends(session, url), names, offline=record.offline, begun=True)[0]
 
 
 def start(
@@ -143,7 +150,9 @@ def _continuable() -> Iterator[None]:
     try:
         yield
     except ServerError as error:
-        error.hint = error.hint or "run the same command again to continue"
+        is_passing = error.code is None or error.code.startswith(_PASSING)
+        first = "" if is_passing else "correct that, and "
+        error.hint = error.hint or f"{first}run the same command again to continue"
         raise
 
 
@@ -262,7 +271,7 @@ class Import:
             self._note()
             roles.create_database(ends.here, one.own, roles.properties(source))
             if followed:
-                self.say(f"{one.source}: publish {len(followed)} tables")
+                self.say(f"{one.source}: publish {counted(len(followed), 'table')}")
                 replication.publish(source, followed)
                 first = replication.first_snapshot(ends.source, one.source, one.own)
                 snapshot = holding.enter_context(first)
@@ -299,6 +308,8 @@ class Import:
         one, source, copy = pair.moving, pair.source, pair.copy
         if changed := self._schema_change(pair):
             return changed
+        if damaged := contents.damaged_sequences(copy):
+            return f"a failover has damaged the copy of {some(damaged)}"
         tables, followed = catalog.tables(source), catalog.published(source)
         pair.left = [table for table in tables if table.name not in followed]
         if not one.follows:
@@ -307,7 +318,7 @@ class Import:
         if slot is None or slot.lost:
             return "the source has lost the import's slot"
         replication.follow(copy, one.own, self.ends.subscribed(one.source))
-        self.say(f"{one.source}: catch up, and compare {len(followed)} tables")
+        self.say(f"{one.source}: catch up, and compare {counted(len(followed), 'table')}")
         try:
             replication.catch_up(source, copy, one.own)
         except replication.Stalled:
@@ -381,6 +392,7 @@ class Import:
         """The sessions last from the comparison on: a failover of either side ends them."""
         ends, databases = self.ends, self.record.databases
         self._copy_roles()
+        self._must_admit_clients()
         with ExitStack() as sessions:
             for one in databases:
                 if not one.copied or not has_database(ends.here, one.own):
@@ -406,6 +418,18 @@ class Import:
                 self._note(Stage.OPENING)
         self._open()
         return time.monotonic() - began
+
+    def _must_admit_clients(self) -> None:
+        lacking = roles.shut_out(self.home, self.ends.here)
+        remedy = "give each a `password` in the stack file's `roles`, and run `pgstead up`"
+        for one in self.record.databases:
+            if used := [role for role in fence.clients(self.home, one.source) if role in lacking]:
+                raise Refused(
+                    f"{one.source} is used by roles that have no password here: {some(used)}",
+                    hint=f"the source serves as before; {remedy}. Or end their sessions",
+                )
+        if lacking:
+            self.notes.append(f"these roles cannot log in here: {some(lacking)}; {remedy}")
 
     def _prepare(self, pair: _Pair) -> roles.Properties:
         """Everything that can be done while the source still serves."""
