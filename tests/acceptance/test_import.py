@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from support.imports import (
+    AUDIT,
     LEFT_IN_SOURCE,
     Shop,
     Source,
@@ -149,6 +150,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         both_sides(own_folder, members=3) as (old, stack),
         selling(old.application, application(stack)) as shop,
     ):
+        sql(old.uri(), AUDIT)
         sql(old.application, "CREATE UNLOGGED SEQUENCE fleeting")
         for words in ("publish", "dump", "restore rows", "catch up"):
             _kill_at(stack, words)
@@ -224,6 +226,7 @@ def _a_failed_cut_over_opens_the_source(old: Source, stack: Stack, shop: Shop) -
     assert "serves again" in said
     assert "columns of public.emptied" in said
     shop.goes_on(0)
+    eventually(lambda: str(stack.status()["imports"]).count("following") == 2, 60)
     assert "copied again" in importing(stack)
 
 

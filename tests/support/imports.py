@@ -58,6 +58,14 @@ INSERT INTO bare DEFAULT VALUES;
 CREATE TABLE notes (body json);
 INSERT INTO notes VALUES ('{"a": 1}'), ('{"a": 1}')"""
 
+AUDIT = """
+CREATE TABLE ddl (id serial PRIMARY KEY, tag text);
+ALTER TABLE ddl OWNER TO shopkeeper;
+CREATE FUNCTION note_ddl() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER
+  AS 'BEGIN INSERT INTO public.ddl (tag) VALUES (tg_tag); END';
+CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION note_ddl()"""
+"""Notes each ALTER TABLE, also those of pgstead, which only a superuser could prevent."""
+
 
 _RESTOCK = """
 UPDATE stock SET n = n + 1, day = day + n % 2 + 1

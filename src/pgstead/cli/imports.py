@@ -84,13 +84,14 @@ def import_(
         )
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.imports import steps  # noqa: PLC0415
-    from pgstead.operations.imports.ends import given_url  # noqa: PLC0415
+    from pgstead.operations.imports.ends import given_url, refuse_url  # noqa: PLC0415
 
     def accept(checked: Checked) -> bool:
         for line in _told(checked):
             err().print(line, markup=False)
         return confirm("Begin the import?", yes=yes)
 
+    refuse_url(file)
     url, names = given_url(source_file), database or ()
     if check:
         with telling():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from pgstead.clusters.imports import catalog
@@ -51,6 +50,9 @@ _PLAIN = """convalidated
 _VALIDATIONS = f"""
 SELECT format('ALTER TABLE %s VALIDATE CONSTRAINT %I', conrelid::regclass, conname)
 FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND {_PLAIN}"""
+
+_WRITTEN = """
+SELECT relid::regclass::text, n_tup_ins + n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables"""
 
 # Checks and indexes may call functions that rely on the application's search path.
 _SEARCH_EVERYWHERE = """
@@ -113,31 +115,41 @@ def make_equal(
     Both must stand still, `origin` at least in a snapshot. Rows and large objects change in one
     transaction. `in_haste` leaves `validations` for later. Raises `Refused` for a difference.
     """
+    with copy.transaction():
+        if copy.is_superuser:  # so that event triggers do not see it
+            copy.rows("SET LOCAL session_replication_role = replica")
+        unequal, written = _copy_rows(origin, copy, tables, in_haste=in_haste)
+        if written:
+            logs = [one for one in catalog.tables(origin) if one.name in written]
+            unequal = (unequal - written) | _copy_rows(origin, copy, logs, in_haste=in_haste)[0]
+        unequal |= {*_copy_large_objects(origin, copy), *_copy_sequences(origin, copy)}
+        if unequal:
+            raise Refused(f"{copy.title} differs after copying: {catalog.some(sorted(unequal))}")
+
+
+def _copy_rows(
+    origin: Database, copy: Database, tables: Sequence[Table], *, in_haste: bool
+) -> tuple[set[str], set[str]]:
+    """Returns the tables that still differ, and those that event triggers have written to."""
     differing = [(one, _differing_buckets(origin, copy, one)) for one in tables]
     changed = [(table, buckets) for table, buckets in differing if buckets]
-    with copy.transaction():
-        with _without_reactions(copy, [table.name for table, _ in changed], in_haste=in_haste):
-            for table, buckets in changed:
-                _replace(origin, copy, table, buckets)
-        unequal = [table.name for table, _ in changed if not are_equal(origin, copy, table)]
-        unequal += _copy_large_objects(origin, copy) + _copy_sequences(origin, copy)
-        if unequal:
-            raise Refused(f"{copy.title} differs after copying: {catalog.some(unequal)}")
+    names = literal([table.name for table, _ in changed])
+    reactions = copy.rows(_REACTIONS.format(tables=names, in_haste=in_haste, plain=_PLAIN))
+    written = _alter(copy, [off for off, _ in reactions])
+    for table, buckets in changed:
+        _replace(origin, copy, table, buckets)
+    copy.rows("SET CONSTRAINTS ALL IMMEDIATE")
+    written |= _alter(copy, [on for _, on in reactions])
+    return {table.name for table, _ in changed if not are_equal(origin, copy, table)}, written
 
 
-@contextmanager
-def _without_reactions(database: Database, tables: list[str], *, in_haste: bool) -> Iterator[None]:
-    if database.is_superuser:  # so that event triggers do not see it
-        database.rows("SET LOCAL session_replication_role = replica")
-    found = database.rows(
-        _REACTIONS.format(tables=literal(tables), in_haste=in_haste, plain=_PLAIN)
-    )
-    for off, _ in found:
-        database.rows(off)
-    yield
-    database.rows("SET CONSTRAINTS ALL IMMEDIATE")
-    for _, on in found:
-        database.rows(on)
+def _alter(database: Database, statements: list[str]) -> set[str]:
+    if not statements:
+        return set()
+    before = set(database.rows(_WRITTEN))
+    for statement in statements:
+        database.rows(statement)
+    return {name for name, _ in set(database.rows(_WRITTEN)) - before}
 
 
 def _replace(origin: Database, copy: Database, table: Table, buckets: list[int]) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import cycle
 from typing import Any
 
 import psycopg
@@ -152,20 +154,33 @@ class Side:
 
     def __str__(self) -> str:
         """Where it is."""
-        return ":".join(filter(None, map(self.parameters.get, ("host", "port"))))
+        hosts, ports = (self.parameters.get(one, "").split(",") for one in ("host", "port"))
+        places = zip(hosts, cycle(ports), strict=False)
+        return ",".join(f"{host}:{port}" if port else host for host, port in places)
 
 
 def source_of(url: str) -> Side:
     """The source that a URL or a connection string names. Raises `SpecError`."""
-    example = "write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE, with %40 for an @"
+    example = (
+        "write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE; in the password, write @ as"
+        " %40, / as %2F and % as %25"
+    )
     redaction.remember([url])
+    url = re.sub(r"^(?:jdbc:)?postgres(?:ql)?(?:\+\w+)?://", "postgresql://", url)
     try:
         given = {key: str(value) for key, value in conninfo_to_dict(url).items()}
-    except psycopg.Error:  # libpq's words would quote the password
+    except (psycopg.Error, UnicodeError):  # libpq's words would quote the password
+        known = {one.keyword.decode() for one in psycopg.pq.Conninfo.get_defaults()}
+        named = re.findall(r"[?&](\w+)=", url.rpartition("@")[2]) if "@" in url else []
+        if unknown := ", ".join(one for one in named if one not in known):
+            hint = "take that out of it"
+            raise SpecError(
+                f"the source's URL has {unknown}, which libpq lacks", hint=hint
+            ) from None
         raise SpecError("the source's URL cannot be read", hint=example) from None
     redaction.remember([given.get("password", ""), given.get("sslpassword", "")])
-    if "@" in given.get("host", ""):
-        raise SpecError("the source's URL has more than one @", hint=example)
+    if "@" in given.get("host", "") or ("user" not in given and "@" in url):
+        raise SpecError("the source's URL cannot be read", hint=example)
     for key in ("host", "user"):
         if not given.get(key):
             raise SpecError(f"the source's URL names no {key}", hint=example)

@@ -96,6 +96,7 @@ def check(
     """
     first = ends.source.parameters.get("dbname")
     server = ends.there(first or ends.find_home([]) or "postgres")
+    ends.complete_source(server)
     checked = Checked(str(ends.source), server.major, ends.here.major)
     if not OLDEST <= server.major <= ends.here.major:
         checked.problems.append(
@@ -130,7 +131,9 @@ def check(
     checked.notes += _other_settings(ends, record.home)
     if not begun:
         checked.problems += _of_machine(ends, server, record.home, checked)
-    checked.copy_seconds = round(5 + sum(one.size for one in checked.databases) / COPY_RATE)
+    record.no_way_back = checked.no_way_back
+    copying = sum(one.size / COPY_RATE + one.tables / 100 for one in checked.databases)
+    checked.copy_seconds = round(5 + copying)
     reading = sum(one.apart / COMPARE_RATE + one.tables / 2000 for one in checked.databases)
     checked.cut_over_seconds = round(2 + reading)
     return checked, record

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -51,18 +52,33 @@ _OF_THIS_COMPUTER = ("password", "passfile", "service", "options")
 def given_url(file: Path | None) -> str | None:
     """The source's URL from that file, or else from the environment. Raises `SpecError`."""
     if file is None:
-        return os.environ.get(VARIABLE, "").strip() or None
-    if "://" in str(file) or (str(file).startswith("postgres") and ":/" in str(file)):
-        raise SpecError(
-            "--source-file takes a file's name: other users can read a command's arguments",
-            hint=f"put the URL into a file, or into {VARIABLE}",
-        )
+        return _bare(os.environ.get(VARIABLE, "")) or None
+    refuse_url(file)
     try:
-        return decoded(file.read_bytes()).strip()
+        url = _bare(decoded(file.read_bytes()))
     except OSError as error:
         raise SpecError(f"{file} cannot be read: {error.strerror}") from None
     except NotText:
-        raise SpecError(f"{file} is no text", hint="it should hold the source's URL") from None
+        url = ""
+    if not url:
+        raise SpecError(f"{file} is empty, or no text", hint="it should hold the source's URL")
+    return url
+
+
+def _bare(text: str) -> str:
+    """Without the comments, the variable's name and the quotes of a file for a shell."""
+    lines = (one.strip() for one in text.splitlines() if not one.lstrip().startswith("#"))
+    value = re.sub(r"^(export\s+)?[A-Z_]+\s*=\s*", "", " ".join(lines).strip())
+    return re.sub(r"""^(['"])(.*)\1$""", r"\2", value)
+
+
+def refuse_url(argument: Path) -> None:
+    """Raise `SpecError`, which does not quote it, for a URL in the place of a file's name."""
+    if re.search(r"^[\w:+]+:/|password=", str(argument)):
+        raise SpecError(
+            "the source's URL must not be an argument, which other users can read",
+            hint=f"put it into {VARIABLE}, or into a file that --source-file names",
+        )
 
 
 class Ends:
@@ -81,8 +97,8 @@ class Ends:
         self.source = source_of(url)
         self.closing: ExitStack = session.closing
 
-    def remember_source(self, server: Database) -> None:
-        """Keep the URL in the state, encrypted, with the password that libpq has found for it."""
+    def complete_source(self, server: Database) -> None:
+        """Add the password that libpq has found for this session, and make paths absolute."""
         found = {"password": server.connection.info.password} | {
             key: str(Path(value).resolve())
             for key, value in self.source.parameters.items()
@@ -90,9 +106,11 @@ class Ends:
         }
         redaction.remember([found["password"]])
         self.source = replace(self.source, parameters={**self.source.parameters, **found})
-        if self.session.held is not None:
-            self.session.materials.remember(IMPORT_SOURCE, make_conninfo(**self.source.parameters))
-            self.session.materials.save()
+
+    def remember_source(self) -> None:
+        """Keep the URL in the state, encrypted."""
+        self.session.materials.remember(IMPORT_SOURCE, make_conninfo(**self.source.parameters))
+        self.session.materials.save()
 
     @cached_property
     def servers(self) -> Target:
@@ -159,10 +177,19 @@ class Ends:
         return {"keepalives_idle": "30", "application_name": NAME, **given}
 
     def subscribed(self, database: str) -> str:
-        """The connection string of a subscription, with the password."""
+        """The connection string of a subscription, with the password.
+
+        Files are named from the data folder, whose own path differs between the members.
+        """
+        data = self.here.value("SHOW data_directory")
+        files = {
+            key: os.path.relpath(place, data)
+            for key, place in self._from_leader.items()
+            if key in _FILES and place != "system"
+        }
         password = self.source.parameters.get("password") or None
         more = {"dbname": database, "password": password, "options": pgoptions(0, **READING)}
-        return make_conninfo(**{"connect_timeout": "10", **self._from_leader, **more})
+        return make_conninfo(**{"connect_timeout": "10", **self._from_leader, **files, **more})
 
     def call(self, verb: str, database: str, copy: str = NAME, **more: str) -> Any:
         """What `agent/imports/dump.py` answers on the leader. Raises `CommandFailed`."""

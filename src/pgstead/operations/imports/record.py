@@ -53,7 +53,7 @@ class Moving:
 class Record:
     """`system` identifies the source, and `home` is a database there that is not imported.
 
-    `roles` are those that the import has created in the target.
+    `roles` are those that the import has created in the target; `no_way_back` is from its check.
     """
 
     system: str
@@ -62,6 +62,7 @@ class Record:
     databases: list[Moving]
     stage: Stage = Stage.COPYING
     roles: list[str] = field(default_factory=list)
+    no_way_back: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, session: Session) -> Record | None:

@@ -94,7 +94,7 @@ def start(
                 raise Refused("\n  ".join(("the import is not possible yet:", *checked.problems)))
             if not accept(checked):
                 return None
-            ends.remember_source(ends.there(record.home))
+            ends.remember_source()
             record.write(session)
         elif (offline and not record.offline) or not all(
             any(name in (one.source, f"{one.source}={one.target}") for one in record.databases)
@@ -184,7 +184,8 @@ class Import:
                 f"{self.ends.source} is not the server from which the import began",
                 hint="give the URL of that one",
             )
-        self.ends.remember_source(found)
+        self.ends.complete_source(found)
+        self.ends.remember_source()
         return found
 
     def _note(self, stage: Stage | None = None) -> None:
@@ -218,7 +219,8 @@ class Import:
             if reason := self._why_not_whole(one):
                 if one.copied:
                     self.say(f"{one.source}: {reason}, so it is copied again")
-                self._copy(one)
+                with self._or_else(self.ends.clean_machines):  # which ends a running dump
+                    self._copy(one)
                 if reason := self._why_not_whole(one):
                     raise Refused(f"{one.source}: {reason}", hint=AGAIN)
         follows = any(one.follows for one in self.record.databases)
@@ -325,8 +327,12 @@ class Import:
             if self.ends.here.value(_TIMELINE) == one.timeline:
                 raise
             return "it has lost changes in a failover"
+        return self._compare(pair, [each for each in tables if each.name in followed])
+
+    def _compare(self, pair: _Pair, tables: list[Table]) -> str:
+        one, source, copy = pair.moving, pair.source, pair.copy
         with self.ends.source.database(one.source) as locker:
-            for table in (each for each in tables if each.name in followed):
+            for table in tables:
                 with waiting_for(f"the comparison of {table.name}", LONGEST):
                     equal = replication.is_equal_now(source, locker, copy, one.own, table)
                 if equal is None:
@@ -379,6 +385,8 @@ class Import:
             raise self._is_over()
         if not self.record.stage.is_after_cut_over:
             self._reopen()
+            for reason in self.record.no_way_back:
+                self.say(f"there may be no way back: {reason}")
             if not accept(f"Close {self._names} on {self.ends.source}, and open the copy here?"):
                 return None
             seconds = self._move()
@@ -495,7 +503,7 @@ class Import:
 
     @contextmanager
     def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
-        """If anything fails, also by Ctrl-C, the side that was closed serves again."""
+        """Undo if anything fails, also by Ctrl-C: a side that was closed must serve again."""
         try:
             yield
         except BaseException:
@@ -512,6 +520,9 @@ class Import:
             self._open_source()
             self._note(Stage.COPYING)
             self.say(f"{self.ends.source} serves again")
+            for one in (each for each in self.record.databases if each.follows):
+                with suppress(PgsteadError), self.ends.copy(one.own) as copy:  # or status tells
+                    replication.follow(copy, one.own, self.ends.subscribed(one.source))
 
     def _open_source(self) -> None:
         for one in self.record.databases:
@@ -646,7 +657,7 @@ class Import:
                 with self.ends.copy(one.target) as copy:
                     changes.unwatch(copy)
             self._note(Stage.MOVED)
-            self.say("this cluster serves again")
+            self.say("this cluster takes writes as before")
 
     def _put_aside(self) -> None:
         here = self.ends.here
