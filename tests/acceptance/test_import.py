@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,7 +28,10 @@ from support.lived_in import DATABASE, ODD, contents, differences
 from support.members import eventually, kill
 from support.stack import SMALL, Stack, stack_in
 
-OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
+OLD = Path(os.environ.get("PGSTEAD_TEST_SOURCE", "/usr/lib/postgresql/15"))
+"""The source's installation; the lived-in database needs 13 or newer."""
+
+NEW = Path(sys.prefix) / "postgresql-17"
 
 pytestmark = [
     pytest.mark.real,
@@ -41,12 +45,12 @@ FOREIGN_KEYS = "FROM pg_constraint WHERE contype = 'f'"
 
 
 @contextmanager
-def both_sides(folder: Path, *settings: str, **postgres: Any) -> Iterator[tuple[Source, Stack]]:
-    """PostgreSQL 15 with the lived-in databases, and an empty cluster of 17."""
+def both_sides(folder: Path, **postgres: Any) -> Iterator[tuple[Source, Stack]]:
+    """The old PostgreSQL with the lived-in databases, and an empty cluster of 17."""
     folder.chmod(0o755)
     (folder / "pg-17").symlink_to(NEW)
     with (
-        source(folder, OLD / "bin", *settings) as old,
+        source(folder, OLD / "bin") as old,
         stack_in(folder, "t-import", deadline=600) as stack,
     ):
         old.fill()
@@ -96,11 +100,14 @@ def test_a_lived_in_database_moves_in_and_back_under_load(own_folder: Path) -> N
         _both_are_equal_but_for_the_ledger(old, stack)
         with selling(application(stack), old.application) as later:
             _change_what_is_not_followed(application(stack), "after")
+            sql(application(stack), "INSERT INTO events VALUES (1, '2026-03-04', 'after')")
             sql(application(stack), "DELETE FROM orders WHERE id % 7 = 0")
             assert "_returned_" in importing(stack, "--back")
             later.goes_on(1)
         assert shop.lost(old.uri()) | later.lost(old.uri()) == set()
         assert sql(old.uri(), "SELECT count(*) FROM orders WHERE id % 7 = 0") == 0
+        sql(old.application, "INSERT INTO events VALUES (2, '2026-03-04', 'back')")
+        assert sql(old.uri(), "SELECT array_agg(id ORDER BY id) FROM tally") == [1, 2]
         assert sql(old.uri(), "SELECT count(*) FROM staging WHERE what = 'after'") == 1
         assert sql(old.uri(), "SELECT lo_get(body) FROM documents WHERE name = 'after'") == b"after"
         assert sql(old.uri(), f"SELECT array_agg(convalidated) {FOREIGN_KEYS}") == [True, True]
@@ -205,7 +212,11 @@ def _a_lost_row_stops_the_cut_over(stack: Stack) -> None:
 
 def _a_stalled_copy_is_named(stack: Stack) -> None:
     name = the_copy(stack)
-    sql(admin(stack), f"ALTER SUBSCRIPTION {name} DISABLE", name)
+    sql(
+        admin(stack),
+        f"SET session_replication_role = replica; ALTER SUBSCRIPTION {name} DISABLE",
+        name,
+    )
     eventually(lambda: "has stalled; the source keeps" in str(stack.status()["problems"]), 60)
     assert "copied again" not in importing(stack)
 
@@ -220,7 +231,7 @@ def _a_client_without_a_password_stops_the_cut_over(old: Source, stack: Stack) -
 
 
 def _a_failed_cut_over_opens_the_source(old: Source, stack: Stack, shop: Shop) -> None:
-    asked = "ALTER TABLE emptied ADD COLUMN more int"
+    asked = "SET session_replication_role = replica; ALTER TABLE emptied ADD COLUMN more int"
     sql(admin(stack), asked, the_copy(stack))
     said = importing(stack, "--cut-over", code=1)
     assert "serves again" in said

@@ -74,10 +74,7 @@ def _follows_after_the_leader_died(lab: Lab, stack: Stack) -> None:
             lambda: str(stack.status()["imports"]).count("following") == 2,
             deadline=240,
             what="the new leader to follow",
-            error=lambda: (
-                str(stack.status()["problems"])
-                + stack.run("logs", str(stack.file), code=None).stdout[-6000:]
-            ),
+            error=lambda: str(stack.status()["problems"]),
         )
     finally:
         host.power_on()

@@ -96,7 +96,8 @@ def _of_import(session: Session) -> tuple[str, ...]:
         "an import is not finished: `pgstead import --back` first leaves its source open, with all"
         " rows and nothing of pgstead's"
     )
-    return (first, *(f"otherwise, {one}" for one in (record.left_in_source() if record else ())))
+    left = (*record.left_in_source(), *record.closed_in_source()) if record else ()
+    return (first, *(f"otherwise: {one}" for one in left))
 
 
 def _hold_agents(session: Session) -> None:

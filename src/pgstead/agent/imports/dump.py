@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -46,7 +47,9 @@ class Dump:
             # Further lines quote statements and rows.
             lines = [one for one in done.stderr.splitlines() if one.startswith(program)]
             errors = [one for one in lines if "error" in one] or lines
-            sys.exit(errors[0] if errors else f"{program} ended with exit code {done.returncode}")
+            error = errors[0] if errors else f"{program} ended with exit code {done.returncode}"
+            making = re.search(r"\nCommand was: ((?:CREATE|ALTER) [^(\n']*)", done.stderr)
+            sys.exit(f"{error} (at {making[1].strip()})" if making else error)
         return done.stdout
 
     def take_over(self) -> IO[str]:

@@ -24,6 +24,7 @@ PIECE = 1 << 22
 
 # Statements that switch off what would react to copied rows, each with the one that undoes it.
 # The table's owner may run them. A superuser's `session_replication_role` spares foreign keys.
+# Before PostgreSQL 15, a partition's part of a trigger is internal, and cannot be disabled.
 _REACTIONS = """
 WITH changed AS (SELECT unnest({tables}::regclass[]) AS id),
 family AS (SELECT id FROM changed UNION SELECT pg_partition_ancestors(id) FROM changed)
@@ -34,6 +35,13 @@ FROM changed JOIN (
   SELECT tgrelid, 'TRIGGER', tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal
   UNION ALL SELECT ev_class, 'RULE', rulename, ev_enabled FROM pg_rewrite
 ) AS reactions (relation, kind, name, state) ON relation = id WHERE state <> 'D'
+UNION ALL SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass),
+  format('%s; COMMENT ON TRIGGER %I ON %s IS %L;', pg_get_triggerdef(oid), tgname,
+    tgrelid::regclass, obj_description(oid, 'pg_trigger')) || CASE tgenabled WHEN 'O' THEN ''
+    ELSE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', tgrelid::regclass, tgname) END
+FROM pg_trigger JOIN pg_partitioned_table ON partrelid = tgrelid
+WHERE tgrelid IN (TABLE family) AND NOT tgisinternal AND tgtype & 1 = 1 AND tgenabled IN ('O', 'A')
+  AND current_setting('server_version_num')::int < 150000
 UNION ALL SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname),
   format('ALTER TABLE %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %4$L',
     conrelid::regclass, conname,

@@ -29,10 +29,10 @@ from pgstead.clusters.imports.sides import (
     Side,
     source_of,
 )
-from pgstead.clusters.postgres.provider import Target, targets, wait_primary
+from pgstead.clusters.postgres.provider import Target, find_primary, targets, wait_primary
 from pgstead.connection import passfile_line
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
-from pgstead.errors import CommandFailed, PlatformError, SpecError
+from pgstead.errors import CommandFailed, NotReady, PlatformError, SpecError
 from pgstead.machine import File, directory_of, of_version, path
 from pgstead.modules.parts.scripts import python
 from pgstead.modules.patroni_server.machine import SOCKETS
@@ -123,7 +123,20 @@ class Ends:
     @cached_property
     def leader(self) -> str:
         """The machine that takes writes."""
+        if found := find_primary(self.servers):
+            return found
+        if not any(map(self._may_be_on, self.servers.servers)):
+            raise NotReady(
+                f"{self.session.stack.name} is stopped",
+                hint=f"run `pgstead start {self.session.file}`, and then the same command again",
+            )
         return wait_primary(self.servers)
+
+    def _may_be_on(self, machine: str) -> bool:
+        try:
+            return self.session.platform.power(machine).on
+        except PlatformError:
+            return True
 
     @cached_property
     def target(self) -> Side:

@@ -57,7 +57,8 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
     slot = replication.slot(source, one.own) if one.follows else None
     keeps = f"; the source keeps {in_words(slot.kept)} of WAL for it" if slot else ""
     if not one.copied and ends.session.is_idle:
-        yield Problem(f"{title} was interrupted{keeps}: `pgstead import` continues it", about)
+        ways = "`pgstead import` continues it, and `pgstead import --back` undoes it"
+        yield Problem(f"{title} was interrupted{keeps}: {ways}", about)
     elif not one.copied:
         yield f"{title}: copying{_share(ends, source, one)}"
     elif not one.follows:

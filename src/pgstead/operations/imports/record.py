@@ -6,7 +6,8 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from pgstead.clusters.imports.sides import NAME
+from pgstead.clusters.imports.fence import READ_ONLY
+from pgstead.clusters.imports.sides import NAME, quoted
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session
@@ -85,4 +86,14 @@ class Record:
             f" SELECT pg_drop_replication_slot('{one.own}'); DROP PUBLICATION {NAME}"
             for one in self.databases
             if one.follows and self.stage in (Stage.COPYING, Stage.CLOSING, Stage.OPENING)
+        ]
+
+    def closed_in_source(self) -> list[str]:
+        """How to open the databases by hand that may be closed."""
+        return [
+            f"{one.source} stays closed in the source. To open it: ALTER DATABASE"
+            f" {quoted(one.source)} ALLOW_CONNECTIONS true; ALTER DATABASE {quoted(one.source)}"
+            f" RESET {READ_ONLY}"
+            for one in self.databases
+            if self.stage is not Stage.COPYING
         ]

@@ -714,12 +714,7 @@ class Import:
             except ServerError as error:
                 self.notes.append(error.message)
                 self.notes += self.record.left_in_source()
-        for one in self.record.databases:
-            self.notes.append(
-                f"{one.source} stays closed in the source. To open it: ALTER DATABASE"
-                f" {quoted(one.source)} ALLOW_CONNECTIONS true; ALTER DATABASE {quoted(one.source)}"
-                f" RESET {fence.READ_ONLY}"
-            )
+        self.notes += self.record.closed_in_source()
         return self._end("finished")
 
     def _end(self, stage: str, seconds: float | None = None) -> Imported:
