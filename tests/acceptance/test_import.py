@@ -74,6 +74,7 @@ def unequal(old: Source, stack: Stack) -> list[str]:
         quoted = name.replace('"', '""')
         sql(old.uri(), f'ALTER DATABASE "{quoted}" ALLOW_CONNECTIONS true', "postgres")
     found = differences(contents(admin(stack)), contents(old.uri()))
+    found = [one for one in found if "tallied of events_" not in one]  # hidden before 15
     return [one for one in found if one.startswith((f"{DATABASE}:", f"{ODD}:"))]
 
 
@@ -158,7 +159,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         selling(old.application, application(stack)) as shop,
     ):
         sql(old.uri(), AUDIT)
-        sql(old.application, "CREATE UNLOGGED SEQUENCE fleeting")
+        sql(old.application, "CREATE UNLOGGED TABLE fleeting (id serial)")
         for words in ("publish", "dump", "restore rows", "catch up"):
             _kill_at(stack, words)
         importing(stack)
@@ -260,6 +261,8 @@ def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
     with both_sides(own_folder) as (old, stack):
         before = contents(old.uri())
         importing(stack, "--database", f"{DATABASE}=other")
+        sql(admin(stack), "DELETE FROM keyless WHERE n = 4", the_copy(stack))
+        assert "rows of public.keyless differ" in importing(stack, "--cut-over", code=1)
         assert "other options" in importing(stack, "--offline", code=2)
         assert "still serves" in importing(stack, "--finish", code=1)
         assert "undone" in importing(stack, "--back")
