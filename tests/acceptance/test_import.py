@@ -162,7 +162,7 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         sql(old.application, "CREATE UNLOGGED TABLE fleeting (id serial)")
         for words in ("publish", "dump", "restore rows", "catch up"):
             _kill_at(stack, words)
-        importing(stack)
+        _the_leader_dies_during_the_copy(old, stack)
         _a_new_table_stops_the_cut_over(old, stack)
         _a_lost_row_stops_the_cut_over(stack)
         _a_stalled_copy_is_named(stack)
@@ -189,14 +189,27 @@ def test_an_import_survives_a_killed_pgstead_a_killed_leader_and_a_new_table(
         assert sql(old.uri(), LEFT_IN_SOURCE) == []
 
 
-def _kill_at(stack: Stack, words: str, *flags: str) -> None:
+def _kill_at(stack: Stack, words: str, *flags: str, leader: str = "") -> None:
+    """Kill pgstead, or else that leader, when pgstead says these words."""
     with stack.start("import", str(stack.file), "--yes", *flags) as process:
         assert process.stderr
         said = [""]
         while words not in said[-1]:
             said.append(process.stderr.readline())
             assert said[-1], "".join(said)
-        process.kill()
+        if not leader:
+            process.kill()
+            return
+        kill(stack, leader)
+        assert "Traceback" not in process.communicate()[1]
+        assert process.returncode == 1
+
+
+def _the_leader_dies_during_the_copy(old: Source, stack: Stack) -> None:
+    sql(old.application, "COMMENT ON TABLE ledger IS 'so that it is copied again'")
+    _kill_at(stack, f"{DATABASE}: restore rows", leader=stack.leader())
+    stack.up()
+    importing(stack)
 
 
 def _a_new_table_stops_the_cut_over(old: Source, stack: Stack) -> None:

@@ -150,7 +150,8 @@ def _chosen(ends: Ends, server: Database, names: Sequence[str], checked: Checked
             checked.problems.append("the login owns no database: name one with --database")
     chosen: list[Moving] = []
     for given in dict.fromkeys(names):
-        name, _, new = (given, "", given) if given in there else given.rpartition("=")
+        name = max((one for one in there if f"{given}=".startswith(f"{one}=")), key=len, default="")
+        new = name if given == name else given[len(name) + 1 :]
         if name not in there or not new:
             raise SpecError(f"the source has no database {given}", hint=f"it has {some(there)}")
         if any(name == one.source or new == one.target for one in chosen):

@@ -34,8 +34,8 @@ class Moving:
     """A database by its names on both sides, and the `own` one of its copy, slot and subscription.
 
     `copied` is the digest of the source's schema once the copy is whole, and `timeline` the
-    target's at that time. `identities` are the replica identities that tables had before;
-    `read_only` and `connection_limit` are the source's. `validations` end a return.
+    target's when it was last known to be equal. `identities` are the replica identities that tables
+    had before; `read_only` and `connection_limit` are the source's. `validations` end a return.
     """
 
     source: str

@@ -383,6 +383,10 @@ class Import:
         seconds = None
         if self.record.stage in (Stage.RETURNING, Stage.RETURNED):
             raise self._is_over()
+        if self.record.stage is Stage.OPENING and self._is_in_doubt():
+            for one in self.record.databases:
+                fence.reopen(self.ends.here, one.own, read_only=False)
+            self._note(Stage.CLOSING)
         if not self.record.stage.is_after_cut_over:
             self._reopen()
             for reason in self.record.no_way_back:
@@ -395,6 +399,14 @@ class Import:
             self._tidy()
             self._note(Stage.MOVED)
         return self._result("moved", seconds)
+
+    def _is_in_doubt(self) -> bool:
+        """Whether a failover came between the comparison and the opening: it may have lost rows."""
+        here = self.ends.here
+        return all(
+            has_database(here, one.own) and one.timeline != here.value(_TIMELINE)
+            for one in self.record.databases
+        )
 
     def _move(self) -> float:
         """The sessions last from the comparison on: a failover of either side ends them."""
@@ -409,6 +421,7 @@ class Import:
             for pair in pairs:
                 if reason := self._follow_and_compare(pair):
                     raise Refused(f"{pair.moving.source}: {reason}", hint=AGAIN)
+                pair.moving.timeline = pair.copy.value(_TIMELINE)
             properties = [self._prepare(pair) for pair in pairs]
             for pair in (one for one in pairs if one.moving.follows):
                 replication.catch_up(pair.source, pair.copy, pair.moving.own)
