@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -14,11 +15,13 @@ import psycopg
 import pytest
 
 from pgstead.clusters.groups import patch_config
+from pgstead.operations.promote import Promotion
+from pgstead.operations.site_pair import open_pair
 from support import lived_in
 from support.backups import backed_up
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY
-from support.members import eventually, kill, members
+from support.members import eventually, kill, members, session_of
 from support.outside import Outside, outside_server
 from support.site_ledger import writing_to
 from support.sites import two_stacks
@@ -36,7 +39,10 @@ HAS_PASSWORD = "SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL ORDE
 DEBIAN = """set -e
 export DEBIAN_FRONTEND=noninteractive http_proxy={proxy}
 apt-get -qq update
-apt-get -qq install postgresql
+apt-get -qq install postgresql locales
+localedef -i en_US -f UTF-8 en_US.UTF-8
+pg_dropcluster --stop 15 main
+pg_createcluster --locale en_US.UTF-8 15 main
 echo "listen_addresses = '*'" > /etc/postgresql/15/main/conf.d/listen.conf
 echo "host all,replication all all scram-sha-256" >> /etc/postgresql/15/main/pg_hba.conf
 systemctl restart postgresql@15-main
@@ -243,6 +249,30 @@ def test_a_copy_is_tried_while_the_source_runs_on(
         verifies = "SELECT current_setting('primary_conninfo') ~ 'verify-full'"
         standby = next(name for name, role in shop.roles().items() if role != "leader")
         eventually(lambda: bool(members(shop).one(standby, verifies)), 30)
+
+
+def test_an_interrupted_promotion_continues(
+    own_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The source is stopped by then, and something starts it again."""
+    password = """p@ss:w/ö'r"d\\ $x#%"""
+    with debian_style() as source, stack_in(own_folder, "t-url") as shop:
+        source.sql(f"ALTER ROLE postgres PASSWORD $word${password}$word$")
+        url = f"postgres://postgres:{quote(password, '')}@127.0.0.1:{source.port}?connect_timeout=3"
+        monkeypatch.setenv("OLD", url)
+        shop.write(cluster(URL))
+        shop.up()
+        with writing_to(url, shop.dsn("--admin", "--database", "postgres")) as ledger:
+            with session_of(shop) as session, open_pair(session, "promote") as pair:
+                work = Promotion(pair)
+                assert work.plan().stops == ("127.0.0.1",)
+                for step in islice(work.steps(), 2):
+                    step.run()
+            eventually(lambda: not (source.folder / "data/postmaster.pid").exists())
+            source.start()
+            said(shop, "promote", "--yes", code=0)
+            ledger.goes_on()
+        assert not ledger.lost(ledger.uris[1])
 
 
 def test_another_patroni_moves_in(own_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
