@@ -16,8 +16,8 @@ from pgstead.operations.imports.record import Moving, Record
 OLDEST = 12
 LONGEST_NAME = 63
 
-COPY_RATE, COMPARE_RATE = 20e6, 60e6
-"""Bytes a second, on the low side of what `make bench` measures on two cores."""
+RATE = 20e6
+"""Bytes a second at which a table is copied or made equal: about what `make bench` finds."""
 
 SYSTEM = "SELECT system_identifier::text FROM pg_control_system()"
 _STARTED = "SELECT extract(epoch FROM pg_postmaster_start_time())::int8"
@@ -132,9 +132,9 @@ def check(
     if not begun:
         checked.problems += _of_machine(ends, server, record.home, checked)
     record.no_way_back = checked.no_way_back
-    copying = sum(one.size / COPY_RATE + one.tables / 100 for one in checked.databases)
+    copying = sum(one.size / RATE + one.tables / 100 for one in checked.databases)
     checked.copy_seconds = round(5 + copying)
-    reading = sum(one.apart / COMPARE_RATE + one.tables / 2000 for one in checked.databases)
+    reading = sum(one.apart / RATE + one.tables / 2000 for one in checked.databases)
     checked.cut_over_seconds = round(2 + reading)
     return checked, record
 
