@@ -11,6 +11,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from support.imports import (
     AUDIT,
@@ -292,3 +293,24 @@ def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
         assert unequal(old, stack) == []
         stack.up()
         stack.becomes_whole()
+
+
+@pytest.mark.exhaustive
+def test_a_superuser_brings_passwords_into_a_standalone_server(own_folder: Path) -> None:
+    own_folder.chmod(0o755)
+    with source(own_folder, OLD / "bin") as old, stack_in(own_folder, "t-import") as stack:
+        old.fill()
+        server = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+        stack.write(certificate_authorities={"own": {}}, modules={"db": server})
+        stack.up()
+        stack.environment["PGSTEAD_SOURCE"] = old.uri()
+        importing(stack)
+        stack.run("stop", str(stack.file), "--yes")
+        assert "is stopped" in importing(stack, "--cut-over", code=1)
+        stack.run("start", str(stack.file))
+        importing(stack, "--cut-over")
+        login = make_conninfo(admin(stack), user="shopkeeper", password="of the shopkeeper")
+        assert sql(login, "SELECT count(*) FROM staging") == 200
+        importing(stack, "--finish")
+        assert [one for one in unequal(old, stack) if "takings" not in one] == []
+        assert stack.plan() == {}

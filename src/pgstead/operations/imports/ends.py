@@ -123,7 +123,7 @@ class Ends:
     @cached_property
     def leader(self) -> str:
         """The machine that takes writes."""
-        if found := find_primary(self.servers):
+        if self.servers.scope and (found := find_primary(self.servers)):
             return found
         if not any(map(self._may_be_on, self.servers.servers)):
             raise NotReady(
