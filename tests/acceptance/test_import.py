@@ -8,11 +8,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from pgstead.errors import PgsteadError
+from pgstead.operations.imports import steps
 from support.imports import (
     AUDIT,
     LEFT_IN_SOURCE,
@@ -275,8 +278,7 @@ def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
     with both_sides(own_folder) as (old, stack):
         before = contents(old.uri())
         importing(stack, "--database", f"{DATABASE}=other")
-        sql(admin(stack), "DELETE FROM keyless WHERE n = 4", the_copy(stack))
-        assert "rows of public.keyless differ" in importing(stack, "--cut-over", code=1)
+        _rows_lost_just_before_the_opening_are_noticed(old, stack)
         assert "other options" in importing(stack, "--offline", code=2)
         assert "still serves" in importing(stack, "--finish", code=1)
         assert "undone" in importing(stack, "--back")
@@ -293,6 +295,22 @@ def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
         assert unequal(old, stack) == []
         stack.up()
         stack.becomes_whole()
+
+
+def _rows_lost_just_before_the_opening_are_noticed(old: Source, stack: Stack) -> None:
+    def take_the_name(line: str) -> None:
+        if line.startswith("close"):
+            sql(admin(stack), "CREATE DATABASE other", "postgres")
+
+    home = patch.dict(os.environ, HOME=str(stack.folder / "home"))
+    with home, pytest.raises(PgsteadError, match="already exists"):
+        steps.cut_over(stack.file, accept=lambda _: True, say=take_the_name)
+    stack.run("switchover", str(stack.file), "--yes")
+    name = the_copy(stack)
+    sql(admin(stack), f"ALTER DATABASE {name} ALLOW_CONNECTIONS true", "postgres")
+    sql(admin(stack), "BEGIN READ WRITE; DELETE FROM keyless WHERE n = 4; COMMIT", name)
+    assert "rows of public.keyless differ" in importing(stack, "--cut-over", code=1)
+    assert sql(old.application, "SHOW transaction_read_only") == "off"
 
 
 @pytest.mark.exhaustive
