@@ -101,7 +101,7 @@ FEATURES = {
     "sites": Feature(
         "a second site, and promotion",
         "second_site|follow_url|sites(?![a-z])",
-        "test_promot(?:e|ion)$",
+        "test_promot(?:e|ion)",
     ),
     "state": Feature(
         "the state: its formats, lock, export and adoption",

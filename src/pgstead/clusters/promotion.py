@@ -18,6 +18,7 @@ from itertools import pairwise
 from typing import Any, Protocol
 
 from pgstead.agent.failover.cluster import switch_text
+from pgstead.agent.patroni.skipped_timelines import SKIPPED
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
@@ -48,6 +49,12 @@ QUICKLY = (0.05, 0.1)
 SKIPPED_TIMELINES = 10
 """A lost site takes the next timeline when it starts again, and one more at each failover. Neither
 Patroni nor pg_rewind nor a WAL archive can tell two timelines of the same number apart."""
+
+REWINDING = "pgstead_rewinding"
+"""In Patroni's dynamic configuration. A rewind brings along the other site's copy of that, with
+which this site would lead after a loss of etcd. Patroni saves its own again when the key goes."""
+
+_SAVED = "SELECT pg_read_file('patroni.dynamic.json')::json ->> %s::text"
 
 _UNCHANGED = "nothing was changed; see `pgstead status`"
 
@@ -403,21 +410,29 @@ class PatroniSite:
         self._patch(self.following)
 
     def lead(self, *, skip: int = 0) -> None:
-        """See `Site`.
-
-        PostgreSQL takes the first timeline that has no history file (`findNewestTimeLine`).
-        """
+        """See `Site`. The member that is promoted reads what to skip from Patroni's own copy."""
         if skip:
             now = self.look().timeline
             if not now:
                 raise NotReady(f"{self.name} has no leader that answers")
+            self._patch({SKIPPED: now + skip})
             with self._connect() as server:
-                folder = server.rows("SHOW data_directory")[0][0]
-                for timeline in range(now + 1, now + 1 + skip):
-                    file = f"{folder}/pg_wal/{timeline:08X}.history"
-                    copy = "SELECT format('COPY (SELECT ''# skipped'') TO %%L', %s::text)"
-                    server.rows(server.rows(copy, file)[0][0])
+                wait(
+                    lambda: server.rows(_SAVED, SKIPPED)[0][0] == str(now + skip),
+                    deadline=CHANGE_SECONDS,
+                    what=f"the leader of {self.name} to save its configuration",
+                    interval=QUICKLY,
+                )
         self._patch({STANDBY_CLUSTER: None})
+
+    def rewind(self) -> None:
+        """Follow the other site, although it has another history: Patroni then rewinds."""
+        self._patch({**self.following, REWINDING: True})
+
+    def forget(self, key: str) -> None:
+        """Remove `SKIPPED` or `REWINDING` from its configuration."""
+        if key in (patroni_view.config(self.scope) or {}):
+            self._patch({key: None})
 
     def checkpoint(self) -> None:
         """See `Site`."""

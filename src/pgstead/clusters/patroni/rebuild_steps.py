@@ -198,6 +198,13 @@ class Data:
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
 
+    def empty_tablespaces(self) -> None:
+        """Delete their files, while Patroni is down: a new copy needs empty folders."""
+        words = agent.command("rebuild/empty-tablespaces.sh", self.folder)
+        if (done := self.reach.run(words, timeout=KEEP_SECONDS)).code != 0:
+            reason = done.stderr.strip()
+            raise PlatformError(f"the tablespaces of {self.folder} cannot be emptied: {reason}")
+
     def _examine(self, *leader: str) -> Any:
         done = self.reach.run(agent.command("rebuild/main.py", self.programs, self.folder, *leader))
         return json.loads(done.stdout) if done.code == 0 else None

@@ -130,8 +130,8 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             services=(_service(variables, context),),
         ),
         _watchdog(variables, context),
-        _slot_check(variables),
         _first_copy(context),
+        _pre_promote(variables, context),
         _never_leading(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(
@@ -262,10 +262,17 @@ def _program(variables: PatroniServer, context: Context) -> str:
     return binary("patroni")
 
 
-def _slot_check(variables: PatroniServer) -> Software:
-    if not is_logical(variables.postgres):
+def _has_site(context: Context) -> bool:
+    return bool(context.other_site and context.other_site.stack_id)
+
+
+def _pre_promote(variables: PatroniServer, context: Context) -> Software:
+    if _has_site(context):
+        text = agent.joined("patroni/skipped_timelines.py", "patroni/pre_promote.py")
+    elif is_logical(variables.postgres):
+        text = agent.source("patroni/pre_promote.py")
+    else:
         return Software()
-    text = agent.source("patroni/pre_promote.py")
     file = File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD)
     return Software(directories=folders(), files=(file,))
 
@@ -392,7 +399,7 @@ def _local_values(
         "rewind": path(REWIND) if context.other_site else None,
         "pre_promote": (
             shlex.join(_slot_command(context, peer, tls))
-            if is_logical(variables.postgres)
+            if is_logical(variables.postgres) or _has_site(context)
             else None
         ),
         "pg_hba": _hba(variables, context, address),

@@ -34,11 +34,13 @@ from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
+from pgstead.operations.sites import follow_of
 from pgstead.operations.stored_state import latest, store, system_of
 from pgstead.operations.up import up
 from pgstead.operations.upgrades.members import targets as by_owner
 from pgstead.platforms.base import stamp
 from pgstead.platforms.local.files import explained, write_file
+from pgstead.spec.follow import AT
 from pgstead.spec.settings import StackSettings
 from pgstead.spec.writer import renamed
 
@@ -163,6 +165,7 @@ def bring_back(
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
+        _check_leads(session)
         found, unread = inventory.search(session, place, read_passphrase(passphrase_file))
         talk.asking.warn(unread)
         _check_empty(session, found)
@@ -204,6 +207,17 @@ def _check_has_backups(session: Session) -> None:
     if session.stack.backup is None:
         hint = f"a restore needs `backup` in {session.file}"
         raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
+
+
+def _check_leads(session: Session) -> None:
+    """The new machines would copy the other site, and stay read-only with any data."""
+    if follow_of(session.stack):
+        raise session.stack.source.error(
+            AT,
+            "a cluster that is restored from backups takes writes, and cannot follow",
+            hint="remove `follow` to restore it; or run `pgstead up` for a new copy of the other"
+            " site",
+        )
 
 
 def _check_empty(session: Session, found: Sequence[Found]) -> None:

@@ -1,0 +1,35 @@
+"""Part of Patroni's `pre_promote` at a site that has another; its first argument is the data.
+
+PostgreSQL takes the first timeline that has no history file (`findNewestTimeLine`). A standby that
+finds such a file takes it for the timeline to follow, and cannot start. So only the member that is
+being promoted writes them, and only at that moment.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+
+SKIPPED = "pgstead_skipped_timeline"
+"""In Patroni's dynamic configuration: the last timeline that a promotion must not take."""
+
+
+def skip_timelines(data: str) -> None:
+    with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
+        last = json.load(file).get(SKIPPED)
+    if not last:
+        return
+    names = [one for one in os.listdir(f"{data}/pg_wal") if re.fullmatch(r"\w{8}\.history", one)]
+    newest = max((int(one[:8], 16) for one in names), default=1)
+    for timeline in range(last, newest, -1):  # they count only once the lowest is there
+        with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
+            file.write("# skipped\n")
+
+
+if __name__ == "__main__":
+    try:
+        skip_timelines(sys.argv[1])
+    except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
+        print(f"cannot skip timelines: {error}", file=sys.stderr)
