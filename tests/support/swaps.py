@@ -15,9 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from pgstead.operations.promote import COMMAND, Promotion, Wanted
+from pgstead.operations.promote import COMMAND, Promotion
 from pgstead.operations.session import open_session
 from pgstead.operations.site_pair import open_pair
 from pgstead.waiting import wait
@@ -45,7 +44,7 @@ def take_steps() -> None:
     """A program: a `promote` of that file that is killed after so many steps."""
     file, steps = sys.argv[1:]
     with open_session(Path(file), command=COMMAND) as session, open_pair(session, COMMAND) as pair:
-        work = Promotion(pair, Wanted())
+        work = Promotion(pair)
         work.plan()
         for step in islice(work.steps(), int(steps)):
             step.run()
@@ -61,20 +60,6 @@ def ask(site: Stack, statement: str) -> list[Any]:
     with psycopg.connect(admin(site), autocommit=True, connect_timeout=5) as session:
         cursor = session.execute(statement.encode())
         return [row[0] for row in cursor.fetchall()] if cursor.description else []
-
-
-def both(first: Stack, second: Stack, *words: str) -> str:
-    """One connection string with the load balancers of both sites."""
-    ours, theirs = (conninfo_to_dict(one.dsn("--with-password", *words)) for one in (first, second))
-    authorities = first.folder / "both.crt"
-    authorities.write_text(
-        "".join(Path(str(one["sslrootcert"])).read_text() for one in (ours, theirs))
-    )
-    places = {key: f"{ours[key]},{theirs[key]}" for key in ("host", "port")}
-    return make_conninfo(
-        "",
-        **ours | places | {"sslrootcert": str(authorities), "target_session_attrs": "read-write"},
-    )
 
 
 @dataclass
@@ -101,9 +86,7 @@ class SiteLedger:
 
     def goes_on(self) -> None:
         for name, rows in self.moving.items():
-            enough = len(rows) + 10
-            what = f"more confirmed rows of {name}"
-            wait(lambda rows=rows, n=enough: len(rows) > n, deadline=60, what=what)  # type: ignore[misc]
+            _wait_more(name, rows)
 
     def lost(self, site: Stack) -> dict[int, float]:
         """The confirmed rows that it lacks."""
@@ -113,12 +96,17 @@ class SiteLedger:
         return {row: at for row, at in confirmed.items() if row not in there}
 
 
+def _wait_more(name: str, rows: dict[int, float]) -> None:
+    enough = len(rows) + 10
+    wait(lambda: len(rows) > enough, deadline=60, what=f"more confirmed rows of {name}")
+
+
 @contextmanager
 def writing(first: Stack, second: Stack, *, pooled: bool = False) -> Iterator[SiteLedger]:
     """One client tries each site all the time: a second writer would confirm rows that get lost."""
-    uris = {first.name: first.dsn(), second.name: second.dsn(), "both": both(first, second)}
+    uris = {first.name: first.dsn(), second.name: second.dsn(), "both": first.dsn("--both-sites")}
     if pooled:
-        uris["both, pooled"] = both(first, second, "--pooled")
+        uris["both, pooled"] = first.dsn("--both-sites", "--pooled")
     with psycopg.connect(uris["both"]) as session:
         session.execute("DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (id int PRIMARY KEY)")
     ledger = SiteLedger({name: {} for name in uris})

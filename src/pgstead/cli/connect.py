@@ -41,6 +41,11 @@ POOLED = Annotated[bool, typer.Option("--pooled", help="Connect through the conn
 ADMIN = Annotated[bool, typer.Option("--admin", help="Connect as the superuser.")]
 
 
+BOTH = Annotated[
+    bool, typer.Option("--both-sites", help="Connect to whichever of two sites takes writes.")
+]
+
+
 FOR = "The driver that reads the string; `dump` is for pg_dump, pg_restore and bulk loads."
 
 
@@ -83,6 +88,7 @@ def dsn(
     driver: Annotated[
         Driver | None, typer.Option("--for", help=FOR, case_sensitive=False, show_default=False)
     ] = None,
+    both_sites: BOTH = False,
 ) -> None:
     """Print a connection string that is ready to use."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
@@ -98,6 +104,7 @@ def dsn(
             role=name,
             database=database,
             driver=driver,
+            both_sites=both_sites,
         )
     typer.echo(found.text)
     _advise(found.advice)
@@ -128,6 +135,7 @@ def env(
     pooled: POOLED = False,
     admin: ADMIN = False,
     form: Output = Format.TEXT,
+    both_sites: BOTH = False,
 ) -> None:
     """Write what an application elsewhere needs: the CA and its environment."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
@@ -148,6 +156,7 @@ def env(
             admin=admin,
             role=name,
             database=database,
+            both_sites=both_sites,
         )
     if form is Format.JSON:
         files = [str(one) for one in done.files]

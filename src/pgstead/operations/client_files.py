@@ -10,7 +10,7 @@ from pathlib import Path
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import SpecError
-from pgstead.operations.connect import AUTHORITY, by_name, chosen, write_private
+from pgstead.operations.connect import AUTHORITY, by_name, chosen, with_both_sites, write_private
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 
@@ -37,6 +37,7 @@ def write_client_files(
     admin: bool = False,
     role: str | None = None,
     database: str | None = None,
+    both_sites: bool = False,
 ) -> ClientFiles:
     """Write the CA's certificate and the environment, with the password, to `folder`.
 
@@ -46,6 +47,8 @@ def write_client_files(
     folder = folder.absolute()
     with open_session(file) as session:
         found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
+        if both_sites:
+            found = with_both_sites(session, found, target, driver)
         authority = found.ca.read_text(encoding="utf-8")
     there = replace(found, ca=(at or folder) / AUTHORITY)
     values = variables(there, driver)

@@ -15,15 +15,18 @@ from pgstead.clusters.postgres.content import HOME, password_key
 from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.connection import Connection, Endpoint, Target, passfile_line
 from pgstead.drivers import Driver, advice, connection_string
-from pgstead.errors import MissingSoftware, SpecError
+from pgstead.errors import MissingSoftware, PgsteadError, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
+from pgstead.modules.sites import pairing_of
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.site_refusals import is_following
+from pgstead.operations.sites import open_other
 from pgstead.passwords import is_one_line
 from pgstead.spec.nearest import suggestion
 
 AUTHORITY = "ca.crt"
+AUTHORITIES = "both-sites.crt"
 
 
 def connections(
@@ -54,9 +57,47 @@ def by_name(session: Session, connection: Connection) -> Connection:
 
     pgstead itself connects by address, which needs no DNS.
     """
+    return replace(connection, endpoint=_named(session, connection.endpoint))
+
+
+def _named(session: Session, endpoint: Endpoint) -> Endpoint:
     name = session.facts.dns_name
-    hosts = tuple((name(host) or host, port) for host, port in connection.endpoint.hosts)
-    return replace(connection, endpoint=replace(connection.endpoint, hosts=hosts))
+    hosts = tuple((name(host) or host, port) for host, port in endpoint.hosts)
+    return replace(endpoint, hosts=hosts)
+
+
+def with_both_sites(
+    session: Session, connection: Connection, target: Target, driver: Driver | None
+) -> Connection:
+    """The connection that finds whichever site takes writes; it tries this one first.
+
+    Raises `SpecError` if there can be none.
+    """
+    name, known = session.stack.name, pairing_of(session.materials).other
+    without = "leave out --both-sites"
+    if known is None or not known.stack_id:
+        raise SpecError(f"{name} has no second site that is a stack", hint=without)
+    if target not in (Target.PRIMARY, Target.POOLED):
+        raise SpecError("a string for both sites leads to the primary, not a standby", hint=without)
+    if driver is Driver.NODE:
+        hint = f"{without}, and give the application the other site's string after a swap"
+        raise SpecError("node's pg takes only one host", hint=hint)
+    try:
+        with open_other(session) as other:
+            other.use_running()
+            *_, endpoints = _postgres(other.machines)
+            theirs = _named(other, endpoints[target]) if target in endpoints else None
+    except PgsteadError as error:
+        words = f"the addresses of {known.name} are not known: {error.message}"
+        raise SpecError(words, hint=f"if it is lost, {without}") from None
+    if theirs is None:
+        what, key = _MISSING[target]
+        raise SpecError(f"{known.name} has no {what}", hint=f"add `{key}` to its load balancer")
+    authorities = session.client_folder / AUTHORITIES
+    write_private(authorities, connection.ca.read_text(encoding="utf-8") + known.ca)
+    hosts = (*connection.endpoint.hosts, *theirs.hosts)
+    endpoint = replace(connection.endpoint, hosts=hosts, session="primary")
+    return replace(connection, endpoint=endpoint, ca=authorities)
 
 
 def refresh_files(session: Session) -> None:
@@ -72,6 +113,9 @@ def refresh_files(session: Session) -> None:
             _write_passfile(file, role, _applied(session, address, role))
         if known:
             write_private(session.client_folder / AUTHORITY, ca)
+        if (both := session.client_folder / AUTHORITIES).exists():
+            other = pairing_of(session.materials).other
+            write_private(both, ca + (other.ca if other else ""))
 
 
 def _write_passfile(file: Path, role: Role, password: str) -> None:
@@ -253,6 +297,7 @@ def dsn(
     role: str | None = None,
     database: str | None = None,
     driver: Driver | None = None,
+    both_sites: bool = False,
 ) -> str:
     """The string for that driver; without one, a libpq URI without timeouts.
 
@@ -266,6 +311,7 @@ def dsn(
         role=role,
         database=database,
         driver=driver,
+        both_sites=both_sites,
     ).text
 
 
@@ -278,10 +324,14 @@ def dsn_with_advice(
     role: str | None = None,
     database: str | None = None,
     driver: Driver | None = None,
+    both_sites: bool = False,
 ) -> Printed:
     """As `dsn`, with what the string cannot carry."""
     with open_session(file) as session:
         found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
+        if both_sites:
+            found = with_both_sites(session, found, target, driver)
+        is_paired = bool((other := pairing_of(session.materials).other) and other.stack_id)
         hosts = {one.address for one in session.machines}
         several = len(found.endpoint.hosts) > 1 or (
             session.platform.kind != "local" and len(hosts) > 1
@@ -292,6 +342,8 @@ def dsn_with_advice(
             hint="add --with-password, or remove the line break: YAML's `|` adds one at the end",
         )
     notes: tuple[str, ...] = (_NOT_POOLED,) if admin and target is Target.POOLED else ()
+    if is_paired and not both_sites and target in (Target.PRIMARY, Target.POOLED):
+        notes += (_ONE_SITE,)
     if driver is None:
         notes += (_USE_FOR,) if several else ()
         return Printed(found.uri(with_password=with_password), notes)
@@ -302,6 +354,8 @@ def dsn_with_advice(
 
 
 _NOT_POOLED = "The pooler lets no superuser in: leave out --pooled."
+
+_ONE_SITE = "This string writes only while this site leads; --both-sites finds the one that does."
 
 _USE_FOR = (
     f"For an application, add --for {'|'.join(Driver)}: the string then fits the driver, and has"

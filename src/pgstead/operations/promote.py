@@ -190,7 +190,8 @@ class Promotion:
         if pair.is_stack and not self._other_follows:
             words = (
                 f"{pair.other_name} does not follow. If it comes back it may take writes too: keep"
-                f" applications away from it, and run `pgstead promote {pair.session.file}` again"
+                " applications away from it, also those that know both sites, and run"
+                f" `pgstead promote {pair.session.file}` again"
             )
             warnings = (words,)
         elif not (pair.is_stack or pair.has_parted) and self.way is not Way.NOTHING:

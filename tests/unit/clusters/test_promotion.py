@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from itertools import count, islice
+from pathlib import Path
 
 import pytest
 
+from pgstead.agent.patroni.skipped_timelines import SKIPPED, skip_timelines
 from pgstead.clusters import promotion
 from pgstead.clusters.promotion import Seen, Server, Way, choose
 from pgstead.errors import NotReady, Refused
@@ -176,3 +179,28 @@ def test_the_way(here: Seen, other: Seen | None, *, closed: bool, way: Way) -> N
 def test_no_way(here: Seen, other: Seen, words: str) -> None:
     with pytest.raises((NotReady, Refused), match=words):
         choose("two", here, "one", other, closed=False)
+
+
+@pytest.mark.parametrize(
+    ("there", "config", "first_free"),
+    [
+        ((), {SKIPPED: 11}, 12),
+        ((3,), {SKIPPED: 13}, 14),
+        ((3, 14), {SKIPPED: 13}, 15),
+        ((3,), {}, 4),
+    ],
+)
+def test_the_program_before_a_promotion_skips_timelines(
+    tmp_path: Path, there: tuple[int, ...], config: dict[str, int], first_free: int
+) -> None:
+    def history(timeline: int) -> Path:
+        return tmp_path / f"pg_wal/{timeline:08X}.history"
+
+    (tmp_path / "pg_wal").mkdir()
+    (tmp_path / "patroni.dynamic.json").write_text(json.dumps(config))
+    for timeline in there:
+        history(timeline).write_text("real")
+    skip_timelines(str(tmp_path))
+    later = count(max(there, default=1) + 1)
+    assert next(one for one in later if not history(one).exists()) == first_free
+    assert all(history(one).read_text() == "real" for one in there)

@@ -2,14 +2,21 @@
 
 import shutil
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
+from psycopg.conninfo import conninfo_to_dict
 
+from pgstead.connection import Target
+from pgstead.drivers import Driver
 from pgstead.errors import Refused, SpecError
 from pgstead.membership import SITE_SLOT, PatroniMember
 from pgstead.operations import other_site, plan, sites
+from pgstead.operations.client_files import write_client_files
+from pgstead.operations.connect import dsn
 from pgstead.operations.destroy import destroy
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.up import up
@@ -157,6 +164,29 @@ def test_two_new_stacks_cannot_follow_each_other(east: Path) -> None:
     with pytest.raises(SpecError) as raised:
         pending(south)
     assert "has `follow`, too" in str(raised.value.hint)
+
+
+def test_one_string_names_both_sites_and_trusts_both(east: Path, west: Path) -> None:
+    def given(file: Path, *, both_sites: bool = False) -> dict[str, Any]:
+        uri = dsn(file, Target.PRIMARY, admin=False, with_password=True, both_sites=both_sites)
+        return conninfo_to_dict(uri)
+
+    both = given(west, both_sites=True)
+    assert both["host"] == f"{given(west)['host']},{given(east)['host']}"
+    assert both["target_session_attrs"] == "primary"
+    authorities = member(west).operator.ca + member(east).operator.ca
+    assert Path(both["sslrootcert"]).read_text() == authorities
+    write_client_files(west, west.parent / "app", both_sites=True)
+    assert (west.parent / "app/ca.crt").read_text() == authorities
+
+
+def test_no_string_for_both_sites(east: Path, west: Path) -> None:
+    asked = partial(dsn, east, Target.PRIMARY, admin=False, with_password=False, both_sites=True)
+    with pytest.raises(SpecError, match="only one host"):
+        asked(driver=Driver.NODE)
+    west.unlink()
+    with pytest.raises(SpecError, match="the addresses of west are not known"):
+        asked()
 
 
 def test_a_third_site_is_refused(west: Path) -> None:
