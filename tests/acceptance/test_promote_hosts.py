@@ -82,13 +82,14 @@ def test_sites_on_hosts(lab: Lab, sites: tuple[Stack, Stack]) -> None:
     ask(first, "CREATE TABLE notes (note text)")
     backed_up(first)
     swapped_and_back(first, second, pooled=True)
+    before = note(first, "0 before")
     a_site_loses_its_power_under_load(lab, first, second)
     moment = note(second, "1 promoted")
     note(second, "2 later")
     it_comes_back_as_a_second_writer(lab, first, second)
     it_follows_again(first, second)
     it_follows_again(first, second, "--new-copy")
-    both_archives_are_whole(first, second)
+    each_archive_has_the_time_of_its_site(first, second, before)
     a_moment_after_the_skipped_timelines_is_restored(first, second, moment)
 
 
@@ -101,9 +102,15 @@ def note(site: Stack, text: str) -> datetime:
 
 def a_site_loses_its_power_under_load(lab: Lab, lost: Stack, other: Stack) -> None:
     """Only rows that were confirmed after the commit that `promote` names are missing."""
+    leader = lab.hosts[f"{lost.folder.name}{lost.leader()[-1]}"].address
     with writing(lost, other, pooled=True) as ledger:
+        for host in hosts_of(lab, other):  # so that the last rows do not arrive
+            host.run("ip", "route", "add", "blackhole", f"{leader}/32")
+        ledger.goes_on()
         for host in hosts_of(lab, lost):
             host.power_off()
+        for host in hosts_of(lab, other):
+            host.run("ip", "route", "del", "blackhole", f"{leader}/32")
         why = refused(other)
         assert f"The last commit that {other.name} has is from" in why
         assert "--accept-loss" in why
@@ -112,7 +119,7 @@ def a_site_loses_its_power_under_load(lab: Lab, lost: Stack, other: Stack) -> No
     missing = ledger.lost(other)
     LOG.info("%d confirmed rows are lost", len(missing))
     last = datetime.fromisoformat(done["last_commit"]).timestamp()
-    assert all(at > last for at in missing.values())
+    assert min(missing.values()) > last
     other.up()
     assert ask(other, "SELECT pg_is_in_recovery()") == [False]
     backed_up(other)
@@ -127,7 +134,7 @@ def it_comes_back_as_a_second_writer(lab: Lab, lost: Stack, other: Stack) -> Non
         what="both sites to name the other",
         interval=SLOWLY,
     )
-    note(lost, "0 astray")
+    note(lost, "3 astray")
     for site in (lost, other):
         site.up()
     assert f"{lost.name} is a second writer" in refused(other)
@@ -137,18 +144,27 @@ def it_follows_again(lost: Stack, other: Stack, *words: str) -> None:
     assert promote(other, "--discard", lost.name, *words)["other_follows"]
     lost.becomes_whole(300)
     up_keeps_the_roles(other, lost)
-    assert ask(lost, NOTES) == ["1 promoted", "2 later"]
+    assert ask(lost, NOTES) == ["0 before", "1 promoted", "2 later"]
     ours, theirs = (lived_in.contents(admin(one)) for one in (other, lost))
     assert lived_in.differences(ours, theirs, unlogged=False, slots=False) == []
 
 
-def both_archives_are_whole(first: Stack, second: Stack) -> None:
-    for site in (first, second):
-        promote(site)
-        ask(site, "SELECT pg_switch_wal()")
-        site.becomes_whole(300)
-        LOG.info(catalog(site))
-        assert catalog(site)["holes"] == []
+def each_archive_has_the_time_of_its_site(lost: Stack, other: Stack, before: datetime) -> None:
+    """That of the lost site lacks only the time since it was lost, until it has led again."""
+    promote(lost)
+    wait(
+        lambda: all(one["end"] for one in catalog(lost)["holes"]),
+        deadline=180,
+        what="a new backup",
+        interval=SLOWLY,
+    )
+    (hole,) = catalog(lost)["holes"]
+    assert hole["begin"] > before.timestamp()
+    lost.run("restore", str(lost.file), "--to", before.isoformat(), "--preview")
+    promote(other)
+    ask(other, "SELECT pg_switch_wal()")
+    other.becomes_whole(300)
+    assert catalog(other)["holes"] == []
 
 
 def a_moment_after_the_skipped_timelines_is_restored(
@@ -156,4 +172,4 @@ def a_moment_after_the_skipped_timelines_is_restored(
 ) -> None:
     first.run("stop", str(first.file), "--yes")
     second.run("restore", str(second.file), "--to", moment.isoformat(), "--yes")
-    assert ask(second, NOTES) == ["1 promoted"]
+    assert ask(second, NOTES) == ["0 before", "1 promoted"]

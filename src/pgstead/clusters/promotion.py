@@ -23,11 +23,13 @@ from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import Step, Steps
-from pgstead.errors import ClientError, NotReady, Refused
+from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import STANDBY_CLUSTER, is_following
 from pgstead.parallel import together
+from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
 NEAR = 16 * 2**20
@@ -63,7 +65,8 @@ SELECT NOT pg_is_in_recovery(),
   (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END
     - '0/0')::int8,
   EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
-  pg_last_xact_replay_timestamp()"""
+  pg_last_xact_replay_timestamp(),
+  coalesce((pg_last_wal_receive_lsn() - '0/0')::int8, 0)"""
 
 _CLOSED = """
 SELECT redo_lsn = checkpoint_lsn AND pg_last_wal_replay_lsn() - checkpoint_lsn <= 176
@@ -80,6 +83,7 @@ class Server:
     position: int
     streams: bool = False
     last_commit: datetime | None = None
+    received: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +156,9 @@ class Site(Protocol):
 
     def has_shutdown(self) -> bool:
         """Whether the last record that it received is its source's clean shutdown."""
+
+    def shut_down_at(self, machine: str) -> tuple[int, int] | None:
+        """Timeline and start of a member's last record, while it is down after it was primary."""
 
 
 class Way(StrEnum):
@@ -323,22 +330,28 @@ def _wait_near(here: Site, other: Site) -> None:
 def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
     """If it does not arrive, `other` leads again, provided that it is known to have everything."""
 
-    def demoted() -> Seen | None:
+    is_ahead = was_leading
+
+    def last_record() -> tuple[int, int] | None:
+        """What `here` must have replayed; known before Patroni has started `other` again."""
         seen = other.look()
-        return seen if seen.is_demoted and seen.timeline else None
+        if seen.is_demoted and seen.timeline and seen.lead:
+            # Its standby leader may still replay what its former leader wrote.
+            return seen.timeline, max(seen.lead.position, seen.lead.received)
+        if seen.follows and seen.role == "demoted" and (at := other.shut_down_at(seen.leader)):
+            return at[0], at[1] + 1
+        return None
 
     def has_all() -> bool:
-        # The standby leader of `other` may still replay what its former leader wrote.
-        ours, theirs = here.look().end, demoted()
-        return theirs is not None and ours[0] == theirs.timeline and ours >= theirs.end
-
-    is_ahead = was_leading
-    try:
-        what = f"{other.name} to be demoted"
-        last = wait(demoted, deadline=CHANGE_SECONDS, what=what, interval=QUICKLY).end
-        what = f"the last record of {other.name}"
+        nonlocal is_ahead
         ours = here.look()
         is_ahead = was_leading or (ours.lead is not None and last > ours.end)
+        return ours.timeline == last[0] and ours.end >= last
+
+    try:
+        what = f"{other.name} to be demoted"
+        last = wait(last_record, deadline=CHANGE_SECONDS, what=what, interval=QUICKLY)
+        what = f"the last record of {other.name}"
         wait(has_all, deadline=LAST_RECORD_SECONDS, what=what, interval=QUICKLY)
     except NotReady as error:
         hint = "no site takes writes; run the command again, with --accept-loss if one is lost"
@@ -352,10 +365,12 @@ def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
 
 @dataclass(frozen=True)
 class PatroniSite:
-    """A `Site` that runs."""
+    """A `Site` that runs. Without its `platform`, nothing is read on its machines."""
 
     name: str
     scope: PatroniScope
+    platform: Platform | None = field(default=None, compare=False)
+    _data: dict[str, Data] = field(default_factory=dict, compare=False)
     _leader: list[str] = field(default_factory=list, compare=False)
 
     @property
@@ -439,6 +454,17 @@ class PatroniSite:
         with self._connect() as server:
             server.unhurried()
             server.rows("CHECKPOINT")
+        for machine in self._leader:  # the first contact is slow, and writes still go on
+            self.shut_down_at(machine)
+
+    def shut_down_at(self, machine: str) -> tuple[int, int] | None:
+        """See `Site`; also None if the machine cannot be asked."""
+        if self.platform is not None:
+            with suppress(PgsteadError):
+                if machine not in self._data:
+                    self._data[machine] = Data.of(self.platform.reach(machine))
+                return self._data[machine].shut_down_at()
+        return None
 
     def has_shutdown(self) -> bool:
         """See `Site`. On a standby, CHECKPOINT puts the last replayed one into pg_control."""

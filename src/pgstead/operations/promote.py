@@ -86,7 +86,10 @@ def promote(
     be lost that `wanted` does not give up, and `NotReady` if a site does not get there. On Ctrl-C,
     `tell` is called at once and `Interrupted` raised; a second call continues.
     """
-    with open_session(file, command=COMMAND) as session, open_pair(session, COMMAND) as pair:
+    with (
+        open_session(file, command=COMMAND) as session,
+        open_pair(session, COMMAND, even_silent=wanted.discard is not None) as pair,
+    ):
         work = Promotion(pair, wanted)
         planned = work.plan()
         if planned.way is not Way.NOTHING and not accept(planned):

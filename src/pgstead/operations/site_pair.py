@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from pgstead.clusters.patroni import view as patroni_view
@@ -78,10 +78,11 @@ def has_site(session: Session) -> bool:
 
 
 @contextmanager
-def open_pair(session: Session, command: str) -> Iterator[Pair]:
+def open_pair(session: Session, command: str, *, even_silent: bool = False) -> Iterator[Pair]:
     """Both sites, the other one locked for the command. Raises `SpecError` if there is none.
 
-    A stack that cannot be locked although it runs is busy, not lost: that error is raised.
+    A stack whose Patroni does not answer is opened only if `even_silent`: its lock would keep the
+    user waiting for each lost host. One that answers and cannot be locked is busy: that is raised.
     """
     session.use_running()
     scope = scope_of(session) if session.stack.cluster else None
@@ -91,18 +92,22 @@ def open_pair(session: Session, command: str) -> Iterator[Pair]:
             hint="`cluster.postgres.follow` gives it one; `pgstead switchover` changes the leader"
             " within a cluster",
         )
-    here = PatroniSite(session.stack.name, scope)
+    here = PatroniSite(session.stack.name, scope, session.platform)
     with ExitStack() as closing:
         pair = Pair(session, here)
         if pair.is_stack:
-            try:
-                other = closing.enter_context(open_other(session, command))
-                pair = Pair(session, here, other, _partner(session, other))
-            except PgsteadError as error:
-                closing.close()
-                if _runs(session):
-                    raise
-                pair = Pair(session, here, why_not=error.message)
+            why_not = _why_silent(session)
+            if why_not and not even_silent:
+                pair = Pair(session, here, why_not=why_not)
+            else:
+                try:
+                    other = closing.enter_context(open_other(session, command))
+                    pair = Pair(session, here, other, _partner(session, other))
+                except PgsteadError as error:
+                    closing.close()
+                    if not why_not:
+                        raise
+                    pair = Pair(session, here, why_not=error.message)
         yield pair
 
 
@@ -115,11 +120,15 @@ def _partner(session: Session, other: Session) -> PatroniSite:
             f"{other.file} is not paired with {session.stack.name}",
             hint="run `pgstead up` with the file that has `follow`",
         )
-    return PatroniSite(other.stack.name, scope)
+    return PatroniSite(other.stack.name, scope, other.platform)
 
 
-def _runs(session: Session) -> bool:
-    with suppress(PgsteadError), open_other(session) as other:
-        other.use_running()
-        return other.stack.cluster is not None and follows(scope_of(other)) is not None
-    return False
+def _why_silent(session: Session) -> str:
+    """Empty if the other site's Patroni answers."""
+    try:
+        with open_other(session) as other:
+            other.use_running()
+            runs = other.stack.cluster is not None and follows(scope_of(other)) is not None
+    except PgsteadError as error:
+        return error.message
+    return "" if runs else "none of its members answers"

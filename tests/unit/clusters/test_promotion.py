@@ -29,6 +29,9 @@ class Simulated:
     is_lost: bool = False
     due: int = 0
     skipped: int = 0
+    starts_after: int = 0
+    down: int = 0
+    """Looks until it runs again as a standby; a demotion sets it to `starts_after`."""
     other: Simulated = field(init=False, repr=False)
 
     def look(self, *, everyone: bool = False) -> Seen:
@@ -37,13 +40,15 @@ class Simulated:
         assert not (self.writes and self.other.writes), "two writers"
         if self.is_lost:
             return Seen()
+        if self.down > 0:
+            return Seen(self.follows, "one", "demoted")
         streams = not self.writes and self.other.writes and not self.cut
         role = "primary" if self.writes else "standby_leader"
         server = Server(self.writes, self.position, streams)
         return Seen(self.follows, "one", role, self.timeline, {"one": server})
 
     def tick(self) -> None:
-        self.due -= 1
+        self.due, self.down = self.due - 1, self.down - 1
         if self.writes:
             self.position += 3
         elif not self.cut and self.other.timeline >= self.timeline:
@@ -51,6 +56,7 @@ class Simulated:
             self.timeline = self.other.timeline
         if self.due <= 0 and self.writes == self.follows:
             self.writes = not self.follows
+            self.down = 0 if self.writes else self.starts_after
             if self.writes:
                 assert self.other.is_lost or self.position >= self.other.position, "writes lost"
                 self.timeline += 1 + self.skipped
@@ -66,6 +72,9 @@ class Simulated:
 
     def has_shutdown(self) -> bool:
         return False
+
+    def shut_down_at(self, machine: str) -> tuple[int, int] | None:
+        return (self.timeline, self.position - 1) if self.down > 0 else None
 
 
 @pytest.fixture
@@ -128,6 +137,15 @@ def test_a_site_that_is_behind_is_not_promoted_in_place_of_a_failed_swap(
     with pytest.raises(NotReady, match="two to be demoted"):
         next(steps).run()
     assert two.follows
+
+
+def test_writes_do_not_wait_for_the_former_site_to_start_again(
+    sites: tuple[Simulated, Simulated],
+) -> None:
+    one, two = sites
+    one.starts_after, two.position = 10**9, 60
+    promote(two)
+    assert (one.writes, two.writes, two.position >= one.position) == (False, True, True)
 
 
 def test_force_refuses_while_wal_arrives(sites: tuple[Simulated, Simulated]) -> None:

@@ -180,7 +180,15 @@ def find_moment(
 
         def read(number: int) -> list[WalEvent] | None:
             server.report(f"reading WAL segment {name(number)}")
-            return archive.events(name(number), map(name, count(number + 1)))
+            events = archive.events(name(number), map(name, count(number + 1)))
+            return before_the_end(number) if events is None else events
+
+        def before_the_end(number: int) -> list[WalEvent] | None:
+            """A site that was lost has that segment only as it wrote on by itself."""
+            for one, end in reversed(ancestors):
+                if end == number and (own := archive.events(segment_at(one, end * size, size))):
+                    return [event for event in own if event.position < left[str(one)]]
+            return None
 
         return stop_position(read, size, since, moment)
 

@@ -270,6 +270,18 @@ def _with_last_commits(
     """With the time of the last commit in each row that a gap follows."""
     known, noted["commits"] = noted["commits"], {}
 
+    def dated(line: Timeline, row: Archived) -> Archived:
+        last = (row.end - 1) // size * size
+        starts = range(last, max(row.begin // size * size, last - 2 * size) - 1, -size)
+        names = [segment_at(line.number, at, size) for at in starts]
+        key = f"{names[0]} {row.end}" if row.end % size else names[0]
+        if key not in known:
+            with suppress(Failure):
+                known[key] = written(server, names, row.end)
+        if key in known:
+            noted["commits"][key] = known[key]
+        return replace(row, written=known.get(key, 0.0))
+
     def with_commit(line: Timeline, row: Archived) -> Archived:
         if row is line.archived[-1] and not any(
             one.left.get(line.number, -1) >= row.end and one.archived[0].begin > row.end
@@ -277,16 +289,24 @@ def _with_last_commits(
             if one.archived
         ):
             return row
-        starts = range(row.end - size, max(row.begin, row.end - 3 * size) - 1, -size)
-        names = [segment_at(line.number, at, size) for at in starts]
-        if names[0] not in known:
-            with suppress(Failure):
-                known[names[0]] = written(server, names)
-        if names[0] in known:
-            noted["commits"][names[0]] = known[names[0]]
-        return replace(row, written=known.get(names[0], 0.0))
+        return dated(line, row)
+
+    def parts(line: Timeline, row: Archived) -> tuple[Archived, ...]:
+        """A site that was lost has written on, and lacks the start of the other site's timeline."""
+        whole, newest = with_commit(line, row), timelines[-1]
+        fork = newest.left.get(line.number, -1)
+        later = (one for one in timelines if one.number > line.number)
+        goes_on = any(
+            then.begin <= fork < then.end
+            for one in later
+            if one is newest or one.number in newest.left
+            for then in one.archived
+        )
+        if goes_on or not row.begin < fork < row.end:
+            return (whole,)
+        return dated(line, replace(row, end=fork)), replace(whole, begin=fork)
 
     return [
-        replace(line, archived=tuple(with_commit(line, row) for row in line.archived))
+        replace(line, archived=tuple(one for row in line.archived for one in parts(line, row)))
         for line in timelines
     ]

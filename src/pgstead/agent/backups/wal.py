@@ -247,10 +247,14 @@ def _crc32c(data: Iterable[int]) -> int:
     return crc ^ 0xFFFFFFFF
 
 
-def written(server: Server, segments: Iterable[str]) -> float:
-    """When the last commit in the first of these segments that has one was written; else 0."""
+def written(server: Server, segments: Iterable[str], before: int = 2**64) -> float:
+    """When the last commit in the first of these segments that has one was written; else 0.
+
+    Only those count that begin `before` that position.
+    """
     with open_wal_archive(server) as archive:
         for name in segments:
-            if times := [one.at for one in archive.events(name) or () if one.kind == ENDS]:
+            events = archive.events(name) or ()
+            if times := [one.at for one in events if one.kind == ENDS and one.position < before]:
                 return max(times) / 1e6
     return 0.0

@@ -111,7 +111,9 @@ def choose(
     full = max((one.end for one in taken if one.kind == "full" and one.end <= best.end), default=0)
     copying = sum(one.end - one.begin for one in taken if full <= one.end <= best.end)
     seconds = copying + wal / REPLAYED + RESTARTS
-    timeline = "latest" if line is known[-1] else name
+    # PostgreSQL's search for the latest ends at the first number that a second site has skipped.
+    is_found = {one.number for one in known} >= set(range(best.timeline, line.number))
+    timeline = "latest" if line is known[-1] and is_found else name
     return Choice(best, timeline, line.number, wal, seconds, tuple(older), line.left)
 
 

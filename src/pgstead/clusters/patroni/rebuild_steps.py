@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import posixpath
+import re
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -13,6 +15,7 @@ from typing import Any
 import yaml
 
 from pgstead import agent
+from pgstead.agent.backups.timelines import position
 from pgstead.agent.rebuild.conditions import (
     COPYING,
     FRESH_DAMAGE,
@@ -197,6 +200,16 @@ class Data:
         )
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
+
+    def shut_down_at(self) -> tuple[int, int] | None:
+        """Timeline and position of the last checkpoint, if it is a primary's clean shutdown."""
+        program = posixpath.join(self.programs, "pg_controldata")
+        done = self.reach.run(["env", "LC_ALL=C", program, self.folder], timeout=3)
+        said = dict(re.findall(r"^([^:\n]+): +(.*)$", done.stdout, re.MULTILINE))
+        if "WARNING" in said or said.get("Database cluster state") != "shut down":
+            return None
+        timeline = int(said["Latest checkpoint's TimeLineID"])
+        return timeline, position(said["Latest checkpoint location"])
 
     def empty_tablespaces(self) -> None:
         """Delete their files, while Patroni is down: a new copy needs empty folders."""
