@@ -114,7 +114,7 @@ def test_an_interrupted_swap_is_continued_or_taken_back(ordered: Sites) -> None:
                 first, second = second, first
             assert promote(first)["other_follows"]
             ledger.goes_on()
-            assert not ledger.lost(first)
+            assert not ledger.lost(first.dsn())
 
 
 @pytest.mark.exhaustive

@@ -116,7 +116,7 @@ def a_site_loses_its_power_under_load(lab: Lab, lost: Stack, other: Stack) -> No
         assert "--accept-loss" in why
         done = promote(other, "--accept-loss")
         ledger.goes_on()
-    missing = ledger.lost(other)
+    missing = ledger.lost(other.dsn())
     LOG.info("%d confirmed rows are lost", len(missing))
     last = datetime.fromisoformat(done["last_commit"]).timestamp()
     assert min(missing.values()) > last

@@ -329,7 +329,6 @@ def _wait_near(here: Site, other: Site) -> None:
 
 def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
     """If it does not arrive, `other` leads again, provided that it is known to have everything."""
-
     is_ahead = was_leading
 
     def last_record() -> tuple[int, int] | None:
