@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import psycopg
 import pytest
@@ -16,8 +17,8 @@ from pgstead.clusters.groups import patch_config
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.waiting import wait
 from support import lived_in
-from support.sites import scope_of, two_sites
-from support.stack import Stack
+from support.sites import following, scope_of, two_sites
+from support.stack import SMALL, Stack
 from support.swaps import (
     admin,
     ask,
@@ -150,3 +151,33 @@ def test_restarts_and_a_lost_etcd_undo_no_promotion(sites: Sites) -> None:
     up_keeps_the_roles(second, first)
     for site in sites:
         site.becomes_whole(120)
+
+
+@pytest.mark.exhaustive
+def test_sites_that_are_lost_for_good_are_made_anew(own_folder: Path) -> None:
+    """The first as a copy of the promoted one; then that one from its backups."""
+    with TemporaryDirectory(prefix="pgstead-sites-") as shared:
+        Path(shared).chmod(0o777)
+        backup = {"verify": False, "repository": {"folder": f"{shared}/backups"}}
+        with two_sites(own_folder, "t-anew", backup=backup) as (first, second):
+            ask(first, "CREATE TABLE kept AS SELECT 1 AS id")
+            wait(lambda: ask(second, "SELECT to_regclass('kept')")[0], deadline=30, what="a table")
+            first.run("stop", str(first.file), "--yes")
+            promote(second, "--accept-loss")
+            first.run("destroy", str(first.file), "--yes", "--delete-data")
+            first.write(following(second), backup=backup)
+            first.up()
+            up_keeps_the_roles(second, first)
+            for site in (first, second):
+                assert promote(site)["other_follows"]
+            assert first.plan() == second.plan() == {}
+
+            second.run("backup", str(second.file))
+            for site in (first, second):
+                site.run("destroy", str(site.file), "--yes", "--delete-data")
+            again = ("restore", str(second.file), "--from", f"{shared}/backups", "--yes")
+            assert "remove `follow`" in second.run(*again, code=None).stderr
+            second.write(SMALL, backup=backup)
+            second.run(*again)
+            assert ask(second, "UPDATE kept SET id = 2 RETURNING id") == [2]
+            second.becomes_whole(120)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -102,15 +103,12 @@ def note(site: Stack, text: str) -> datetime:
 
 def a_site_loses_its_power_under_load(lab: Lab, lost: Stack, other: Stack) -> None:
     """Only rows that were confirmed after the commit that `promote` names are missing."""
-    leader = lab.hosts[f"{lost.folder.name}{lost.leader()[-1]}"].address
     with writing(lost, other, pooled=True) as ledger:
-        for host in hosts_of(lab, other):  # so that the last rows do not arrive
-            host.run("ip", "route", "add", "blackhole", f"{leader}/32")
-        ledger.goes_on()
+        for host, far in product(hosts_of(lab, lost), hosts_of(lab, other)):
+            host.run("ip", "route", "add", "blackhole", f"{far.address}/32")
+        ledger.goes_on()  # these rows do not arrive
         for host in hosts_of(lab, lost):
             host.power_off()
-        for host in hosts_of(lab, other):
-            host.run("ip", "route", "del", "blackhole", f"{leader}/32")
         why = refused(other)
         assert f"The last commit that {other.name} has is from" in why
         assert "--accept-loss" in why
