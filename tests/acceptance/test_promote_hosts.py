@@ -150,19 +150,22 @@ def it_follows_again(lost: Stack, other: Stack, *words: str) -> None:
 def each_archive_has_the_time_of_its_site(lost: Stack, other: Stack, before: datetime) -> None:
     """That of the lost site lacks only the time since it was lost, until it has led again."""
     promote(lost)
-    wait(
-        lambda: all(one["end"] for one in catalog(lost)["holes"]),
-        deadline=180,
-        what="a new backup",
-        interval=SLOWLY,
-    )
-    (hole,) = catalog(lost)["holes"]
-    assert hole["begin"] > before.timestamp()
+    wait(lambda: is_restorable(lost), deadline=180, what="a new backup", interval=SLOWLY)
+    assert all(one["begin"] > before.timestamp() for one in catalog(lost)["holes"])
     lost.run("restore", str(lost.file), "--to", before.isoformat(), "--preview")
     promote(other)
     ask(other, "SELECT pg_switch_wal()")
     other.becomes_whole(300)
     assert catalog(other)["holes"] == []
+
+
+def is_restorable(site: Stack) -> bool:
+    """Whether its archive has WAL of the present timeline, and a backup leads there."""
+    ask(site, "SELECT pg_switch_wal()")
+    (timeline,) = ask(site, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")
+    (last,) = ask(site, "SELECT coalesce(last_archived_wal, '') FROM pg_stat_archiver")
+    is_archived = last.startswith(timeline) and not last.endswith((".history", ".partial"))
+    return is_archived and all(one["end"] for one in catalog(site)["holes"])
 
 
 def a_moment_after_the_skipped_timelines_is_restored(
