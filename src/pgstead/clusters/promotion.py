@@ -52,10 +52,6 @@ SKIPPED_TIMELINES = 10
 """A lost site takes the next timeline when it starts again, and one more at each failover. Neither
 Patroni nor pg_rewind nor a WAL archive can tell two timelines of the same number apart."""
 
-REWINDING = "pgstead_rewinding"
-"""In Patroni's dynamic configuration. A rewind brings along the other site's copy of that, with
-which this site would lead after a loss of etcd. Patroni saves its own again when the key goes."""
-
 _SAVED = "SELECT pg_read_file('patroni.dynamic.json')::json ->> %s::text"
 
 _UNCHANGED = "nothing was changed; see `pgstead status`"
@@ -439,14 +435,10 @@ class PatroniSite:
                 )
         self._patch({STANDBY_CLUSTER: None})
 
-    def rewind(self) -> None:
-        """Follow the other site, although it has another history: Patroni then rewinds."""
-        self._patch({**self.following, REWINDING: True})
-
-    def forget(self, key: str) -> None:
-        """Remove `SKIPPED` or `REWINDING` from its configuration."""
-        if key in (patroni_view.config(self.scope) or {}):
-            self._patch({key: None})
+    def forget_skipped(self) -> None:
+        """Remove from its configuration what `lead` has noted there."""
+        if SKIPPED in (patroni_view.config(self.scope) or {}):
+            self._patch({SKIPPED: None})
 
     def checkpoint(self) -> None:
         """See `Site`."""

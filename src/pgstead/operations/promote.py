@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
-from pgstead.agent.patroni.skipped_timelines import SKIPPED
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.postgres import replay
@@ -289,7 +288,7 @@ class Promotion:
             reconnect(here.scope)
         if self.stopped is not None:
             self._seconds = time.monotonic() - self.stopped
-        here.forget(SKIPPED)
+        here.forget_skipped()
 
     def _wait_followed(self) -> None:
         rejoin.wait_following(self.pair)

@@ -8,18 +8,15 @@ from functools import partial
 
 from pgstead.agent.alerts.problems import in_words
 from pgstead.clusters import agents, promotion
-from pgstead.clusters.groups import group, status_of
-from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.rebuild_steps import LONGEST, Data
 from pgstead.clusters.pooler.pause import reconnect
-from pgstead.clusters.promotion import REWINDING, PatroniSite, Seen
+from pgstead.clusters.promotion import PatroniSite, Seen
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import Session
 from pgstead.operations.site_pair import Pair
-from pgstead.parallel import together
-from pgstead.waiting import wait
 
 OF_THE_DATA = ("leader", "sync", "status", "history", "failsafe", "initialize")
 """Patroni's keys that describe the data. Without the last, it makes a first copy again."""
@@ -47,7 +44,7 @@ def steps(pair: Pair, *, new_copy: bool) -> Steps:
     else:
         # pg_rewind reads the source's timeline from its last checkpoint.
         yield Step(f"write a checkpoint in {pair.here.name}", pair.here.checkpoint)
-        yield Step(f"demote {other.name}, and rewind it", other.rewind)
+        yield Step(f"demote {other.name}, and rewind it", other.follow)
     seconds = LONGEST if new_copy else None
     yield Step(f"wait until {other.name} follows", partial(wait_following, pair, seconds))
 
@@ -65,21 +62,6 @@ def wait_following(pair: Pair, seconds: float | None = None) -> None:
             f" `--discard {pair.other_name} --new-copy` it copies all data again",
         ) from None
     reconnect(pair.other.scope)
-    if REWINDING in (patroni_view.config(pair.other.scope) or {}):
-        _wait_rewound(pair.other, pair.here.look().timeline)
-        pair.other.forget(REWINDING)
-
-
-def _wait_rewound(site: PatroniSite, timeline: int) -> None:
-    """Each member rewinds by itself. One that does not get there is for `status` to name."""
-
-    def are_rewound() -> bool:
-        answers = together(status_of, site.scope.members).values()
-        return all(one.streams and one.timeline == timeline for one in answers if one)
-
-    with suppress(NotReady):
-        what = f"all members of {site.name} to be rewound"
-        wait(are_rewound, deadline=promotion.FOLLOW_SECONDS, what=what, interval=(0.2, 1.0))
 
 
 def _new_copy(session: Session, site: PatroniSite) -> Steps:
