@@ -84,6 +84,8 @@ def test_sites_on_hosts(lab: Lab, sites: tuple[Stack, Stack]) -> None:
     backed_up(first)
     swapped_and_back(first, second, pooled=True)
     before = note(first, "0 before")
+    ask(first, "COMMENT ON TABLE notes IS 'a later commit'")
+    ask(first, "SELECT pg_switch_wal()")  # the archive may lack the file in which the sites part
     a_site_loses_its_power_under_load(lab, first, second)
     moment = note(second, "1 promoted")
     note(second, "2 later")
