@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from pgstead.waiting import wait
 from support.backups import SLOWLY, backed_up, catalog
 from support.hosts.fixtures import hosts
-from support.hosts.lab import GATEWAY, PROXY, Lab
-from support.sites import arrives, ask, following, two_stacks
+from support.hosts.lab import GATEWAY, Lab
+from support.sites import arrives, ask, following, platform, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
 from support.webhook import Hook, webhook
 
@@ -22,11 +21,6 @@ TIMINGS = FEW_CHECKS | LONG_STALL
 ONE = {"members": 1}
 ALONE = {"postgres": ONE | {"synchronous": False}, "etcd": ONE, "load_balancer": ONE}
 THREE = {"postgres": {"members": 3}, "load_balancer": {"virtual_ip": VIRTUAL}}
-
-
-def platform(lab: Lab, *names: str) -> dict[str, Any]:
-    addresses = {name: lab.hosts[name].address for name in names}
-    return {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY}
 
 
 def test_a_second_site_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

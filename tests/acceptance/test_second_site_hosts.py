@@ -9,8 +9,8 @@ import pytest
 
 from pgstead.waiting import wait
 from support.hosts.fixtures import hosts
-from support.hosts.lab import GATEWAY, PROXY, Host, Lab
-from support.sites import SLOT, arrives, ask, following, lead_from, two_stacks
+from support.hosts.lab import GATEWAY, Host, Lab
+from support.sites import SLOT, arrives, ask, following, lead_from, platform, two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
@@ -23,11 +23,6 @@ def cluster(members: int, balancer: Host) -> dict[str, Any]:
     one = {"members": 1}
     timings = FEW_CHECKS | LONG_STALL
     return {"postgres": postgres, "etcd": one, "load_balancer": one, "timings": timings}
-
-
-def platform(lab: Lab, *names: str) -> dict[str, Any]:
-    addresses = {name: lab.hosts[name].address for name in names}
-    return {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY}
 
 
 def test_a_second_site_on_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,7 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.operations import sites
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
+from support.hosts.lab import PROXY, Lab
 from support.stack import SMALL, Stack, stack_in
 
 SLOT = "select active from pg_replication_slots where slot_name = 'pgstead_site'"
@@ -24,6 +25,12 @@ def following(first: Stack, cluster: dict[str, Any] = SMALL) -> dict[str, Any]:
     """The cluster, as the second site of a stack in a folder beside its own."""
     follow = {"stack": f"../{first.folder.name}/{first.file.name}"}
     return {**cluster, "postgres": {**cluster.get("postgres", {}), "follow": follow}}
+
+
+def platform(lab: Lab, *names: str) -> dict[str, Any]:
+    """A site on these hosts of the lab."""
+    addresses = {name: lab.hosts[name].address for name in names}
+    return {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY}
 
 
 @contextmanager

@@ -656,7 +656,7 @@ class PostgresClient:
 
     def _error(self, error: psycopg.Error) -> ClientError:
         kind = _Duplicate if error.sqlstate in DUPLICATE else ClientError
-        return kind(f"{self._login}: {_first_line(error)}")
+        return kind(f"{self._login}: {first_line(error)}")
 
 
 class _Duplicate(ClientError):
@@ -781,20 +781,20 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
             if crowded:
                 raise ClientError(f"{login}: {said[0]}") from None
             if NO_CONNECTION_LEFT in str(error):
-                said[:] = [_first_line(error)]
+                said[:] = [first_line(error)]
                 simple = {"cursor_factory": psycopg.ClientCursor, "prepare_threshold": None}
                 crowded.update(AS_WAL_SENDER, **simple)
                 return attempt()
             if not any(words in str(error) for words in STARTING):
                 raise _refusal(login, error) from None
-            said[:] = [_first_line(error)]
+            said[:] = [first_line(error)]
             return None
         try:
             major = connection.info.server_version // 10_000
             connection.execute(pin_newer(major))
         except psycopg.Error as error:  # such a timeout was faster: the next options turn it off
             connection.close()
-            said[:] = [_first_line(error)]
+            said[:] = [first_line(error)]
             return None
         return connection
 
@@ -805,14 +805,15 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
 
 
 def _refusal(login: Login, error: psycopg.OperationalError) -> ClientError:
-    said = _first_line(error)
+    said = first_line(error)
     if (error.sqlstate or "") in INVALID_AUTHORIZATION or "authentication failed" in said:
         return WrongPassword(f"{login}: {said}")
     denied = ITS_OWN_WORDS in said and not any(words in said for words in PASSING)
     return (Denied if denied else ClientError)(f"{login}: {said}")
 
 
-def _first_line(error: BaseException) -> str:
+def first_line(error: BaseException) -> str:
+    """Of a driver's error; further lines may quote statements and rows."""
     return next((line.strip() for line in str(error).splitlines() if line.strip()), repr(error))
 
 

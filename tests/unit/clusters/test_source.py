@@ -9,13 +9,14 @@ import pytest
 from pgstead.agent.patroni.first_copy import drop_configuration, rewind
 from pgstead.clients import scram
 from pgstead.clients.postgres import AccessLine, RoleSeen
-from pgstead.clusters.source.checks import LIMITS, Follower, Obstacle, findings
+from pgstead.clusters.patroni.settings import PRIMARY_FIRST
+from pgstead.clusters.source.checks import Follower, Obstacle, findings
 from pgstead.clusters.source.server import Setting, Source
 from pgstead.membership import Role
 from pgstead.spec.source_url import parse_url
 
 SETTINGS = {
-    **{name: Setting(str(value)) for name, value in LIMITS.items()},
+    **{name: Setting(str(value)) for name, value in PRIMARY_FIRST.items()},
     "max_replication_slots": Setting("10"),
     "archive_mode": Setting("off"),
     "shared_preload_libraries": Setting(""),

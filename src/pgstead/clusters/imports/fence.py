@@ -6,7 +6,8 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from pgstead.clusters.imports import catalog
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, quoted
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
+from pgstead.clusters.postgres.privileges import quoted
 from pgstead.errors import Refused
 from pgstead.waiting import wait
 

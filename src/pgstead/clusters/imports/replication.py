@@ -46,7 +46,6 @@ class Stalled(NotReady):
 class Slot:
     """Bytes of WAL that the copy is `behind`, and that the source has `kept` for it."""
 
-    active: bool
     lost: bool
     behind: int
     kept: int
@@ -139,9 +138,13 @@ def tighten(copy: Database) -> None:
     copy.rows(f"{needed}DROP SCHEMA IF EXISTS {fallback.NAME} CASCADE")
 
 
+def _is_subscribed(copy: Database, name: str) -> bool:
+    return bool(copy.value(f"SELECT true FROM pg_subscription WHERE subname = '{name}'"))
+
+
 def halt(copy: Database, name: str) -> None:
     """Undo `follow`."""
-    if copy.value(f"SELECT true FROM pg_subscription WHERE subname = '{name}'"):
+    if _is_subscribed(copy, name):
         copy.rows(f"ALTER SUBSCRIPTION {name} DISABLE")
         worker = (
             f"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = '{name}'"
@@ -161,14 +164,14 @@ def finding_functions(copy: Database) -> Iterator[None]:
 def unsubscribe(copy: Database, name: str) -> None:
     """Remove the subscription, without asking the source."""
     halt(copy, name)
-    if copy.value(f"SELECT true FROM pg_subscription WHERE subname = '{name}'"):
+    if _is_subscribed(copy, name):
         copy.rows(f"ALTER SUBSCRIPTION {name} SET (slot_name = NONE); DROP SUBSCRIPTION {name}")
 
 
 def slot(source: Database, name: str) -> Slot | None:
     """The slot of that name; None if there is none."""
     found = source.rows(
-        'SELECT active, restart_lsn IS NULL OR to_jsonb(s) @> \'{"wal_status": "lost"}\','
+        'SELECT restart_lsn IS NULL OR to_jsonb(s) @> \'{"wal_status": "lost"}\','
         " greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0)::int8,"
         " greatest(pg_current_wal_lsn() - restart_lsn, 0)::int8"
         f" FROM pg_replication_slots s WHERE slot_name = '{name}'"

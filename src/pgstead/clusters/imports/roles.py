@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from pgstead.clusters.imports.sides import Database, ServerError, literal, quoted
+from pgstead.clusters.imports.sides import Database, ServerError, literal
+from pgstead.clusters.postgres.privileges import quoted
 
 PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|cloud_admin$")
 """Roles of managed services. They may own objects or hold grants, so they come without a login."""

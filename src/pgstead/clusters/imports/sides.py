@@ -16,6 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from pgstead import redaction
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
+from pgstead.clients.postgres import first_line
 from pgstead.errors import ClientError, SpecError
 
 NAME = "pgstead_import"
@@ -40,11 +41,6 @@ class ServerError(ClientError):
     code: str | None = None
 
 
-def quoted(name: str) -> str:
-    """A name as SQL spells it."""
-    return '"' + name.replace('"', '""') + '"'
-
-
 def literal(value: object) -> str:
     """A value as SQL spells it."""
     return sql.Literal(value).as_string()
@@ -67,7 +63,7 @@ class Database:
         try:
             yield
         except psycopg.Error as error:
-            failed = ServerError(f"{self.title}: {_first_line(error)}")
+            failed = ServerError(f"{self.title}: {first_line(error)}")
             failed.code = error.sqlstate
             raise failed from None
 
@@ -143,7 +139,7 @@ class Side:
                 autocommit=True, cursor_factory=psycopg.ClientCursor, **given
             )
         except psycopg.Error as error:
-            raise ServerError(f"{title}: {_first_line(error)}") from None
+            raise ServerError(f"{title}: {first_line(error)}") from None
         try:
             session = Database(connection, title)
             if pins := pin_newer(session.major):
@@ -187,7 +183,3 @@ def source_of(url: str) -> Side:
     if "," in given["host"]:
         given.setdefault("target_session_attrs", "primary")
     return Side(SOURCE, given)
-
-
-def _first_line(error: BaseException) -> str:
-    return next((line.strip() for line in str(error).splitlines() if line.strip()), repr(error))

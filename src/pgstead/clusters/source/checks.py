@@ -9,20 +9,12 @@ from ipaddress import ip_address
 
 from pgstead.agent.alerts.checks import harmless, shown_name
 from pgstead.clients.postgres import AccessLine
+from pgstead.clusters.patroni.settings import PRIMARY_FIRST
 from pgstead.clusters.source.server import REWIND, Source
 from pgstead.membership import Role
 from pgstead.modules.parts.extensions import KNOWN
 from pgstead.spec.parameters.known import fixed
 from pgstead.spec.parameters.values import integer, same
-
-LIMITS = {
-    "max_connections": 100,
-    "max_locks_per_transaction": 64,
-    "max_prepared_transactions": 0,
-    "max_wal_senders": 10,
-    "max_worker_processes": 8,
-}
-"""A standby needs at least its primary's values; these are Patroni's defaults."""
 
 _LOGINS = ("postgres", "replicator")
 """Patroni needs these from its first start, and a standby cannot create them."""
@@ -102,7 +94,7 @@ def _as_yaml(values: Mapping[str, str]) -> str:
 def _limits(source: Source, follower: Follower) -> Iterator[str]:
     higher = {
         name: source.settings[name].value
-        for name, usual in LIMITS.items()
+        for name, usual in PRIMARY_FIRST.items()
         if int(source.settings[name].value) > (integer(follower.parameters.get(name, usual)) or 0)
     }
     if higher:
@@ -117,7 +109,7 @@ def _settings(source: Source, follower: Follower) -> Iterator[str]:
     others = {
         name: one.value
         for name, one in sorted(source.settings.items())
-        if one.chosen and not fixed(name) and name not in (*LIMITS, _PRELOAD)
+        if one.chosen and not fixed(name) and name not in (*PRIMARY_FIRST, _PRELOAD)
         if not name.startswith(_OF_THE_MACHINE) and not name.endswith(("command", "conninfo"))
         if name not in own or not same(one.kind, one.unit, one.value, own[name])
     }

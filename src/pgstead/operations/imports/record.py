@@ -7,7 +7,8 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from pgstead.clusters.imports.fence import READ_ONLY
-from pgstead.clusters.imports.sides import NAME, quoted
+from pgstead.clusters.imports.sides import NAME
+from pgstead.clusters.postgres.privileges import quoted
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session

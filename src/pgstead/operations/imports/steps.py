@@ -17,7 +17,8 @@ from pathlib import Path
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
 from pgstead.clusters.imports.catalog import Table, counted, some
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, quoted
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
+from pgstead.clusters.postgres.privileges import quoted
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused, SpecError
 from pgstead.operations.imports import checks
@@ -156,6 +157,10 @@ def _continuable() -> Iterator[None]:
         raise
 
 
+def _changed(names: list[str]) -> str:
+    return f"its schema has changed ({some(names) or 'a definition, privilege or comment'})"
+
+
 @dataclass(slots=True)
 class _Pair:
     """Sessions in a database and in its copy. Tables that are `left` are not known to be equal."""
@@ -200,10 +205,10 @@ class Import:
         return some([one.source for one in self.record.databases])
 
     @contextmanager
-    def _pair(self, one: Moving, name: str = "") -> Iterator[_Pair]:
+    def _pair(self, one: Moving) -> Iterator[_Pair]:
         with (
             self.ends.source.database(one.source) as source,
-            self.ends.copy(name or one.own) as copy,
+            self.ends.copy(one.own) as copy,
         ):
             yield _Pair(one, source, copy)
 
@@ -256,7 +261,7 @@ class Import:
         if not one.copied or not has_database(self.ends.here, one.own):
             return "its copy is missing"
         with self._pair(one) as pair:
-            return self._schema_change(pair, of_copy=True) or self._follow_and_compare(pair)
+            return self._follow_and_compare(pair, of_copy=True)
 
     def _copy(self, one: Moving) -> None:
         ends = self.ends
@@ -305,10 +310,13 @@ class Import:
                 hint="the source serves as before; `pgstead import --back` undoes the import",
             )
 
-    def _follow_and_compare(self, pair: _Pair) -> str:
-        """Why the copy is of no use; empty if all that it follows is equal. Writes go on."""
+    def _follow_and_compare(self, pair: _Pair, *, of_copy: bool = False) -> str:
+        """Why the copy is of no use; empty if all that it follows is equal. Writes go on.
+
+        `of_copy` is for `_schema_change`.
+        """
         one, source, copy = pair.moving, pair.source, pair.copy
-        if changed := self._schema_change(pair):
+        if changed := self._schema_change(pair, of_copy=of_copy):
             return changed
         if damaged := contents.damaged_sequences(copy):
             return f"a failover has damaged the copy of {some(damaged)}"
@@ -345,7 +353,7 @@ class Import:
                     return f"the rows of {table.name} differ"
         return ""
 
-    def _schema_change(self, pair: _Pair, *, of_copy: bool = False) -> str:
+    def _schema_change(self, pair: _Pair, *, of_copy: bool) -> str:
         """What has changed in the source's schema since it was copied, or in that `of_copy`."""
         now = catalog.schema(pair.source)
         is_same = now.digest == pair.moving.copied
@@ -356,7 +364,7 @@ class Import:
             names = now.differences(catalog.schema(pair.copy))
         if is_same and not names:
             return ""
-        return f"its schema has changed ({some(names) or 'a definition, privilege or comment'})"
+        return _changed(names)
 
     def _release_source(self, one: Moving) -> None:
         """Undo what was changed in a database of the source, which must let pgstead in."""
@@ -506,8 +514,7 @@ class Import:
         replication.halt(copy, one.own)
         theirs, ours = contents.both(catalog.schema, source, copy)
         if (names := theirs.differences(ours)) or theirs.digest != one.copied:
-            told = some(names) or "a definition, privilege or comment"
-            raise Refused(f"{one.source}: its schema has changed ({told})", hint=AGAIN)
+            raise Refused(f"{one.source}: {_changed(names)}", hint=AGAIN)
         with waiting_for(f"the rest of {one.source} to be copied", LONGEST):
             contents.make_equal(source, copy, pair.left)
         if not one.follows:
