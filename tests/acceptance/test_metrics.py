@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 import yaml
 
@@ -23,6 +24,7 @@ from pgstead import monitoring
 from pgstead.agent.alerts import problems
 from pgstead.alerts import limits
 from pgstead.clusters.condition import about
+from pgstead.membership import SITE_SLOT
 from pgstead.monitoring.pages import samples
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
@@ -165,9 +167,12 @@ EXCEPT = re.compile(r"\bunless\b.*", re.DOTALL)
 def each_rule_finds_its_metrics(server: Prometheus) -> None:
     """Without its limits, each has a result: names and labels fit together."""
     rules = yaml.safe_load(monitoring.rules())["groups"][0]["rules"]
-    for rule in rules:
-        assert COMPARED.search(rule["expr"]), rule["alert"]
-        wait_for_result(server, EXCEPT.sub("", COMPARED.sub("", rule["expr"])))
+    with psycopg.connect(server.stack.dsn("--admin"), autocommit=True) as session:
+        # One rule names the slot of a second site. Patroni leaves a temporary one alone.
+        session.execute("SELECT pg_create_physical_replication_slot(%s, true, true)", [SITE_SLOT])
+        for rule in rules:
+            assert COMPARED.search(rule["expr"]), rule["alert"]
+            wait_for_result(server, EXCEPT.sub("", COMPARED.sub("", rule["expr"])))
     assert len(rules) > 20
 
 

@@ -15,8 +15,8 @@ groups:
         # which the leader is asked, the others know that there is a leader.
         expr: |
           (sum by (stack) (patroni_primary) or sum by (stack) (0 * up{job="patroni"})) == 0
-          unless on (stack) patroni_standby_leader == 1
           and on (stack) max by (stack) (up{job="haproxy"}) == 1
+          unless on (stack) patroni_standby_leader == 1
           unless on (stack) haproxy_backend_active_servers{proxy="primary"} > 0
         for: 30s
         labels: {severity: critical}
