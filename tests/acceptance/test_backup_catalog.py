@@ -274,6 +274,8 @@ def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
         finally:
             check.resume()
         soon(lambda: not check.is_running(), "the check to end")
+        # While a backup runs, the check's record stays on the machine.
+        soon(lambda: "pgstead-check" in str(server.ask("info")), "the record to be stored")
     as_another_member(server)
     found = seen(server)
     assert found.verified
