@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import psycopg
@@ -19,57 +15,26 @@ from pgstead.operations.imports import steps
 from support.imports import (
     AUDIT,
     LEFT_IN_SOURCE,
+    NEEDS_SERVERS,
+    OLD,
     Shop,
     Source,
     admin,
     application,
+    both_sides,
     importing,
     selling,
     source,
     sql,
+    the_copy,
 )
 from support.lived_in import DATABASE, ODD, contents, differences
 from support.members import eventually, kill
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack, stack_in
 
-OLD = Path(os.environ.get("PGSTEAD_TEST_SOURCE", "/usr/lib/postgresql/15"))
-"""The source's installation; the lived-in database needs 13 or newer."""
-
-NEW = Path(sys.prefix) / "postgresql-17"
-
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.timeout(1500),
-    pytest.mark.skipif(
-        not (OLD.is_dir() and NEW.is_dir()), reason="PostgreSQL 15 and 17 are not both installed"
-    ),
-]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(1500), NEEDS_SERVERS]
 
 FOREIGN_KEYS = "FROM pg_constraint WHERE contype = 'f'"
-
-
-@contextmanager
-def both_sides(folder: Path, **postgres: Any) -> Iterator[tuple[Source, Stack]]:
-    """The old PostgreSQL with the lived-in databases, and an empty cluster of 17."""
-    folder.chmod(0o755)
-    (folder / "pg-17").symlink_to(NEW)
-    with (
-        source(folder, OLD / "bin") as old,
-        stack_in(folder, "t-import", deadline=600) as stack,
-    ):
-        old.fill()
-        own = {
-            "version": 17,
-            "roles": {"shopkeeper": {"password": "of the shopkeeper"}},
-            "databases": {DATABASE: {"owner": "shopkeeper"}},
-        }
-        platform = {"kind": "local", "binaries": {"postgresql": f"{folder}/pg-*/bin"}}
-        stack.write(
-            {**SMALL, "postgres": {**SMALL["postgres"], **own, **postgres}}, platform=platform
-        )
-        stack.up()
-        stack.environment["PGSTEAD_SOURCE"] = old.login
-        yield old, stack
 
 
 def unequal(old: Source, stack: Stack) -> list[str]:
@@ -80,14 +45,6 @@ def unequal(old: Source, stack: Stack) -> list[str]:
     found = differences(contents(admin(stack)), contents(old.uri()))
     found = [one for one in found if "tallied of events_" not in one]  # hidden before 15
     return [one for one in found if one.startswith((f"{DATABASE}:", f"{ODD}:"))]
-
-
-def the_copy(stack: Stack) -> str:
-    asked = (
-        "SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid"
-        f" WHERE subconninfo LIKE '%{DATABASE}%'"
-    )
-    return str(sql(admin(stack), asked, "postgres"))
 
 
 def test_a_lived_in_database_moves_in_and_back_under_load(own_folder: Path) -> None:
@@ -218,6 +175,7 @@ def _the_leader_dies_during_the_copy(old: Source, stack: Stack) -> None:
 
 def _a_new_table_stops_the_cut_over(old: Source, stack: Stack) -> None:
     sql(old.application, "CREATE TABLE late AS SELECT 6 AS n; UPDATE late SET n = 7")
+    assert "lacks the source's new tables public.late" in str(stack.status(code=1)["problems"])
     assert "table public.late" in importing(stack, "--cut-over", code=1)
     assert "copied again" in importing(stack)
 
@@ -245,6 +203,7 @@ def _a_client_without_a_password_stops_the_cut_over(old: Source, stack: Stack) -
         assert "pgstead up`: admin, visitor" in importing(stack, "--check")
         assert "no password here: visitor" in importing(stack, "--cut-over", code=1)
     assert sql(admin(stack), "SELECT pg_has_role('visitor', 'tenant', 'MEMBER')", "postgres")
+    assert "cannot log in here: admin, visitor" in str(stack.status()["imports"])
     sql(old.uri(), "REVOKE tenant FROM visitor")
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import subprocess
+import sys
 import threading
 import time
 import uuid
@@ -16,12 +18,22 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import pytest
 from psycopg.conninfo import make_conninfo
 
 from pgstead.waiting import wait
 from support import lived_in
 from support.backup_server import USER
-from support.stack import Stack
+from support.stack import SMALL, Stack, stack_in
+
+OLD = Path(os.environ.get("PGSTEAD_TEST_SOURCE", "/usr/lib/postgresql/15"))
+"""The source's installation; the lived-in database needs 13 or newer."""
+
+NEW = Path(sys.prefix) / "postgresql-17"
+
+NEEDS_SERVERS = pytest.mark.skipif(
+    not (OLD.is_dir() and NEW.is_dir()), reason="PostgreSQL 15 and 17 are not both installed"
+)
 
 PASSWORD = "p@ss: of/the 'source'"
 """Of the role `admin`, which is no superuser."""
@@ -173,6 +185,42 @@ def source(
         yield Source(address, port, data / "server.crt")
     finally:
         run("pg_ctl", "-D", data, "-m", "immediate", "stop")
+
+
+@contextmanager
+def both_sides(
+    folder: Path, others: dict[str, Any] | None = None, **postgres: Any
+) -> Iterator[tuple[Source, Stack]]:
+    """The old PostgreSQL with the lived-in databases, and an empty cluster of 17."""
+    folder.chmod(0o755)
+    (folder / "pg-17").symlink_to(NEW)
+    with (
+        source(folder, OLD / "bin") as old,
+        stack_in(folder, "t-import", deadline=600) as stack,
+    ):
+        old.fill()
+        own = {
+            "version": 17,
+            "roles": {"shopkeeper": {"password": "of the shopkeeper"}},
+            "databases": {lived_in.DATABASE: {"owner": "shopkeeper"}},
+        }
+        platform = {"kind": "local", "binaries": {"postgresql": f"{folder}/pg-*/bin"}}
+        stack.write(
+            {**SMALL, "postgres": {**SMALL["postgres"], **own, **postgres}},
+            platform=platform,
+            **(others or {}),
+        )
+        stack.up()
+        stack.environment["PGSTEAD_SOURCE"] = old.login
+        yield old, stack
+
+
+def the_copy(stack: Stack) -> str:
+    asked = (
+        "SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid"
+        f" WHERE subconninfo LIKE '%{lived_in.DATABASE}%'"
+    )
+    return str(sql(admin(stack), asked, "postgres"))
 
 
 @dataclass

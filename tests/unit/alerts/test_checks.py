@@ -72,7 +72,7 @@ def users(count: int) -> list[dict[str, object]]:
 
 def facts(**other: Any) -> dict[str, Any]:
     usual = {"standby": False, "read_only": None, "member_files": 1, "contents": {}}
-    usual |= {"subscribes": False, "subscriptions": []}
+    usual |= {"subscribes": False, "subscriptions": [], "import_outage": None}
     settings = {**SETTINGS, **other.pop("settings", {})}
     empty: dict[str, Any] = {one: [] for one in LISTS}
     return {**empty, **usual, "databases": [database()], "settings": settings, **other}
@@ -117,6 +117,7 @@ LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}
         (subscribed(enabled=False), "note db: subscription feed of database app is disabled"),
         (subscribed(enabled=False, errors={"apply": 1}), "problem db: subscription feed"),
         (subscribed(name="pgstead_import", commit="off", receives=False), "problem db: subscr"),
+        ({"import_outage": 120}, "problem db: an import closed its databases 2 minutes ago"),
         (LAGGING, "problem db: its replay of WAL is 10 minutes behind"),
     ],
 )

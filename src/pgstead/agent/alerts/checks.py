@@ -412,6 +412,17 @@ def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Probl
         yield Problem(f"{who} has failed to copy {_first_names(tables)}; {log}", who)
 
 
+def _check_import(server: CheckedServer) -> Iterator[Problem]:
+    seconds = server.facts["import_outage"]
+    if seconds is not None and seconds >= BLOCKED_SECONDS:
+        yield Problem(
+            f"an import closed its databases {rough_span(seconds)} ago, and neither side may take"
+            f" writes; unless it is still running, `pgstead status {server.file}` names the command"
+            " that completes it",
+            "import",
+        )
+
+
 def _check_checksums(server: CheckedServer) -> Iterator[Problem]:
     """The count stays after a repair, so only recent failures are a problem."""
     step = "restore the table from a backup, or switch over and rebuild this server"
@@ -473,6 +484,7 @@ _OF_A_PRIMARY: Sequence[Check] = (
     _check_passwords,
     _check_databases,
     _check_subscriptions,
+    _check_import,
 )
 _OF_A_STANDBY: Sequence[Check] = (_check_replay,)
 

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.postgres.subscriptions import MARKS_QUERY
+from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
 SqlAsker = Callable[[str], str]
@@ -89,6 +89,8 @@ SELECT pg_is_in_recovery() AS standby,
     FROM pg_stat_database WHERE checksum_failures > 0) one) AS checksums,
   ARRAY(SELECT one FROM ({SLOTS_QUERY}) one) AS slots,
   EXISTS (SELECT FROM pg_subscription) AS subscribes,
+  (SELECT extract(epoch FROM now()) - min(substring(roname FROM '^{OUTAGE_MARK}([0-9]+)$')::int8)
+    FROM pg_replication_origin) AS import_outage,
   (SELECT count(*) FROM pg_ls_dir('pg_multixact/members')) AS member_files,
   (SELECT one FROM (
     SELECT coalesce(pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn(), 0) AS behind,

@@ -8,6 +8,9 @@ share, that standbys get, and that takes any name.
 
 _MARK = "^pgstead_whole_[0-9]+_[0-9]+$"
 
+OUTAGE_MARK = "pgstead_import_closed_"
+"""With a Unix time, the mark of an import that has closed the side that took writes."""
+
 # `failed` is the last timeline that did not end with a shutdown checkpoint, or of which that is no
 # longer known. Such a record has 114 bytes, no transaction, and 0 as its kind (xlogrecord.h); a
 # page's header of 24 bytes may be in its midst. pgstead's own subscriptions are watched elsewhere.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
+from pgstead.agent.postgres.subscriptions import OUTAGE_MARK
 from pgstead.clusters.imports import catalog
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.clusters.postgres.privileges import quoted
@@ -27,6 +28,10 @@ _CLIENTS = f"SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{
 _ARRIVING = """
 SELECT pid, 'a new session' FROM pg_locks JOIN pg_database d ON objid = d.oid
 WHERE classid = 'pg_database'::regclass AND datname = {name} AND pid <> pg_backend_pid()"""
+
+_END_OUTAGE = f"""
+SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin
+WHERE starts_with(roname, '{OUTAGE_MARK}')"""
 
 
 def is_read_only(server: Database, name: str) -> bool:
@@ -85,8 +90,21 @@ def unlock(server: Database, name: str) -> None:
 def reopen(server: Database, name: str, *, read_only: bool) -> None:
     """Undo `close`; `read_only` is what the database was before."""
     setting = f"SET {READ_ONLY} = on" if read_only else f"RESET {READ_ONLY}"
-    server.rows(f"ALTER DATABASE {quoted(name)} {setting}")
-    unlock(server, name)
+    database = f"ALTER DATABASE {quoted(name)}"
+    server.rows(f"{database} {setting}; {database} ALLOW_CONNECTIONS true")
+
+
+def note_outage(target: Database) -> None:
+    """Tell the stack's agents that writes stop now: they send an alert if pgstead never returns."""
+    target.rows(
+        f"{_END_OUTAGE}; SELECT pg_replication_origin_create("
+        f"'{OUTAGE_MARK}' || extract(epoch FROM now())::int8)"
+    )
+
+
+def end_outage(target: Database) -> None:
+    """Undo `note_outage`, if that was called."""
+    target.rows(_END_OUTAGE)
 
 
 def clients(server: Database, name: str) -> list[str]:

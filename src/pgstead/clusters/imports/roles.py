@@ -13,6 +13,9 @@ from pgstead.clusters.postgres.privileges import quoted
 PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|cloud_admin$")
 """Roles of managed services. They may own objects or hold grants, so they come without a login."""
 
+REMEDY = "give each a `password` in the stack file's `roles`, and run `pgstead up`"
+"""For roles that came without theirs."""
+
 QUIET = (
     "SET LOCAL log_statement = none; SET LOCAL log_min_duration_statement = -1;"
     " SET LOCAL log_min_error_statement = panic; SET LOCAL pg_stat_statements.track = none"

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import re
+import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
 from typing import Any
@@ -17,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict
 from pgstead import redaction
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.clients.postgres import first_line
+from pgstead.clusters.imports.watchdog import Patience, Watchdog
 from pgstead.errors import ClientError, SpecError
 
 NAME = "pgstead_import"
@@ -54,16 +56,17 @@ def own_name(stack: str, database: str) -> str:
 class Database:
     """A session; each statement is committed by itself unless it is in a `transaction`."""
 
-    def __init__(self, connection: psycopg.Connection[Any], title: str) -> None:
-        self.connection, self.title = connection, title
+    def __init__(self, watchdog: Watchdog, title: str) -> None:
+        self.connection, self.watchdog, self.title = watchdog.connection, watchdog, title
 
     @contextmanager
     def errors(self) -> Iterator[None]:
         """Turn the driver's errors into `ServerError`; details, which may quote rows, are cut."""
+        self.watchdog.asked = time.monotonic()
         try:
             yield
         except psycopg.Error as error:
-            failed = ServerError(f"{self.title}: {first_line(error)}")
+            failed = ServerError(f"{self.title}: {self.watchdog.verdict or first_line(error)}")
             failed.code = error.sqlstate
             raise failed from None
 
@@ -116,21 +119,28 @@ class Database:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """A server, by libpq's parameters."""
+    """A server, by libpq's parameters. `home` is a database there that is never closed.
+
+    Unless it `confirms`, commits wait for no standby.
+    """
 
     title: str
     parameters: Mapping[str, str] = field(repr=False)
+    home: str = ""
+    patience: Patience = field(default_factory=Patience)
+    confirms: bool = True
 
     @contextmanager
     def database(self, name: str, **more: str) -> Iterator[Database]:
         """A session in that database. Raises `ServerError`."""
         title = f"{self.title}, database {name}"
+        own = pgoptions(0, synchronous_commit="on" if self.confirms else "local", **READING)
         given: dict[str, Any] = {
             **_PATIENCE,
             **self.parameters,
             "dbname": name,
             "application_name": NAME,
-            "options": f"{self.parameters.get('options', '')} {pgoptions(0, **READING)}",
+            "options": f"{self.parameters.get('options', '')} {own}",
             "client_encoding": "UTF8",
             **more,
         }
@@ -140,13 +150,13 @@ class Side:
             )
         except psycopg.Error as error:
             raise ServerError(f"{title}: {first_line(error)}") from None
-        try:
-            session = Database(connection, title)
+        beside = {**given, "dbname": self.home or name, "replication": None}
+        watchdog = Watchdog(connection, beside, self.patience)
+        with closing(connection), watchdog.watching():
+            session = Database(watchdog, title)
             if pins := pin_newer(session.major):
                 session.rows(pins)
             yield session
-        finally:
-            connection.close()
 
     def __str__(self) -> str:
         """Where it is."""

@@ -29,6 +29,7 @@ from pgstead.clusters.imports.sides import (
     Side,
     source_of,
 )
+from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import Target, find_primary, targets, wait_primary
 from pgstead.connection import passfile_line
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
@@ -84,7 +85,7 @@ def refuse_url(argument: Path) -> None:
 class Ends:
     """Sessions on both sides, which last as long as the stack's `session`."""
 
-    def __init__(self, session: Session, url: str | None) -> None:
+    def __init__(self, session: Session, url: str | None, patience: Patience | None = None) -> None:
         session.must_exist()
         self.session = session
         url = url or session.materials.recall(IMPORT_SOURCE)
@@ -94,8 +95,15 @@ class Ends:
                 hint=f"set {VARIABLE} to postgresql://USER:PASSWORD@HOST:5432/DATABASE, or put"
                 " that into a file and add --source-file FILE",
             )
-        self.source = source_of(url)
+        self.patience = patience or Patience()
+        self.source = replace(source_of(url), patience=self.patience)
         self.closing: ExitStack = session.closing
+
+    def start_over(self) -> None:
+        """To undo a step that failed: find the leader again, and wait for no missing standby."""
+        for name in ("leader", "target", "here", "_from_leader"):
+            vars(self).pop(name, None)
+        self.source = replace(self.source, confirms=not self.patience.unconfirmed)
 
     def complete_source(self, server: Database) -> None:
         """Add the password that libpq has found for this session, and make paths absolute."""
@@ -144,7 +152,8 @@ class Ends:
         (host, port, ca), role = self.servers.servers[self.leader], self.servers.access.superuser
         login = Login(host, port, role.name, role.password, ca)
         given = verified(login, self.closing.enter_context(pem_file(ca)), 5 * CONNECT_SECONDS)
-        return Side(TARGET, {key: str(value) for key, value in given.items()})
+        parameters = {key: str(value) for key, value in given.items()}
+        return Side(TARGET, parameters, "postgres", self.patience, self.source.confirms)
 
     @cached_property
     def here(self) -> Database:
@@ -242,5 +251,9 @@ class Ends:
     def copy(self, name: str) -> Iterator[Database]:
         """A session in a database of the target, which its event triggers do not see."""
         with self.target.database(name) as session:
-            session.rows("SET session_replication_role = replica; SET temp_file_limit = -1")
+            # Autovacuum gives way to a lock after deadlock_timeout, which must come first.
+            session.rows(
+                "SET session_replication_role = replica; SET temp_file_limit = -1;"
+                " SET deadlock_timeout = '50ms'"
+            )
             yield session

@@ -7,8 +7,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from pgstead.agent.alerts.problems import Problem, in_words
-from pgstead.clusters.imports import replication
+from pgstead.clusters.imports import catalog, replication, roles
+from pgstead.clusters.imports.catalog import some
 from pgstead.clusters.imports.sides import Database, ServerError, literal
+from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import find_primary
 from pgstead.errors import PgsteadError
 from pgstead.operations.imports.ends import Ends
@@ -18,15 +20,23 @@ from pgstead.waiting import latest
 
 FAR_BEHIND = 1 << 30
 
+ANSWER_SECONDS = 3
+
 RESTART_SECONDS = 6.0
 """A subscription's worker is started again after five seconds."""
+
+_TABLES = f"{catalog.OWN} SELECT name FROM relations WHERE relkind IN ('r', 'p')"
+
+_SHUT_OUT = """
+SELECT rolname::text FROM pg_authid
+WHERE rolname = ANY ({names}::text[]) AND rolcanlogin AND rolpassword IS NULL ORDER BY 1"""
 
 _INTERRUPTED = {
     Stage.CLOSING: "the cut-over was interrupted, and the source may be closed:"
     " `pgstead import --cut-over` completes it, and `pgstead import` opens the source again",
     Stage.OPENING: "the cut-over was interrupted: `pgstead import --cut-over` completes it",
     Stage.RETURNING: "the return to the source was interrupted, and both sides may be closed:"
-    " `pgstead import --back` completes it",
+    " `pgstead import --back` completes it, and `--finish` stays here",
     Stage.RETURNED: "the return was interrupted: `pgstead import --back` completes it",
 }
 
@@ -36,20 +46,44 @@ def progress(session: Session) -> tuple[str, ...]:
     record = Record.read(session)
     if record is None:
         return ()
-    if record.stage is Stage.MOVED:
-        return ("import: cut over; `pgstead import --finish` ends it, and `--back` returns",)
-    if record.stage is not Stage.COPYING:
+    if record.stage not in (Stage.COPYING, Stage.MOVED):
         interrupted = Problem(f"import: {_INTERRUPTED[record.stage]}", "import")
         return (interrupted if session.is_idle else "import: the sides are being changed",)
     try:
-        ends = Ends(session, None)
-        ends.source = replace(
-            ends.source, parameters={**ends.source.parameters, "connect_timeout": "3"}
-        )
-        source = ends.there(record.home)
-        return tuple(line for one in record.databases for line in _of(ends, source, one))
+        ends = Ends(session, None, Patience(ANSWER_SECONDS, work=True))
+        if record.stage is Stage.MOVED:
+            lines = ["import: cut over; `pgstead import --finish` ends it, and `--back` returns"]
+        else:
+            briefly = {**ends.source.parameters, "connect_timeout": str(ANSWER_SECONDS)}
+            ends.source = replace(ends.source, parameters=briefly)
+            source = ends.there(record.home)
+            lines = [line for one in record.databases for line in _of(ends, source, one)]
+        return (*lines, *_passwords(ends, record))
     except PgsteadError as error:
         return (Problem(f"import: {error.message}", "import source"),)
+
+
+def _has_leader(ends: Ends) -> bool:
+    """`Ends` would wait for one."""
+    if "leader" not in vars(ends) and (found := find_primary(ends.servers)):
+        ends.leader = found
+    return "leader" in vars(ends)
+
+
+def _passwords(ends: Ends, record: Record) -> Iterator[str]:
+    with suppress(ServerError):
+        if record.roles and _has_leader(ends):
+            lacking = ends.here.column(_SHUT_OUT.format(names=literal(record.roles)))
+            if lacking:
+                yield f"import: these roles cannot log in here: {some(lacking)}; {roles.REMEDY}"
+
+
+def _new_tables(ends: Ends, one: Moving) -> list[str]:
+    with suppress(ServerError):
+        if ends.session.is_idle and _has_leader(ends):
+            with ends.source.database(one.source) as source, ends.copy(one.own) as copy:
+                return sorted({*source.column(_TABLES)} - {*copy.column(_TABLES)})
+    return []
 
 
 def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
@@ -61,6 +95,12 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
         yield Problem(f"{title} was interrupted{keeps}: {ways}", about)
     elif not one.copied:
         yield f"{title}: copying{_share(ends, source, one)}"
+    elif new := _new_tables(ends, one):
+        yield Problem(
+            f"{title} lacks the source's new tables {some(new)}{keeps}: `pgstead import` copies it"
+            " again",
+            about,
+        )
     elif not one.follows:
         yield f"{title}: copied; `pgstead import --cut-over` copies what has changed since"
     elif slot is None or slot.lost:
@@ -92,7 +132,7 @@ def _is_read(source: Database, one: Moving) -> bool:
 
 def _share(ends: Ends, source: Database, one: Moving) -> str:
     with suppress(ServerError):
-        if find_primary(ends.servers) is not None:
+        if _has_leader(ends):
             whole = source.value(f"SELECT pg_database_size({literal(one.source)})")
             done = ends.here.value(f"SELECT pg_database_size('{one.own}')")
             return f", {in_words(done)} of about {in_words(whole)}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
@@ -31,7 +31,8 @@ from pgstead.waiting import interruption, waiting_for
 Say = Callable[[str], None]
 
 CLOSED_SECONDS = 20.0
-"""How long the source stays closed for a copy that does not catch up."""
+"""How long the source stays closed for a copy that does not catch up, and either side for a
+statement that gets nowhere."""
 
 AGAIN = "the source serves as before; `pgstead import` copies the database again"
 
@@ -180,6 +181,9 @@ class Import:
     say: Say
     notes: list[str] = field(default_factory=list)
 
+    def __post_init__(self) -> None:
+        self.ends.source = replace(self.ends.source, home=self.record.home)
+
     @cached_property
     def home(self) -> Database:
         """A session in the source, outside the imported databases."""
@@ -206,6 +210,7 @@ class Import:
 
     @contextmanager
     def _pair(self, one: Moving) -> Iterator[_Pair]:
+        fence.reopen(self.ends.here, one.own, read_only=False)  # a failed cut-over has closed it
         with (
             self.ends.source.database(one.source) as source,
             self.ends.copy(one.own) as copy,
@@ -219,6 +224,7 @@ class Import:
         if self.record.stage.is_after_cut_over:
             raise self._is_over()
         self._reopen()
+        fence.end_outage(self.ends.here)
         self._copy_roles()
         for one in self.record.databases:
             if reason := self._why_not_whole(one):
@@ -392,8 +398,6 @@ class Import:
         if self.record.stage in (Stage.RETURNING, Stage.RETURNED):
             raise self._is_over()
         if self.record.stage is Stage.OPENING and self._is_in_doubt():
-            for one in self.record.databases:
-                fence.reopen(self.ends.here, one.own, read_only=False)
             self._note(Stage.CLOSING)
         if not self.record.stage.is_after_cut_over:
             self._reopen()
@@ -434,9 +438,10 @@ class Import:
             for pair in (one for one in pairs if one.moving.follows):
                 replication.catch_up(pair.source, pair.copy, pair.moving.own)
             self._note(Stage.CLOSING)
-            self.say(f"close {self._names} on {ends.source}")
-            began = time.monotonic()
-            with self._or_else(self._reopen):
+            with self._in_haste(), self._or_else(self._reopen):
+                fence.note_outage(ends.here)
+                self.say(f"close {self._names} on {ends.source}")
+                began = time.monotonic()
                 for pair in pairs:
                     fence.close(self.home, pair.moving.source, keep=[pair.source.pid])
                 for pair in pairs:
@@ -444,21 +449,23 @@ class Import:
                 for one, like in zip(databases, properties, strict=True):
                     superuser = ends.servers.access.superuser.name
                     self._not_set(roles.give_properties(ends.here, one.own, like, superuser))
+                for pair in pairs:
+                    fence.close(ends.here, pair.moving.own, keep=[pair.copy.pid])
                 self._note(Stage.OPENING)
-        self._open()
+        with self._in_haste():
+            self._rename(databases)
         return time.monotonic() - began
 
     def _must_admit_clients(self) -> None:
         lacking = roles.shut_out(self.home, self.ends.here)
-        remedy = "give each a `password` in the stack file's `roles`, and run `pgstead up`"
         for one in self.record.databases:
             if used := [role for role in fence.clients(self.home, one.source) if role in lacking]:
                 raise Refused(
                     f"{one.source} is used by roles that have no password here: {some(used)}",
-                    hint=f"the source serves as before; {remedy}. Or end their sessions",
+                    hint=f"the source serves as before; {roles.REMEDY}. Or end their sessions",
                 )
         if lacking:
-            self.notes.append(f"these roles cannot log in here: {some(lacking)}; {remedy}")
+            self.notes.append(f"these roles cannot log in here: {some(lacking)}; {roles.REMEDY}")
 
     def _prepare(self, pair: _Pair) -> roles.Properties:
         """Everything that can be done while the source still serves."""
@@ -522,12 +529,25 @@ class Import:
         replication.restore_identities(copy, one.identities)
 
     @contextmanager
+    def _in_haste(self) -> Iterator[None]:
+        """While neither side takes writes."""
+        patience = self.ends.patience
+        usual = patience.seconds
+        patience.seconds, patience.locks = CLOSED_SECONDS, True
+        try:
+            yield
+        finally:
+            patience.seconds, patience.locks = usual, False
+
+    @contextmanager
     def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
         """Undo if anything fails, also by Ctrl-C: a side that was closed must serve again."""
         try:
             yield
         except BaseException:
             interruption.clear()
+            vars(self).pop("home", None)  # any session may be what has failed
+            self.ends.start_over()
             try:
                 undo()
             except PgsteadError as error:
@@ -536,26 +556,42 @@ class Import:
 
     def _reopen(self) -> None:
         if self.record.stage is Stage.CLOSING:
-            vars(self).pop("home", None)  # its session may be what has failed
             self._open_source()
             self._note(Stage.COPYING)
             self.say(f"{self.ends.source} serves again")
-            for one in (each for each in self.record.databases if each.follows):
-                with suppress(PgsteadError), self.ends.copy(one.own) as copy:  # or status tells
-                    replication.follow(copy, one.own, self.ends.subscribed(one.source))
+            with suppress(PgsteadError):  # or status tells
+                fence.end_outage(self.ends.here)
+                for one in (each for each in self.record.databases if each.follows):
+                    with self._pair(one) as pair:
+                        replication.follow(pair.copy, one.own, self.ends.subscribed(one.source))
 
     def _open_source(self) -> None:
-        for one in self.record.databases:
-            fence.reopen(self.home, one.source, read_only=one.read_only)
+        with self.home.transaction():
+            for one in self.record.databases:
+                fence.reopen(self.home, one.source, read_only=one.read_only)
 
     def _open(self) -> None:
+        """Complete an opening that was interrupted."""
         here = self.ends.here
-        for one in (each for each in self.record.databases if has_database(here, each.own)):
-            fence.close(here, one.own, keep=())
+        if left := [one for one in self.record.databases if has_database(here, one.own)]:
+            for one in left:
+                fence.close(here, one.own, keep=())
+            self._rename(left)
+
+    def _rename(self, databases: list[Moving]) -> None:
+        """Open the closed copies. After this one commit is sent, the source must stay closed."""
+        here = self.ends.here
+        try:
             with here.transaction():
-                fence.reopen(here, one.own, read_only=one.read_only)
-                here.rows(f"ALTER DATABASE {one.own} CONNECTION LIMIT {one.connection_limit}")
-                here.rows(f"ALTER DATABASE {one.own} RENAME TO {quoted(one.target)}")
+                fence.end_outage(here)
+                for one in databases:
+                    fence.reopen(here, one.own, read_only=one.read_only)
+                    here.rows(f"ALTER DATABASE {one.own} CONNECTION LIMIT {one.connection_limit}")
+                    here.rows(f"ALTER DATABASE {one.own} RENAME TO {quoted(one.target)}")
+        except ServerError:
+            self.say("the source stays closed, since the copy may have been opened")
+            raise
+        for one in databases:
             self.say(f"{one.target} is open here")
 
     def _tidy(self) -> None:
@@ -594,6 +630,7 @@ class Import:
                 return None
             seconds = self._return()
         self._open_source()
+        fence.end_outage(self.ends.here)
         for one in (each for each in self.record.databases if each.validations):
             with (
                 self.ends.source.database(one.source) as source,
@@ -606,21 +643,23 @@ class Import:
 
     def _return(self) -> float:
         """Writes stop only for the rows that have changed while all the others were copied."""
-        with self._or_else(self._serve_again), ExitStack() as sessions:
+        with self._or_else(self._give_up_return), ExitStack() as sessions:
             pairs = [self._returning(one, sessions) for one in self.record.databases]
             self._note(Stage.RETURNING)
             watched = [self._copy_back(pair) for pair in pairs]
-            self.say(f"close {self._names} here, and copy the last changes")
-            began = time.monotonic()
-            for pair in pairs:
-                fence.close(self.ends.here, pair.moving.target, keep=[pair.copy.pid])
-            for pair, noted in zip(pairs, watched, strict=True):
-                self._must_fit(pair)
-                left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
-                with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
-                    contents.make_equal(pair.copy, pair.source, left, in_haste=True)
-            self._note(Stage.RETURNED)
-            self._open_source()
+            with self._in_haste():
+                fence.note_outage(self.ends.here)
+                self.say(f"close {self._names} here, and copy the last changes")
+                began = time.monotonic()
+                for pair in pairs:
+                    fence.close(self.ends.here, pair.moving.target, keep=[pair.copy.pid])
+                for pair, noted in zip(pairs, watched, strict=True):
+                    self._must_fit(pair)
+                    left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
+                    with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
+                        contents.make_equal(pair.copy, pair.source, left, in_haste=True)
+                self._note(Stage.RETURNED)
+                self._open_source()
             seconds = time.monotonic() - began
             for pair in pairs:
                 changes.unwatch(pair.copy)
@@ -669,15 +708,32 @@ class Import:
         if names:
             self.notes.append(f"{pair.moving.source}: these differ in the source: {some(names)}")
 
+    def _give_up_return(self) -> None:
+        """Writers that wait for a standby hold locks, so the triggers may have to stay."""
+        if self.record.stage is Stage.RETURNING:
+            self._open_target()
+            try:
+                self._unwatch()
+            except PgsteadError as error:
+                self.say(f"pgstead's triggers stay until `--back` or `--finish`: {error.message}")
+
     def _serve_again(self) -> None:
         if self.record.stage is Stage.RETURNING:
+            self._open_target()
+            self._unwatch()
+
+    def _open_target(self) -> None:
+        with self.ends.here.transaction():
+            fence.end_outage(self.ends.here)
             for one in self.record.databases:
                 fence.reopen(self.ends.here, one.target, read_only=one.read_only)
-            for one in self.record.databases:
-                with self.ends.copy(one.target) as copy:
-                    changes.unwatch(copy)
-            self._note(Stage.MOVED)
-            self.say("this cluster takes writes as before")
+        self.say("this cluster serves as before")
+
+    def _unwatch(self) -> None:
+        for one in self.record.databases:
+            with self.ends.copy(one.target) as copy:
+                changes.unwatch(copy)
+        self._note(Stage.MOVED)
 
     def _put_aside(self) -> None:
         here = self.ends.here
@@ -707,6 +763,7 @@ class Import:
                 raise
             self.notes += self.record.left_in_source()
         self.ends.clean_machines()
+        fence.end_outage(self.ends.here)
         for one in self.record.databases:
             self._drop_copy(one)
         listed = {one.name for one in self.ends.servers.access.roles}
