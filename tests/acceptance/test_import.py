@@ -238,13 +238,18 @@ def test_a_source_that_cannot_replicate_is_dumped_and_an_import_can_be_undone(
         before = contents(old.uri())
         importing(stack, "--database", f"{DATABASE}=other")
         _rows_lost_just_before_the_opening_are_noticed(old, stack)
+        stack.run("stop", str(stack.file), "--yes")
+        assert "waits for the stack to have a leader" in str(stack.status()["problems"])
+        stack.run("start", str(stack.file))
         assert "other options" in importing(stack, "--offline", code=2)
         assert "still serves" in importing(stack, "--finish", code=1)
         assert "undone" in importing(stack, "--back")
         assert differences(before, contents(old.uri())) == []
         assert sql(admin(stack), "SELECT to_regrole('tenant')") is None
         sql(old.uri(), "ALTER ROLE admin NOREPLICATION")
+        sql(admin(stack), "CREATE ROLE admin LOGIN", "postgres")  # as an earlier import leaves it
         assert "the login needs REPLICATION" in importing(stack)
+        assert "cannot log in here: admin" in str(stack.status()["imports"])
         assert sql(old.uri(), LEFT_IN_SOURCE) == []
         _change_what_is_not_followed(old.application, "before")
         sql(old.application, "DELETE FROM orders WHERE id % 7 = 0; DELETE FROM keyless WHERE n = 4")

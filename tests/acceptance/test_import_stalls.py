@@ -80,7 +80,7 @@ def test_a_statement_of_an_import_is_ended_only_if_it_gets_nowhere(open_folder: 
     with source(open_folder, OLD / "bin") as old:
         sql(old.uri(), "CREATE ROLE plain LOGIN PASSWORD 'unprivileged'", "postgres")
         side = source_of(old.uri("plain", "unprivileged"))
-        side = replace(side, patience=Patience(1, locks=True))
+        side = replace(side, patience=Patience(1, locks=1))
         with side.database("postgres") as session:
             assert session.value("SELECT 1 FROM pg_sleep(8)") == 1
             session.rows("SELECT pg_advisory_lock(1)")

@@ -17,6 +17,7 @@ from pgstead.clusters.groups import patch_config
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.waiting import wait
 from support import lived_in
+from support.members import members
 from support.sites import following, scope_of, two_sites
 from support.stack import SMALL, Stack
 from support.swaps import (
@@ -78,6 +79,9 @@ def test_a_lost_site_follows_again(ordered: Sites, flags: tuple[str, ...]) -> No
     assert "lost" in ask(lost, "SELECT site FROM whose")
 
     assert promote(other, "--discard", lost.name, *flags)["other_follows"]
+    found = members(lost)
+    for machine in found.postgres:
+        assert found.one(machine, "SELECT status FROM pg_stat_wal_receiver") == "streaming"
     lost.becomes_whole(120)
     assert ask(lost, "SELECT site FROM whose ORDER BY 1") == ["both", "promoted"]
     wait(partial(remembers_to_follow, lost), deadline=60, what="Patroni's own copies")

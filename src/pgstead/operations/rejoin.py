@@ -17,6 +17,9 @@ from pgstead.errors import ClientError, NotReady
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import Session
 from pgstead.operations.site_pair import Pair
+from pgstead.waiting import wait
+
+STANDBYS_SECONDS = 60.0
 
 OF_THE_DATA = ("leader", "sync", "status", "history", "failsafe", "initialize")
 """Patroni's keys that describe the data. Without the last, it makes a first copy again."""
@@ -47,6 +50,19 @@ def steps(pair: Pair, *, new_copy: bool) -> Steps:
         yield Step(f"demote {other.name}, and rewind it", other.follow)
     seconds = LONGEST if new_copy else None
     yield Step(f"wait until {other.name} follows", partial(wait_following, pair, seconds))
+    yield Step(f"wait for the standbys of {other.name}", partial(_wait_standbys, other))
+
+
+def _wait_standbys(site: PatroniSite) -> None:
+    """They are rewound after their leader. One that is down or slow is left to `status`."""
+
+    def stream() -> bool:
+        servers = site.look(everyone=True).servers
+        return all(one in servers and servers[one].streams for one in site.scope.members)
+
+    what = f"all members of {site.name} to stream"
+    with suppress(NotReady):
+        wait(stream, deadline=STANDBYS_SECONDS, what=what, successes=3, interval=(0.3, 0.5))
 
 
 def wait_following(pair: Pair, seconds: float | None = None) -> None:

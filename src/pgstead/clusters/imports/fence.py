@@ -74,7 +74,14 @@ def close(server: Database, name: str, *, keep: Collection[int]) -> None:
         error=lambda: catalog.some(left),
         successes=2,
     )
+    refuse_prepared(server, name)
+
+
+def refuse_prepared(server: Database, name: str, *, older: float = 0) -> None:
+    """Raise `Refused` if it has prepared transactions; `older` leaves out so many seconds."""
     asked = f"SELECT gid FROM pg_prepared_xacts WHERE database = {literal(name)}"
+    if older:
+        asked += f" AND prepared < now() - interval '{older} s'"
     if prepared := server.column(asked):
         raise Refused(
             f"database {name} has prepared transactions: {catalog.some(prepared)}",

@@ -37,12 +37,12 @@ FROM pg_stat_activity WHERE pid = {pid}"""
 class Patience:
     """How many `seconds` a statement may wait for a standby, or for a server that is silent.
 
-    With `locks` these count too, and with `work` all of its time does. `unconfirmed` tells that a
-    commit has waited too long.
+    With `work`, all of its time counts. `locks` are the seconds for a lock. `unconfirmed` tells
+    that a commit has waited too long.
     """
 
     seconds: float = 60.0
-    locks: bool = False
+    locks: float = 900.0
     work: bool = False
     unconfirmed: bool = False
 
@@ -96,8 +96,10 @@ class Watchdog:
                     return
 
     def _lasts(self, obstacle: tuple[Any, ...], pid: int, began: float) -> bool:
-        with waiting_for(obstacle[0], self.patience.seconds):
-            while time.monotonic() - began < self.patience.seconds:
+        what = obstacle[0]
+        seconds = self.patience.seconds if what in (STANDBY, ANSWER) else self.patience.locks
+        with waiting_for(what, seconds - (time.monotonic() - began)):
+            while time.monotonic() - began < seconds:
                 if self._done.wait(LOOK_SECONDS) or self._obstacle(pid) != obstacle:
                     return False
         return True
@@ -117,7 +119,7 @@ class Watchdog:
         for commits, blocker, *progress in found:
             if commits:
                 return STANDBY, *progress
-            if blocker is not None and self.patience.locks:
+            if blocker is not None:
                 return f"a lock that process {blocker} holds", asked
         return None
 

@@ -72,8 +72,8 @@ def _has_leader(ends: Ends) -> bool:
 
 def _passwords(ends: Ends, record: Record) -> Iterator[str]:
     with suppress(ServerError):
-        if record.roles and _has_leader(ends):
-            lacking = ends.here.column(_SHUT_OUT.format(names=literal(record.roles)))
+        if record.shut_out and _has_leader(ends):
+            lacking = ends.here.column(_SHUT_OUT.format(names=literal(record.shut_out)))
             if lacking:
                 yield f"import: these roles cannot log in here: {some(lacking)}; {roles.REMEDY}"
 
@@ -105,6 +105,12 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
         yield f"{title}: copied; `pgstead import --cut-over` copies what has changed since"
     elif slot is None or slot.lost:
         yield Problem(f"{title} has lost its slot: `pgstead import` copies it again", about)
+    elif not _has_leader(ends):
+        yield Problem(
+            f"{title} waits for the stack to have a leader{keeps}; `pgstead import --back` frees"
+            " the source",
+            about,
+        )
     elif ends.session.is_idle and not _is_read(source, one):
         yield Problem(
             f"{title} has stalled{keeps}: `pgstead import` repairs it or says why not, and"

@@ -56,6 +56,7 @@ class Record:
     """`system` identifies the source, and `home` is a database there that is not imported.
 
     `roles` are those that the import has created in the target; `no_way_back` is from its check.
+    `shut_out` are the source's logins that had no password here when roles were last copied.
     """
 
     system: str
@@ -65,6 +66,7 @@ class Record:
     stage: Stage = Stage.COPYING
     roles: list[str] = field(default_factory=list)
     no_way_back: list[str] = field(default_factory=list)
+    shut_out: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, session: Session) -> Record | None:

@@ -258,6 +258,8 @@ class Import:
         made = [one for one in self.record.roles if all(one != each.name for each in given)]
         listed = [one.name for one in given[1:] if not (one.managed_by_patroni or one.replication)]
         self._not_set(roles.copy_roles(self.home, self.ends.here, made=made, listed=listed))
+        self.record.shut_out = roles.shut_out(self.home, self.ends.here)
+        self._note()
 
     def _not_set(self, settings: list[str]) -> None:
         if settings:
@@ -457,7 +459,7 @@ class Import:
         return time.monotonic() - began
 
     def _must_admit_clients(self) -> None:
-        lacking = roles.shut_out(self.home, self.ends.here)
+        lacking = self.record.shut_out
         for one in self.record.databases:
             if used := [role for role in fence.clients(self.home, one.source) if role in lacking]:
                 raise Refused(
@@ -475,6 +477,7 @@ class Import:
                 f"{one.source}: the login cannot end the sessions of {some(staying)}",
                 hint="end them, or GRANT pg_signal_backend to the login",
             )
+        fence.refuse_prepared(self.home, one.source, older=fence.LEAVING_SECONDS)
         if one.follows:
             try:
                 self._refresh(pair)
@@ -532,12 +535,12 @@ class Import:
     def _in_haste(self) -> Iterator[None]:
         """While neither side takes writes."""
         patience = self.ends.patience
-        usual = patience.seconds
-        patience.seconds, patience.locks = CLOSED_SECONDS, True
+        usual = patience.seconds, patience.locks
+        patience.seconds = patience.locks = CLOSED_SECONDS
         try:
             yield
         finally:
-            patience.seconds, patience.locks = usual, False
+            patience.seconds, patience.locks = usual
 
     @contextmanager
     def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
