@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
@@ -33,6 +33,7 @@ from support.imports import (
     the_copy,
 )
 from support.members import eventually, processes
+from support.processes import suspended
 from support.stack import Stack
 from support.webhook import Hook, webhook
 
@@ -41,18 +42,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(1500), NEEDS_SERVERS]
 MARKS = "SELECT count(*) FROM pg_replication_origin WHERE roname LIKE 'pgstead_import%'"
 
 
-@contextmanager
-def frozen(*mains: psutil.Process) -> Iterator[None]:
-    family = [one for main in mains for one in (main, *main.children(recursive=True))]
-    try:
-        for one in family:
-            with suppress(psutil.NoSuchProcess):
-                one.suspend()
-        yield
-    finally:
-        for one in family:
-            with suppress(psutil.NoSuchProcess):
-                one.resume()
+def frozen(*mains: psutil.Process) -> AbstractContextManager[None]:
+    return suspended([one.pid for main in mains for one in (main, *main.children(recursive=True))])
 
 
 def postmaster(old: Source) -> psutil.Process:

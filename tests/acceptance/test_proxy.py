@@ -17,6 +17,7 @@ import pytest
 
 from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
+from support.processes import suspended
 from support.stack import UNTUNED, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
@@ -166,17 +167,8 @@ def frozen(stack: Stack, machine: str, *, only: str = "") -> Iterator[None]:
     """Every process of a machine stopped: the kernel still answers for it, nobody else does."""
     found = [pid for pid, name in everything(stack, machine).items() if only in ("", name)]
     assert found
-    tell(found, signal.SIGSTOP)
-    try:
+    with suspended(found):
         yield
-    finally:
-        tell(found, signal.SIGCONT)
-
-
-def tell(pids: list[int], number: int) -> None:
-    for pid in pids:
-        with suppress(ProcessLookupError):  # it ended meanwhile
-            os.kill(pid, number)
 
 
 def is_cut(session: psycopg.Connection[tuple[object, ...]]) -> bool:

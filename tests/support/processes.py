@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+import os
+import signal
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 
 import psutil
 
@@ -33,3 +35,18 @@ def eldest(some: Iterable[psutil.Process]) -> set[int]:
         with suppress(psutil.NoSuchProcess):
             parents[process.pid] = process.ppid()
     return {pid for pid, parent in parents.items() if parent not in parents}
+
+
+def tell(pids: list[int], number: int) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError):  # it ended meanwhile
+            os.kill(pid, number)
+
+
+@contextmanager
+def suspended(pids: list[int]) -> Iterator[None]:
+    try:
+        tell(pids, signal.SIGSTOP)
+        yield
+    finally:
+        tell(pids, signal.SIGCONT)

@@ -17,8 +17,8 @@ from typing import Any
 
 import psycopg
 from psycopg import pq
-from psycopg.conninfo import make_conninfo
 
+from pgstead.clusters.source.server import answers
 from pgstead.waiting import waiting_for
 
 LOOK_SECONDS, ANSWER_SECONDS = 2.0, 5
@@ -114,8 +114,8 @@ class Watchdog:
             return ANSWER, asked
         found = self._ask(_WAITS.format(pid=pid))
         if found is None:
-            ping = pq.PGconn.ping(make_conninfo(**self.beside).encode())
-            return (ANSWER, asked) if ping == pq.Ping.NO_RESPONSE else None
+            host = self.beside["hostaddr"] or self.beside["host"]
+            return None if answers(host, self.beside["port"], ANSWER_SECONDS) else (ANSWER, asked)
         for commits, blocker, *progress in found:
             if commits:
                 return STANDBY, *progress

@@ -104,11 +104,11 @@ class Source:
     unlisted: int = 0
 
 
-def answers(host: str, port: int | str) -> bool:
+def answers(host: str, port: int | str, seconds: int = PING_SECONDS) -> bool:
     """Whether a PostgreSQL is there, if only starting or stopping; this needs no login."""
     from psycopg import conninfo, pq  # noqa: PLC0415 - heavy
 
-    place = conninfo.make_conninfo(host=host, port=port, connect_timeout=PING_SECONDS)
+    place = conninfo.make_conninfo(host=host, port=port, connect_timeout=seconds)
     return pq.PGconn.ping(place.encode()) != pq.Ping.NO_RESPONSE
 
 

@@ -305,7 +305,7 @@ def _of_roles(ends: Ends, server: Database, checked: Checked) -> None:
     kept = [one for one in logins if one not in coming and one not in lacking]
     findings = {
         "these roles get no password, since theirs is md5 or cannot be read; before the cut-over,"
-        " give each a `password` in the stack file's `roles`, and run `pgstead up`": lacking,
+        f" {roles.REMEDY}": lacking,
         "these roles lose SUPERUSER and REPLICATION, unless the stack file gives that": [
             one.name for one in new if one.mighty
         ],
