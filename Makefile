@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run dev test servers virtual exhaustive machines full again lint unit docs bench drill picture lock clean
+.PHONY: help demo run dev test servers production virtual exhaustive machines full again lint unit docs bench drill picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -41,7 +41,11 @@ unit: dev ## only the tests without servers
 	$(PYTEST) $(PARALLEL) -m 'not real and not exhaustive'
 
 servers: dev ## every feature with real servers, also on three hosts and on OpenStack
-	$(PYTEST) $(PARALLEL) -m 'real and not (quick or virtual or exhaustive)' tests/{acceptance,contract,e2e}
+	$(PYTEST) $(PARALLEL) -m 'real and not (quick or alone or virtual or exhaustive)' tests/{acceptance,contract,e2e}
+
+# With default timings, the agents take a leader that waits for a processor for a lost one.
+production: dev ## the stack of docs/production.md on three hosts, with everything on
+	$(PYTEST) -m alone tests/acceptance/production
 
 # Emulated machines miss their deadlines if anything runs beside them.
 virtual: dev ## one stack of virtual machines with the four libvirt systems
@@ -53,9 +57,9 @@ exhaustive: dev ## kills at every step, other releases of Debian, and other vari
 machines: dev ## all virtual machines and images, those of `make virtual` included
 	$(PYTEST) -m virtual
 
-full: test servers exhaustive machines ## all tests
+full: test servers production exhaustive machines ## all tests
 
-again: dev ## repeat the tests with real servers that have just failed, one after another
+again: dev ## repeat the known flaky tests that have just failed, one after another
 	@test -s build/again.txt || { echo "no test can be repeated: see the failures above"; exit 1; }
 	@sed 's/^/REPEATED: /' build/again.txt
 	$(PYTEST) @build/again.txt

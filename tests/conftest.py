@@ -17,8 +17,8 @@ __all__ = [
 
 pytest_plugins = ["pytester", "support.suites"]
 
-settings.register_profile("project", deadline=None)
-"""No example is judged by its time, which a busy machine makes as long as it likes."""
+settings.register_profile("project", deadline=None, derandomize=True)
+"""Each run tries the same examples. None is judged by its time, which depends on the load."""
 
 
 def pytest_configure() -> None:

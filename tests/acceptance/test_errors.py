@@ -19,7 +19,7 @@ import psutil
 import pytest
 
 from support.namespaces import holding
-from support.stack import COMMAND, SMALL, UNCHECKED, Stack, stack_in
+from support.stack import COMMAND, SMALL, UNCHECKED, Stack, assert_no_crash, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(180)]
 
@@ -321,7 +321,7 @@ def test_at_the_question(stack: Stack, answer: bytes, code: int, words: str) -> 
     stack.write(**standalone())
     ended, said = on_a_terminal(stack, answer)
     assert (ended, words in said) == (code, True), said
-    assert "Traceback" not in said
+    assert_no_crash(said)
     assert nothing_was_made(stack)
 
 

@@ -30,7 +30,7 @@ from support.imports import (
 )
 from support.lived_in import DATABASE, ODD, contents, differences
 from support.members import eventually, kill
-from support.stack import Stack, stack_in
+from support.stack import Stack, assert_no_crash, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(1500), NEEDS_SERVERS]
 
@@ -162,7 +162,7 @@ def _kill_at(stack: Stack, words: str, *flags: str, leader: str = "") -> None:
             process.kill()
             return
         kill(stack, leader)
-        assert "Traceback" not in process.communicate()[1]
+        assert_no_crash(process.communicate()[1])
         assert process.returncode == 1
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from support.stack import SMALL, Stack, stack_in
+from support.stack import SMALL, Stack, assert_no_crash, stack_in
 
 pytestmark = pytest.mark.real
 
@@ -55,7 +55,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, str]:
         _, said = process.communicate(timeout=120)
     finally:
         process.kill()
-    assert "Traceback" not in said, said
+    assert_no_crash(said)
     return process.returncode, said
 
 

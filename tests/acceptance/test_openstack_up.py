@@ -17,7 +17,7 @@ from support.openstack.faults import Fault
 from support.openstack.lab import Lab
 from support.openstack.project import NAME, Project, project_in
 from support.openstack.services import PASSWORD
-from support.stack import Stack, stack_in
+from support.stack import Stack, assert_no_crash, stack_in
 
 pytest.importorskip("openstack")
 pytestmark = [
@@ -100,7 +100,7 @@ def test_services_die_during_an_up_and_a_rerun_ends_it(stack: Stack, project: Pr
             stack.write(**balancers(count))  # one more, for which it is needed
             with lab.failing(service, fault):
                 told = stack.run("up", str(stack.file), "--yes", code=1).stderr
-            assert "Traceback" not in told
+            assert_no_crash(told)
             assert "hint" in told
             assert not lab.is_up(service), told
             lab.start(service)

@@ -114,7 +114,7 @@ class Stack:
             )
         else:
             done = self._run_cold(*words, command=command or COMMAND)
-        assert "Traceback" not in done.stderr, done.stderr
+        assert_no_crash(done.stderr)
         if code is not None:
             told = f"{words}: {done.returncode}\n{done.stdout}\n{done.stderr}"
             assert done.returncode == code, told
@@ -191,6 +191,15 @@ class Stack:
         self.run("destroy", str(self.file), "--yes", "--delete-data", *backups)
         assert not self.processes()
         assert not list(Path("/var/lib/pgstead").glob(f"{self.name}-*"))
+
+
+def assert_no_crash(output: str) -> None:
+    """A crash of the command exits with 1, as a refusal does; only its words tell them apart.
+
+    A program on a machine that crashes leaves a traceback, which the command may quote.
+    """
+    assert "this is a bug in pgstead" not in output, output  # the hint of an internal error
+    assert "Traceback" not in output, output
 
 
 def roles(status: Any) -> dict[str, str]:

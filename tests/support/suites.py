@@ -1,18 +1,22 @@
 """A plugin of pytest: which tests run, in which order and on which worker, and which are repeated.
 
-The Makefile chooses a suite by the markers that pyproject.toml lists.
+The Makefile chooses a suite by the markers that pyproject.toml lists. `exemptions.py` lists the
+tests that CI may skip or repeat.
 """
 
 from __future__ import annotations
 
 import inspect
 import re
+from collections.abc import Generator
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
+from support import exemptions
 from support.features import FEATURES, features_of
 
 QUICK = "(not real or quick) and not exhaustive"
@@ -43,8 +47,10 @@ _NEEDS_CLOUD = re.compile(r"acceptance/test_openstack_(?!etcd)|contract/.*\[open
 AGAIN = Path("build/again.txt")
 """The failed tests that `make again` repeats."""
 
-MOST_REPEATED = 8
-"""More failures than this are no accident."""
+REBUILT = "rebuilt"
+"""The property of a test that found its shared cluster unhealthy; the value says why."""
+
+Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -52,6 +58,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--reverse",
         action="store_true",
         help="run the tests last to first, to find one that depends on another",
+    )
+    parser.addoption(
+        "--listed-skips-only",
+        action="store_true",
+        help="fail a test that is skipped, unless tests/support/exemptions.py allows it",
     )
 
 
@@ -94,10 +105,14 @@ def _rank(item: pytest.Item) -> int:
 
 
 def group_of(test: str) -> str:
-    """Tests of a group run on one worker and share fixtures: a file's, or all with the cloud."""
+    """Tests of a group run on one worker and share fixtures.
+
+    A group is a folder below `acceptance`, all tests that need the cloud, or else one file.
+    """
     if _NEEDS_CLOUD.search(test):
         return "openstack"
-    return test.partition("::")[0].removeprefix("tests/").removesuffix(".py")
+    file = test.partition("::")[0].removeprefix("tests/").removesuffix(".py")
+    return "/".join(file.split("/")[:2]) if file.startswith("acceptance/") else file
 
 
 class _ByGroup(LoadScopeScheduling):
@@ -112,16 +127,40 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadSco
     return _ByGroup(config, log)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _without_unlisted_skip((yield), item.config)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _without_unlisted_skip((yield), collector.config)
+
+
+def _without_unlisted_skip(report: Report, config: pytest.Config) -> Report:
+    if report.skipped and config.option.listed_skips_only and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not exemptions.may_be_skipped(report.nodeid, reason):
+            report.outcome = "failed"
+            report.longrepr = f"skipped, which tests/support/exemptions.py does not allow: {reason}"
+    return report
+
+
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config
 ) -> None:
-    """List the failed tests for `make again`, if they are few and all use real servers."""
+    """Name the clusters that were built again, and list known flaky tests for `make again`."""
+    stats = terminalreporter.stats
+    for report in (*stats.get("passed", ()), *stats.get("failed", ())):
+        if reason := dict(getattr(report, "user_properties", ())).get(REBUILT):
+            terminalreporter.write_line(f"A shared cluster was built again {reason}")
     file = config.rootpath / AGAIN
     file.unlink(missing_ok=True)
-    failed = [one for kind in ("failed", "error") for one in terminalreporter.stats.get(kind, ())]
-    if exitstatus != pytest.ExitCode.TESTS_FAILED or not failed:
-        return
-    names = {one.nodeid for one in failed}
-    if len(names) <= MOST_REPEATED and all("real" in one.keywords for one in failed):
+    failed = {report.nodeid for kind in ("failed", "error") for report in stats.get(kind, ())}
+    if exitstatus == pytest.ExitCode.TESTS_FAILED and failed and failed <= set(exemptions.FLAKY):
         file.parent.mkdir(exist_ok=True)
-        file.write_text("".join(f"{name}\n" for name in sorted(names)))
+        file.write_text("".join(f"{name}\n" for name in sorted(failed)))

@@ -36,9 +36,10 @@ def test_a_bell_ends_a_pause_and_only_one() -> None:
     bell = Bell()
     bell.ring()
     bell.pause(LONG)
-    threading.Timer(0.02, bell.ring).start()
+    rung_again = threading.Event()
+    threading.Timer(0.05, lambda: (rung_again.set(), bell.ring())).start()
     bell.pause(LONG)
-    bell.pause(0.001)
+    assert rung_again.is_set()
 
 
 def test_a_pause_ends_when_the_user_wants_it() -> None:
