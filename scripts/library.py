@@ -29,7 +29,8 @@ LIBRARY = ("pgstead.errors", "pgstead.image.cache", "pgstead.operations", "pgste
 def parameters(thing: Any) -> list[Parameter] | None:
     """The parameters of a function or of a class's constructor; None for anything else."""
     if not inspect.isclass(thing):
-        is_function = callable(thing) and inspect.isroutine(thing)
+        # A built-in function, such as `time.time`, is a field's default and may have no signature.
+        is_function = callable(thing) and inspect.isroutine(thing) and not inspect.isbuiltin(thing)
         return [*inspect.signature(thing).parameters.values()] if is_function else None
     if issubclass(thing, BaseModel):
         return [

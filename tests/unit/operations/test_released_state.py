@@ -11,6 +11,8 @@ from unittest.mock import patch
 import pytest
 
 from pgstead.engine.plan import Action
+from pgstead.engine.state.copies import read_copy
+from pgstead.engine.state.export import put_content
 from pgstead.operations import plan as planning
 from pgstead.operations.history import history
 from pgstead.operations.session import open_session
@@ -24,7 +26,7 @@ RELEASED = Path(__file__).parent / "released"
 
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Path:
-    source = RELEASED / f"format-{getattr(request, 'param', 1)}"
+    source = RELEASED / getattr(request, "param", "format-1")
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("PGSTEAD_KEY", base64.urlsafe_b64encode(bytes(32)).decode())
     folder = tmp_path / ".pgstead"
@@ -80,7 +82,7 @@ def test_its_data_keeps_its_locale(file: Path) -> None:
     assert {change.address for change in refused} == {f"machine.postgres-{n}" for n in (1, 2, 3)}
 
 
-@pytest.mark.parametrize("file", [2, 3], indirect=True)
+@pytest.mark.parametrize("file", ["format-2", "format-3", "release-0.3.0"], indirect=True)
 def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
     transfer.moved(file)
     with open_session(file) as session:
@@ -93,7 +95,7 @@ def test_later_formats_keep_their_passwords_through_up(file: Path) -> None:
         assert session.materials.password("superuser") == password
 
 
-@pytest.mark.parametrize("file", [3], indirect=True)
+@pytest.mark.parametrize("file", ["format-3"], indirect=True)
 def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None:
     """With backups, a pooler, metrics and a fallback. Only the pooler and etcd restart."""
     transfer.moved(file)
@@ -105,3 +107,27 @@ def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None
     assert {one.action for one in changes if one.kind != "pooler"} == {Action.NONE, Action.UPDATE}
     restarted = {change.address for change in changes if change.exclusive}
     assert restarted <= {"machine.etcd-1", "machine.load-balancer-1"}
+
+
+@pytest.mark.parametrize("file", ["release-0.3.0"], indirect=True)
+def test_the_plan_of_a_stack_from_0_3_0_restarts_nothing(file: Path) -> None:
+    transfer.moved(file)
+    with patch("pgstead.engine.secrets.materials.datetime") as clock:
+        clock.now.return_value = datetime(2026, 12, 29, tzinfo=UTC)  # no certificate is due
+        with open_session(file) as session:
+            changes = planning.make(session).changes
+    assert {change.action for change in changes} <= {Action.NONE, Action.UPDATE}
+    assert not [change.address for change in changes if change.exclusive]
+
+
+@pytest.mark.parametrize("file", ["release-0.3.0"], indirect=True)
+def test_a_copy_on_the_machines_of_format_1_holds_the_whole_state(file: Path) -> None:
+    copy = read_copy((RELEASED / "release-0.3.0/copy.txt").read_text())
+    assert copy.keepers == ("db1", "db2", "db3")
+    transfer.moved(file)
+    with open_session(file) as session:
+        recorded, password = session.state.recorded(), session.materials.password("superuser")
+        put_content(session.state, copy.opened(["only for this test"]))
+    with open_session(file) as session:
+        assert session.state.recorded() == recorded
+        assert session.materials.password("superuser") == password

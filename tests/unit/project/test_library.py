@@ -105,6 +105,15 @@ def test_every_name_exists_and_takes_the_same_calls(
     assert not broken, "\n".join(broken)
 
 
+def test_the_names_of_the_next_release_can_be_stored(
+    script: Callable[[str], Any], capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    script("scripts/library.py").main()
+    release = tmp_path / "next.txt"
+    release.write_text(capsys.readouterr().out)
+    assert ("pgstead.operations.up", "up") in {entry[:2] for entry in entries(release)}
+
+
 def test_a_renamed_module_is_the_same_object() -> None:
     for old, new in _moved.MODULES.items():
         assert import_module(f"pgstead.{old}") is import_module(f"pgstead.{new}")
