@@ -72,7 +72,7 @@ def users(count: int) -> list[dict[str, object]]:
 
 def facts(**other: Any) -> dict[str, Any]:
     usual = {"standby": False, "read_only": None, "member_files": 1, "contents": {}}
-    usual |= {"subscribes": False, "subscriptions": [], "import_outage": None}
+    usual |= {"subscribes": False, "subscriptions": [], "import_outage": None, "replay": None}
     settings = {**SETTINGS, **other.pop("settings", {})}
     empty: dict[str, Any] = {one: [] for one in LISTS}
     return {**empty, **usual, "databases": [database()], "settings": settings, **other}
@@ -145,6 +145,19 @@ def test_what_is_a_problem_and_what_a_note(given: dict[str, Any], words: str) ->
 )
 def test_a_busy_or_an_idle_server_is_healthy(given: dict[str, Any]) -> None:
     assert found(**given) == []
+
+
+@pytest.mark.parametrize("standby", [True, False])
+@pytest.mark.parametrize("replay", [LAGGING["replay"], None])
+@pytest.mark.parametrize("kept", [3 * GB, None])
+def test_a_server_that_is_promoted_while_it_answers_is_checked(
+    *, standby: bool, replay: object, kept: float
+) -> None:
+    """Each of these facts is read at its own moment, so they may be those of different roles."""
+    said = "".join(found(standby=standby, replay=replay, slots=[slot(kept)], users=users(97)))
+    assert "all 97 connections are in use" in said
+    assert ("its replay of WAL" in said) == bool(standby and replay)
+    assert ("replication slot cdc" in said) == bool(kept and not standby)
 
 
 def test_the_session_that_most_others_wait_for_is_named_even_through_a_short_wait() -> None:

@@ -457,6 +457,8 @@ def _check_temporary_files(server: CheckedServer) -> Iterator[Problem]:
 def _check_replay(server: CheckedServer) -> Iterator[Problem]:
     """To Patroni, a standby is streaming as long as it receives WAL."""
     replay = server.facts["replay"]
+    if replay is None:  # it was promoted while it answered: no snapshot holds pg_is_in_recovery()
+        return
     delayed = server.facts["settings"]["recovery_min_apply_delay"] != "0"
     if replay["behind"] >= STANDBY_LAG and replay["seconds"] >= FORGOTTEN_SECONDS and not delayed:
         yield Problem(
