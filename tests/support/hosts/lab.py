@@ -48,7 +48,8 @@ PROXY = f"http://{GATEWAY}:{PORT}"
 """For programs on the hosts and beside them."""
 
 BOOT_SECONDS = 180.0
-COMMAND_SECONDS = 300.0
+COMMAND_SECONDS = 900.0
+"""Enough to install packages on a busy machine."""
 
 NO_OPTIONS = Options()
 
@@ -404,14 +405,20 @@ def why_not() -> str | None:
 
 @contextmanager
 def running(
-    systems: Mapping[str, str] = THREE, options: Options = NO_OPTIONS, *, on_disk: bool = False
+    systems: Mapping[str, str | Path] = THREE,
+    options: Options = NO_OPTIONS,
+    *,
+    on_disk: bool = False,
 ) -> Iterator[Lab]:
-    """Hosts that have booted: each name with the release of Debian that it has.
+    """Hosts that have booted: each name with its release of Debian, or its root file system.
 
     `on_disk`, their files are on this machine's disk, so that a sync takes its time.
     Raises `PgsteadError` where no such system can be installed.
     """
-    images = {name: str(fresh_system(suite)) for name, suite in systems.items()}
+    images = {
+        name: str(system if isinstance(system, Path) else fresh_system(system))
+        for name, system in systems.items()
+    }
     with _namespaces(on_disk=on_disk) as (folder, first):
         network = partial(in_network_of, first)
         with proxy(GATEWAY, packages.places(), network) as leading_out:

@@ -14,7 +14,7 @@ import shlex
 import shutil
 import tarfile
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -40,7 +40,7 @@ PACKAGES = (
 )
 """Besides those of priority "important", which every installation has."""
 
-_OF_ONE_HOST = (
+OF_ONE_HOST = (
     *("etc/hostname", "etc/machine-id", "etc/resolv.conf", "etc/ssh/ssh_host_*"),
     *("var/lib/dbus/machine-id", "var/log/*.log", "var/log/apt/*"),
 )
@@ -67,14 +67,24 @@ def fresh_system(suite: str) -> Path:
     Raises `PgsteadError` where none can be made.
     """
     options, origins = _options(), packages.sources(suite)
-    recipe = shlex.join([*options, *origins])
+    return cached_system(
+        suite,
+        shlex.join([*options, *origins]),
+        lambda target: _bootstrap([*options, suite, str(target), *origins], target.parent / "log"),
+    )
+
+
+def cached_system(suite: str, recipe: str, make: Callable[[Path], None]) -> Path:
+    """The root file system that `make` writes to a folder; once for a recipe, and only whole."""
     digest = hashlib.sha256(recipe.encode()).hexdigest()[:12]
     base = cache_folder() / "debian" / suite / f"server-{digest}"
     base.mkdir(parents=True, exist_ok=True)
     with (base / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (base / "root").exists():
-            _make(base, [*options, suite, str(base / "part"), *origins])
+            shutil.rmtree(base / "part", ignore_errors=True)
+            make(base / "part")
+            (base / "part").rename(base / "root")
     return base / "root"
 
 
@@ -135,24 +145,22 @@ def _hooks() -> list[str]:
         f'echo {shlex.quote(f"{USER}:{PASSWORD}")} | chroot "$1" chpasswd',
         f'chroot "$1" install -d -m 700 -o {USER} -g {USER} /home/{USER}/.ssh',
         'chroot "$1" install -d -m 700 /root/.ssh',
-        *(f'rm -f "$1"/{pattern}' for pattern in _OF_ONE_HOST),
+        *(f'rm -f "$1"/{pattern}' for pattern in OF_ONE_HOST),
     ]
 
 
-def _make(base: Path, arguments: list[str]) -> None:
-    """Make it whole or not at all; what is started for it ends with us, mounts included."""
-    shutil.rmtree(base / "part", ignore_errors=True)
+def _bootstrap(arguments: list[str], log: Path) -> None:
+    """Run mmdebstrap; what is started for it ends with us, mounts included."""
     contained = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--"]
     environment = {**os.environ, "PATH": SYSTEM_PATH, "LC_ALL": "C.UTF-8"}
-    with (base / "log").open("wb") as log:
+    with log.open("wb") as output:
         done = run(
             [*contained, "mmdebstrap", *arguments],
             env=environment,
-            output=log,
+            output=output,
             timeout=BUILD_SECONDS,
             check=False,
         )
     if done.code != 0:
-        said = tail((base / "log").read_text(errors="replace"))
+        said = tail(log.read_text(errors="replace"))
         raise CommandFailed(f"mmdebstrap could not make a server's root file system: {said}")
-    (base / "part").rename(base / "root")
