@@ -69,7 +69,7 @@ def test_a_team_shares_the_state(lab: Lab, stack: Stack) -> None:
     passphrase = the_first_up_says_once_what_to_keep(lab, stack)
     second = a_colleague_needs_only_the_passphrase(stack)
     with writing(stack.dsn("--with-password")):
-        the_colleague_switches_over_and_changes(stack, second)
+        the_colleague_changes_the_stack(stack, second)
         a_pipeline_applies_the_plan_of_another_checkout(stack, second, passphrase)
         of_two_at_once_one_is_refused(stack, second)
     one_host_is_down_meanwhile(lab, stack, second, passphrase)
@@ -154,12 +154,7 @@ def the_first_up_says_once_what_to_keep(lab: Lab, stack: Stack) -> str:
     return passphrase
 
 
-def the_colleague_switches_over_and_changes(first: Stack, second: Stack) -> None:
-    second.environment.clear()  # it is needed only once on a computer
-    leader = second.leader()
-    second.run("switchover", "--yes")
-    second.becomes_whole(120)
-    assert first.leader() != leader
+def the_colleague_changes_the_stack(first: Stack, second: Stack) -> None:
     change(second, first, roles={"app": {}, "reports": {}})
     second.up()
     assert first.plan() == {}

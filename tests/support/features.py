@@ -55,7 +55,9 @@ FEATURES = {
         "failover|switchover|fenc(?:e|ing)|sentinel|timings",
         "test_(?:power|proxy|lifecycle)$",
     ),
-    "hosts": Feature("the platform of hosts with SSH", "hosts|ssh", "unit/reach/"),
+    "hosts": Feature(
+        "the platform of hosts with SSH", "hosts|ssh", "unit/reach/|acceptance/production/"
+    ),
     "images": Feature("machine images and container images", "image|first_boot"),
     "imports": Feature("moving a database in: `pgstead import`", "import(?![a-z])"),
     "inspection": Feature("sessions, statements and tables: `pgstead inspect`", "inspect"),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
 from itertools import groupby
 
 from pgstead.drills.judge import gaps, rows
@@ -18,10 +20,14 @@ WRITER = Style("ledger", Work.WRITE, connect_timeout=3.0, pause=0.02)
 
 @dataclass
 class Ledger:
-    """Inserts one row after the other through `dsn`, and keeps what became of each."""
+    """Inserts one row after the other through `dsn`, and keeps what became of each.
+
+    `undone` are the rows that a restore took back.
+    """
 
     dsn: str
     style: Style = WRITER
+    undone: frozenset[int] = frozenset()
     client: Client = field(init=False)
 
     def __post_init__(self) -> None:
@@ -64,8 +70,24 @@ class Ledger:
         )
 
     def lost(self) -> tuple[int, ...]:
-        """Acknowledged rows that are not there."""
-        return rows([self.client.log()], Table([self.dsn]).rows()).lost
+        """Acknowledged rows that are not there, although no restore took them back."""
+        missing = rows([self.client.log()], Table([self.dsn]).rows()).lost
+        return tuple(row for row in missing if row not in self.undone)
+
+    def expect_restore(self, moment: datetime, began: float) -> None:
+        """After a restore to that moment: exactly the rows from then until its outage are gone.
+
+        `began` is when the command started, by `time.monotonic`. The server must have this
+        computer's clock. A row that was on its way at the moment may be there or not.
+        """
+        target = moment.timestamp() - time.time() + time.monotonic()
+        outage = min(each.ended for each in self._attempts if each.error and each.ended > began)
+        span = [each for each in self._attempts if each.row and target < each.ended <= outage]
+        later = {each.row for each in span if each.sent > target}
+        assert later, "no row was written after the moment"
+        assert not later.intersection(Table([self.dsn]).rows())
+        self.undone |= {each.row for each in span}
+        assert not self.lost()
 
 
 @contextmanager

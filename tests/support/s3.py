@@ -54,17 +54,17 @@ def listens(address: str, port: int) -> bool:
         return one.connect_ex((address, port)) == 0
 
 
-def made_bucket(filer: int, address: str) -> bool:
+def made_bucket(filer: int, address: str, name: str) -> bool:
     """By the server's own file system, in which a bucket is a folder."""
     with closing(HTTPConnection(address, filer, timeout=5)) as session, suppress(OSError):
-        session.request("POST", "/buckets/backups/")
+        session.request("POST", f"/buckets/{name}/")
         return session.getresponse().status < 300
     return False
 
 
 @contextmanager
-def s3(folder: Path, address: str = ADDRESS) -> Iterator[Bucket]:
-    """A server with an empty bucket `backups`."""
+def s3(folder: Path, address: str = ADDRESS, bucket: str = "backups") -> Iterator[Bucket]:
+    """A server with one empty bucket."""
     folder.mkdir()
     key, secret = "tests", secrets.token_hex(16)
     now = datetime.now(UTC)
@@ -102,10 +102,10 @@ def s3(folder: Path, address: str = ADDRESS) -> Iterator[Bucket]:
     command = [str(WEED), f"-logdir={folder}", "server", *(f"-{k}={v}" for k, v in options.items())]
     server = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
-        wait(lambda: made_bucket(filer, address) or None, deadline=60, what="the S3 server")
+        wait(lambda: made_bucket(filer, address, bucket) or None, deadline=60, what="the S3 server")
         wait(lambda: listens(address, port), deadline=60, what="the port of the S3 server")
         settings = {
-            "bucket": "backups",
+            "bucket": bucket,
             "endpoint": f"https://{address}:{port}",
             "key": key,
             "secret": secret,

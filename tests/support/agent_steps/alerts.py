@@ -17,15 +17,6 @@ def alerts_to(hook: Hook) -> dict[str, str]:
     return {"webhook": f"{hook.url}/a-secret-token", "heartbeat": f"{hook.url}/still-alive"}
 
 
-def a_test_alert_comes_from_a_host(cluster: Stack, hook: Hook) -> None:
-    """Right after `up`, which has caused no alert."""
-    said = cluster.run("alerts", "test", str(cluster.file)).stdout
-    assert "the webhook has accepted a test message from postgres-" in said
-    assert "the heartbeat URL has accepted a call from postgres-" in said
-    assert " on db" in said
-    assert [one["alert"] for one in hook.posted] == ["test"]
-
-
 def lost_hosts_are_told_once(lab: Lab, cluster: Stack, hook: Hook) -> None:
     """The leader's host loses its power, then the new leader's. Both are back at the end.
 

@@ -21,19 +21,6 @@ def await_ready(cluster: Stack) -> None:
     )
 
 
-def status_and_timings_show_the_agents(cluster: Stack) -> None:
-    await_ready(cluster)
-    members = cluster.status(code=0)["members"]
-    running = {one["machine"]: one["agent"]["running"] for one in members if one["agent"]}
-    assert running == dict.fromkeys(cluster.roles(), True)
-    (timings,) = cluster.json("timings", str(cluster.file))["clusters"]
-    faster, slower = (
-        next(one["seconds"] for one in timings[key] if one["fault"] == "leader-dead")
-        for key in ("with_agents", "worst_cases")
-    )
-    assert faster < slower
-
-
 def a_command_holds_the_agents_until_it_is_killed(cluster: Stack) -> None:
     with session_of(cluster) as session:
         groups = group(session.machines)

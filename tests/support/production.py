@@ -1,0 +1,88 @@
+"""The stack of docs/production.md, and what must hold for it after every step of its life."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from textwrap import dedent
+from typing import Any
+
+import yaml
+from psycopg.conninfo import make_conninfo
+
+from pgstead.waiting import wait
+from support.hosts.lab import Lab
+from support.ledger import Ledger
+from support.lived_in import Contents, contents, differences
+from support.stack import Stack
+from support.webhook import Hook
+
+PAGE = Path(__file__).parents[2] / "docs/production.md"
+
+EARLY, LATE = "/srv/early", "/srv/late"
+"""Folders for the lived-in database's tablespaces, on every host."""
+
+
+def page_stack_file() -> dict[str, Any]:
+    (text,) = re.findall(r"```yaml\n(.*?) *```", PAGE.read_text(), re.DOTALL)
+    return yaml.safe_load(dedent(text))
+
+
+def page_commands(step: int) -> list[list[str]]:
+    """The arguments of each `pgstead` command in a numbered step of the page."""
+    (text,) = re.findall(rf"^{step}\. .*?(?=^\S)", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    return [shlex.split(line) for line in re.findall(r"^ +pgstead (.*)", text, re.MULTILINE)]
+
+
+def contents_at_rest(admin: str) -> Contents:
+    """All but what is in the database `app`, to which the ledger and the tests write."""
+    durable = contents(admin).durable
+    return Contents({key: value for key, value in durable.items() if key[:5] != "app: "}, {}, {})
+
+
+@dataclass
+class Production:
+    """The running stack.
+
+    `ledger` writes through the virtual IP from the first test to the last. `expected` is what the
+    other databases must hold. `printed` is the output of the commands that set it up, by their
+    names, and `first_alerts` were sent meanwhile.
+    """
+
+    lab: Lab
+    stack: Stack
+    hook: Hook
+    admin: str
+    ledger: Ledger
+    expected: Contents
+    printed: dict[str, str]
+    first_alerts: list[dict[str, str]]
+
+    def assert_nothing_is_lost(self) -> None:
+        """Writes go on, every acknowledged row is there, and the lived-in database is unchanged."""
+        self.ledger.goes_on(rows=10)
+        assert self.ledger.lost() == ()
+        assert self._differences(self.admin) == []
+
+    def await_equal_members(self) -> None:
+        """The cluster is healthy, and each member has the lived-in database."""
+        members = self.stack.status("--wait", "180", code=0)["members"]
+        addresses = [each["address"] for each in members if each["machine"].startswith("postgres-")]
+        assert len(addresses) == 3
+        for address in addresses:
+            self._await_equal(*address.split(":"))
+
+    def _await_equal(self, host: str, port: str) -> None:
+        direct = make_conninfo(self.admin, host=host, port=port, target_session_attrs="any")
+        wait(
+            lambda: not self._differences(direct),
+            deadline=60,
+            what=f"the member on {host} to have the same contents",
+            error=lambda: "\n".join(self._differences(direct)),
+            interval=(1, 2),
+        )
+
+    def _differences(self, dsn: str) -> list[str]:
+        return differences(self.expected, contents_at_rest(dsn))
