@@ -92,6 +92,7 @@ class LocalPlatform:
         self._stack_name = stack_name
         self._stack_id = stack_id
         self._stagger = Stagger()
+        self._oldest: dict[str, processes.Process | None] = {}
         self._changing_boot = threading.Lock()
         self._making_supervisor = threading.Lock()
 
@@ -301,8 +302,15 @@ class LocalPlatform:
         self._services(self._card(machine)).restart(service)
 
     def power(self, machine: str) -> Power:
-        """Whether any process of the machine lives, and of which boot."""
-        return power.power(self._services(self._known_card(machine)))
+        """Whether any process of the machine lives, and of which boot.
+
+        The sentinel asks twice a second. The oldest process stays the oldest while it lives, so
+        all processes are listed only after it has ended.
+        """
+        oldest = self._oldest.get(machine)
+        if oldest is None or not processes.alive(oldest):
+            oldest = self._oldest[machine] = power.oldest(self._services(self._known_card(machine)))
+        return power.of(oldest)
 
     def trouble(self) -> str:
         """Whether services run whose supervisor has stopped."""
@@ -313,6 +321,7 @@ class LocalPlatform:
 
     def power_off(self, machine: str, boot: str) -> None:
         """Kill every process of that boot at once and verify that all are gone."""
+        self._oldest.pop(machine, None)  # if that boot is refused, `power` must not name it again
         power.power_off(self._services(self._known_card(machine)), boot)
 
     def breaking(self) -> LocalBreaking:

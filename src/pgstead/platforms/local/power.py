@@ -16,12 +16,18 @@ FREEZE_SECONDS = 20.0
 
 
 def power(services: Services) -> Power:
-    """A machine is on while one of its processes lives; its oldest process identifies the boot.
+    """A machine is on while one of its processes lives; its oldest process identifies the boot."""
+    return of(oldest(services))
 
-    Commands of pgstead itself, such as a look at its disks, do not count.
-    """
-    mine = [one for one in services.processes() if one.service != REACH]
-    return Power(bool(mine), mine[0].identity if mine else "")
+
+def oldest(services: Services) -> processes.Process | None:
+    """The machine's oldest process. Commands of pgstead itself, such as `df`, do not count."""
+    return next((process for process in services.processes() if process.service != REACH), None)
+
+
+def of(oldest_process: processes.Process | None) -> Power:
+    """The power of a machine whose oldest process this is."""
+    return Power(oldest_process is not None, oldest_process.identity if oldest_process else "")
 
 
 def check_boot(services: Services, boot: str) -> None:
