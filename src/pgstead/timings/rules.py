@@ -6,7 +6,7 @@ A cluster with unsafe timings is refused; modules only get a warning.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead.timings.settings import Agent, Balancer, Etcd, Patroni, Settings
 from pgstead.timings.table import AGENT, BY_KEY, ETCD, HAPROXY, PATRONI, WATCHDOG
@@ -17,6 +17,12 @@ POOLS = "PgBouncer's server_idle_timeout and HikariCP's idleTimeout are 600 s by
 TCP = "https://man7.org/linux/man-pages/man7/tcp.7.html"
 
 LEAST_TTL = 20
+LEASE_AGE = 1
+"""Seconds between two renewals of the lease, with the default `loop_wait`."""
+
+POSTGRES_ANSWER = 2
+"""Seconds that the load balancer waits for the PostgreSQL of a leader whose Patroni is silent."""
+
 LEAST_HEARTBEATS = 5
 LEAST_ROUND_TRIPS = 10
 LEAST_IDLE = 600.0
@@ -70,6 +76,17 @@ def findings(settings: Settings) -> Iterator[Finding]:
 def unsafe(settings: Settings) -> Iterator[Finding]:
     """The problems that a cluster is refused for."""
     return (found for found in findings(settings) if found.must is not None)
+
+
+def grace(balancer: Balancer) -> int:
+    """Seconds for which a leader keeps its sessions while only its PostgreSQL answers.
+
+    They count from the first failed check, and end before the shortest lease can. There are none if
+    that check marks the leader down, or if the further checks take as long anyway.
+    """
+    first = marked_down(replace(balancer, fall=1)).seconds
+    spare = int(LEAST_TTL - LEASE_AGE - first - POSTGRES_ANSWER)
+    return spare if 0 < marked_down(balancer).seconds - first < spare else 0
 
 
 def _patroni(patroni: Patroni) -> Iterator[Finding]:

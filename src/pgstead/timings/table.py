@@ -346,7 +346,10 @@ TABLE: tuple[Timing, ...] = (
         module="checks.downinter",
         written="time",
         default="300ms",
-        meaning="Time between two checks while a member is down: how late a new primary is seen.",
+        meaning=(
+            "Time between two checks while a member is down: how late a new primary is seen. For"
+            " the read-only port it is at least inter."
+        ),
         source=HAPROXY,
     ),
     Timing(
@@ -375,7 +378,10 @@ TABLE: tuple[Timing, ...] = (
         module="timeouts.check",
         written="time",
         default="2s",
-        meaning="How long a check may take.",
+        meaning=(
+            "How long a check waits for its answer. Its connection and TLS may take as long, but no"
+            " longer than inter."
+        ),
         source=HAPROXY,
     ),
     Timing(

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
@@ -52,7 +53,7 @@ def _member(machine: Machine) -> LoadBalancer:
 def test_the_primary_is_asked_for_by_its_present_name(make: Make, balancer: Tree) -> None:
     check = (
         f"check-ssl port 4443 verify required ca-file '{path('/etc/haproxy/tls/ca.crt')}'"
-        f" crt '{path('/etc/haproxy/tls/patroni-client.pem')}'"
+        f" crt '{path('/etc/haproxy/tls/patroni-client.pem')}' ssl-max-ver TLSv1.2"
     )
     sections = _sections(make({**balancer, "ip": "10.1.0.9"}))
     assert sections["listen primary"] == [
@@ -312,3 +313,31 @@ def test_a_short_idle_timeout_is_warned_about_with_the_rule(make: Make, balancer
     (warning,) = (w for w in machine.warnings if "timeouts.idle" in w)
     assert "should be at least 10m" in warning
     assert "PgBouncer" in warning
+
+
+FAST = {
+    "checks": {"inter": "1s", "fastinter": "300ms", "downinter": "300ms", "fall": 3},
+    "timeouts": {"check": "2s"},
+    "read_only": {"enabled": True},
+}
+
+
+def test_only_a_new_primary_is_looked_for_more_often_than_inter(make: Make, balancer: Tree) -> None:
+    sections = _sections(make(_with(balancer, **FAST)))
+    assert "default-server downinter 1s" in sections["backend read_only_checks"]
+    assert not any("downinter" in line for line in sections["backend primary_checks"])
+    slow = _sections(make(_with(balancer, **FAST | {"checks": {"downinter": "3s"}})))
+    assert not any("downinter" in line for line in slow["backend read_only_checks"])
+
+
+@pytest.mark.parametrize(
+    ("changed", "grace"),
+    [({}, ["13"]), ({"checks": {"fall": 1}}, []), ({"timeouts": {"check": "10s"}}, [])],
+)
+def test_a_silent_leaders_grace_is_what_the_checks_leave_of_the_shortest_lease(
+    make: Make, balancer: Tree, changed: Tree, grace: list[str]
+) -> None:
+    machine = make(_with(balancer, **FAST | changed))
+    texts = "".join(file.content for file in machine.software.files)
+    assert re.findall(r"local GRACE = (\d+)", texts) == grace
+    assert texts.count("grace.lua") == len(grace)

@@ -66,7 +66,7 @@ from pgstead.modules.postgres_load_balancer.variables import (
 )
 from pgstead.modules.postgres_load_balancer.virtual_ip import LUA, sharing_with, virtual_ip_software
 from pgstead.render import haproxy_word, render
-from pgstead.timings.rules import findings
+from pgstead.timings.rules import POSTGRES_ANSWER, findings, grace
 from pgstead.timings.settings import Settings
 from pgstead.timings.table import seconds
 
@@ -75,12 +75,17 @@ __all__ = ["OUTPUTS", "cautions", "machine"]
 CONFIGURATION = "/etc/haproxy/haproxy.cfg"
 TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
+GRACE = "/etc/haproxy/grace.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 MASTER_SOCKET = f"{RUN}/master.sock"
 STATES = f"{RUN}/servers"
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
+
+RESUMED = "ssl-max-ver TLSv1.2"
+"""For checks. Patroni closes each connection, and only TLS 1.2 resumes a verified session without
+another key exchange, which would be most of a check's cost on both sides."""
 
 IMAGE = "haproxy:3.0"
 """Used if only a registry is given: a release with long-term support."""
@@ -197,6 +202,7 @@ def _haproxy(
         files=(
             configuration,
             _reload(variables, context),
+            *_grace(variables.haproxy, context),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
         services=(_service(variables, context),),
@@ -226,8 +232,27 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
     )
+    return _lua(RELOAD, text)
+
+
+def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
+    """A Lua script that keeps the sessions of a leader whose Patroni alone does not answer."""
+    length = grace(haproxy.timings)
+    if not length or context.unreachable:  # not worth replacing a machine for
+        return ()
+    text = render(
+        "pgstead.agent",
+        "load_balancer/grace.lua.j2",
+        backend="primary_checks" if haproxy.members else "primary",
+        grace=length,
+        answer=POSTGRES_ANSWER,
+    )
+    return (_lua(GRACE, text),)
+
+
+def _lua(place: str, text: str) -> File:
     return File(
-        RELOAD, text, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
+        place, text, mode=0o640, owner="haproxy", on_change=OnChange.RELOAD, service="haproxy"
     )
 
 
@@ -265,6 +290,11 @@ def _configuration(
     if virtual_address is not None:  # which another machine may have at the moment
         addresses.append((virtual_address, " transparent"))
     verified = f"verify required ca-file {ca} crt {client}"
+    check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
+    if not context.unreachable:  # not worth replacing a machine for
+        check_server += f" {RESUMED}"
+        if haproxy.timings.downinter < haproxy.timings.inter:
+            read_downinter = haproxy.checks.inter
     return render(
         "pgstead.modules.postgres_load_balancer",
         "haproxy.cfg.j2",
@@ -278,6 +308,7 @@ def _configuration(
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
+        grace_script=path(GRACE) if _grace(haproxy, context) else "",
         others=sharing_with(variables, context, address),
         steady_port=_steady_port(variables, context),
         virtual_ip_script=path(LUA),
@@ -286,7 +317,8 @@ def _configuration(
         held_seconds=HELD_SECONDS,
         retries=_retries(haproxy),
         silence=tcp.keepalives_idle + tcp.keepalives_interval * tcp.keepalives_count,
-        check_server=f"check check-ssl port {API_PORT} {verified}",
+        check_server=check_server,
+        read_downinter=read_downinter,
         ask_server=f"ssl {verified}",
         ask_etcd=f"ssl verify required ca-file {haproxy_word(internal)} crt {client}",
         pages=[

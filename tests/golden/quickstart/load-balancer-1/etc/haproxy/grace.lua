@@ -1,0 +1,86 @@
+-- Managed by pgstead: what is changed here is put back.
+-- HAProxy checks a member by asking its Patroni, which may be slow or restart while PostgreSQL is
+-- well. So while the leader's Patroni gives no answer and its PostgreSQL does, failed checks do not
+-- count, for GRACE seconds. They always count if Patroni says that it does not lead.
+
+local BACKEND = "primary_checks"
+local GRACE = 13 -- seconds from the first failed check; they end before the lease can
+local ANSWER = 2 -- seconds for PostgreSQL
+
+-- Results of a check (management guide, 9.1, "check_status").
+local LEADS, DOES_NOT_LEAD = "L7OK", "L7STS"
+local NO_ANSWER = {
+  SOCKERR = true, L4TOUT = true, L4CON = true, L6TOUT = true, L6RSP = true, L7TOUT = true, L7RSP = true
+}
+
+local SSL_REQUEST = string.pack(">I4I4", 8, 80877103) -- PostgreSQL answers it before any login
+
+local function now()
+  local time = core.now()
+  return time.sec + time.usec / 1e6
+end
+
+-- The server's status, such as "UP 2/3" after one failed check, and the result of its last check.
+local function state(server)
+  local stats = server:get_stats()
+  return stats.status, (stats.check_status or ""):match("%w+$")
+end
+
+local function is_falling(status, result)
+  return status:match("^UP %d") and NO_ANSWER[result]
+end
+
+-- An open port proves nothing: the kernel of a frozen host accepts connections too.
+local function postgres_answers(server)
+  local host, port = server:get_addr():match("^(.*):(%d+)$")
+  local socket = core.tcp()
+  socket:settimeout(ANSWER)
+  local answer = socket:connect(host, tonumber(port)) and socket:send(SSL_REQUEST) and socket:receive(1)
+  socket:close()
+  return answer
+end
+
+-- By the server's name: when its grace ends, and the server if a failed check was taken back.
+local grace_ends, kept = {}, {}
+
+local function keep(name, server)
+  grace_ends[name] = grace_ends[name] or now() + GRACE
+  if now() < grace_ends[name] and postgres_answers(server) and is_falling(state(server)) then
+    server:check_force_up()
+    if not kept[name] then
+      core.Warning("keeping the sessions of " .. name .. ": its Patroni does not answer, but its PostgreSQL does")
+    end
+    kept[name] = server
+  end
+end
+
+local function watch()
+  local falling, has_leader = {}, false
+  for name, server in pairs(core.backends[BACKEND].servers) do
+    local status, result = state(server)
+    if result == LEADS then
+      grace_ends[name], kept[name] = nil, nil
+      has_leader = has_leader or status == "UP"
+    elseif result == DOES_NOT_LEAD then
+      grace_ends[name], kept[name] = 0, nil
+    elseif is_falling(status, result) then
+      falling[name] = server
+    end
+  end
+  for name, server in pairs(kept) do
+    if has_leader or now() >= grace_ends[name] then
+      server:check_force_down()
+      grace_ends[name], kept[name] = 0, nil
+    end
+  end
+  if has_leader then return end
+  for name, server in pairs(falling) do keep(name, server) end
+end
+
+core.register_task(function()
+  -- After a reload, only the new worker checks the servers.
+  while tostring(core.get_info().Stopping) ~= "1" do
+    watch()
+    core.msleep(150)
+  end
+end)
