@@ -9,6 +9,7 @@ import domains
 import drill
 import failover
 import hosts
+import idle
 import imports
 import inspection
 import looking
@@ -29,6 +30,7 @@ if __name__ == "__main__":
         machine,
         cluster,
         quickstart,
+        idle,
         looking,
         inspection,
         hosts,
