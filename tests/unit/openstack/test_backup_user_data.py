@@ -21,7 +21,7 @@ from pgstead.machine import Machine
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.modules.backups.pgbackrest import program
-from pgstead.modules.backups.resident import VERBS, resident
+from pgstead.modules.backups.resident import VERBS, bare, resident
 from pgstead.modules.build import Blueprint
 from pgstead.operations.session import open_session
 from pgstead.platforms.cloud_init import Access, conventional
@@ -125,6 +125,11 @@ def meaning(program: str) -> str:
                 if not (isinstance(one, ast.Expr) and isinstance(one.value, ast.Constant))
             ]
     return ast.dump(tree)
+
+
+def test_the_tight_form_of_each_file_of_the_agent_is_the_same_code() -> None:
+    for file in Path(agent.__file__).parent.glob("*/*.py"):
+        assert meaning(bare(file.read_text())) == meaning(file.read_text()), file
 
 
 def globals_used(table: symtable.SymbolTable) -> Iterator[str]:

@@ -16,6 +16,9 @@ VERBS = ("backup", "closed", "copy", "look", "missed", "ready")
 
 _TABLE = re.compile(r"(?<=^VERBS: ).*?^}", re.MULTILINE | re.DOTALL)
 _ENTRY = re.compile(r'^    "([\w-]+)": .*\n', re.MULTILINE)
+_TEXT = re.compile(r"""#[^\n]*|"{3}.*?"{3}|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""", re.DOTALL)
+"""A comment or a string. `tokenize` splits f-strings in some versions of Python only."""
+_SPACES = re.compile(r' ?([^\w "]) ?')
 
 
 @cache
@@ -32,7 +35,7 @@ def resident(program: str, also: tuple[str, ...] = ()) -> str:
 
 @cache
 def bare(program: str) -> str:
-    """Any program without comments, docstrings and the annotations of its functions."""
+    """Any program without comments, docstrings, layout and the annotations of its functions."""
     lines = program.encode().splitlines(keepends=True)
     starts = [0, *accumulate(map(len, lines))]
     code, cuts = bytearray(program.encode()), []
@@ -51,7 +54,21 @@ def bare(program: str) -> str:
     text = code.decode()
     kept = (one for one in ast.parse(text).body if not _is_docstring(one))
     left = text.splitlines(keepends=True)
-    return "".join(line for one in kept for line in _code(one, left))
+    return _narrow("".join(line for one in kept for line in _code(one, left)))
+
+
+def _narrow(program: str) -> str:
+    """The same code with one line for each statement, and hardly any spaces."""
+    texts = (text for text in _TEXT.findall(program) if text[0] != "#")
+    code = _TEXT.sub(lambda text: "" if text[0][0] == "#" else '"', program)
+    statements, statement = [], ""
+    for line in code.splitlines():
+        statement += line
+        if sum(map(statement.count, "([{")) == sum(map(statement.count, ")]}")):
+            depth = (len(statement) - len(statement.lstrip())) // 4
+            statements.append(" " * depth + _SPACES.sub(r"\1", " ".join(statement.split())) + "\n")
+            statement = ""
+    return re.sub('"', lambda _: next(texts), "".join(statements))
 
 
 def _needed(statements: list[ast.stmt]) -> list[ast.stmt]:
