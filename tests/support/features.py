@@ -46,7 +46,7 @@ FEATURES = {
     "databases": Feature(
         "roles, databases, grants, extensions, locales and who may connect",
         "databases|grant|extension|locale|collation|hba|access",
-        "test_(?:postgres_content|standalone_content|ordinary_input)$",
+        "test_(?:postgres_content|standalone_content|ordinary_input|sql_quoting)$",
     ),
     "drills": Feature("drills and their faults", "drill", "test_faults$|breaking"),
     "etcd": Feature("etcd's members, users, versions and space", "etcd|quorum"),

@@ -1,0 +1,32 @@
+"""What a data folder of PostgreSQL says about itself."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from pgstead.agent.common.files import read_text
+
+
+class Postmaster(NamedTuple):
+    """Lines of postmaster.pid (PostgreSQL's pidfile.h); empty where the file lacks them."""
+
+    pid: str
+    started: str
+    status: str
+
+
+def read_postmaster(data: str) -> Postmaster:
+    """A server that was killed leaves this file behind."""
+    lines = [*(read_text(f"{data}/postmaster.pid") or "").splitlines(), *[""] * 8]
+    return Postmaster(lines[0], lines[2], lines[7].strip())
+
+
+def data_version(data: str) -> int:
+    """The major version of the data; 0 without data."""
+    return int(read_text(f"{data}/PG_VERSION") or 0)
+
+
+def parse_controldata(output: str) -> dict[str, str]:
+    """What pg_controldata prints with LC_ALL=C, by the beginning of each line."""
+    lines = (line.partition(":") for line in output.splitlines())
+    return {name: value.strip() for name, _, value in lines if value}
