@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from concurrent.futures import wait as wait_for
 from functools import partial
@@ -39,7 +39,10 @@ def _first_answer(asking: Sequence[Callable[[], Future[K | None]]]) -> K | None:
 
 def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:
     """`function` of every value, side by side: one that hangs does not delay the others."""
-    if not values:
-        return {}
-    with ThreadPoolExecutor(len(values)) as pool:
-        return dict(zip(values, pool.map(function, values.values()), strict=True))
+    return dict(zip(values, side_by_side(function, values.values()), strict=True))
+
+
+def side_by_side(function: Callable[[V], K], values: Collection[V]) -> list[K]:
+    """`function` of every value, in their order. An error is raised once all have ended."""
+    with ThreadPoolExecutor(max(1, len(values))) as pool:
+        return list(pool.map(function, values))

@@ -28,6 +28,7 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.machine import File, path
 from pgstead.membership import LoadBalancer
+from pgstead.parallel import side_by_side
 from pgstead.reach.base import Finished, Reach
 from pgstead.waiting import wait
 
@@ -95,8 +96,7 @@ def bring_virtual_ip(cluster: DrilledCluster, host: LeaderHost, uri: str) -> Non
     def moves() -> bool:
         """One of the others may be back in time to win it again."""
         others = [name for name in cluster.load_balancers if name not in host.machines]
-        with ThreadPoolExecutor(len(others), thread_name_prefix="keepalived") as pool:
-            list(pool.map(restart, others))
+        side_by_side(restart, others)
         with suppress(NotReady):
             return wait(is_there, deadline=MOVING, what=what, interval=(0.1, 0.3), sleep=time.sleep)
         return False

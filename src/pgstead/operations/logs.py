@@ -10,7 +10,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -22,6 +21,7 @@ from pgstead.errors import PgsteadError, SpecError
 from pgstead.membership import AGENT
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.operations.session import Session, open_session
+from pgstead.parallel import side_by_side
 from pgstead.redaction import redact
 
 if TYPE_CHECKING:
@@ -226,8 +226,7 @@ def _merged(sources: Sequence[Source], wanted: Wanted, tell: Tell) -> Iterator[L
             failures[source.name] = error
             return []
 
-    with ThreadPoolExecutor(len(sources)) as pool:
-        lines = [line for found in pool.map(read, sources) for line in found if wanted.has(line)]
+    lines = [line for found in side_by_side(read, sources) for line in found if wanted.has(line)]
     if len(failures) == len(sources):
         raise next(iter(failures.values()))
     for name, error in failures.items():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -17,6 +16,7 @@ from pgstead.errors import ClientError, SpecError
 from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
 from pgstead.monitoring.pages import merged
 from pgstead.operations.connect import write_private
+from pgstead.parallel import side_by_side
 from pgstead.spec.expansion import METRICS_PASSWORD
 
 if TYPE_CHECKING:
@@ -98,8 +98,7 @@ def current(session: Session, tell: Callable[[str], None]) -> str:
         except ClientError as error:
             return error
 
-    with ThreadPoolExecutor(len(wanted)) as pool:
-        answers = list(zip(wanted, pool.map(ask, wanted), strict=True))
+    answers = list(zip(wanted, side_by_side(ask, wanted), strict=True))
     failed = [(page, said) for page, said in answers if isinstance(said, ClientError)]
     if len(failed) == len(wanted):
         words = f"no load balancer serves metrics: {failed[0][1].message}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,6 +15,7 @@ from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import await_serving
+from pgstead.parallel import side_by_side
 
 Accept = Callable[[tuple[str, ...]], bool]
 
@@ -120,5 +120,4 @@ def _layers(session: Session, names: tuple[str, ...]) -> list[list[str]]:
 
 def _in_order(act: Callable[[str], None], order: Iterable[list[str]]) -> None:
     for names in order:
-        with ThreadPoolExecutor(len(names)) as pool:
-            list(pool.map(act, names))
+        side_by_side(act, names)

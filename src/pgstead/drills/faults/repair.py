@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from typing import Any, ClassVar, Protocol, cast
 
 from pgstead.errors import PgsteadError, PlatformError
+from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import BreaksHosts
 
@@ -191,5 +191,4 @@ def _started(platform: Platform, machines: tuple[str, ...]) -> list[PgsteadError
             return error
         return None
 
-    with ThreadPoolExecutor(max(1, len(machines)), thread_name_prefix="start") as pool:
-        return [error for error in pool.map(start, machines) if error]
+    return [error for error in side_by_side(start, machines) if error]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 from pgstead.engine.lost import CLUSTER
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
 from pgstead.errors import PgsteadError, Unreachable
+from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Digest, Found
 from pgstead.platforms.guests import inside
 from pgstead.platforms.guests.inside import Seen
@@ -41,9 +41,8 @@ def observe(
         hosts.setdefault(look.login, []).append(look)
     if not hosts:
         return dict.fromkeys(targets)
-    with ThreadPoolExecutor(len(hosts), thread_name_prefix="observe") as pool:
-        told = pool.map(lambda login: _ask(deployment, login, hosts[login]), hosts)
-        answers = dict(zip(hosts, told, strict=True))
+    told = side_by_side(lambda login: _ask(deployment, login, hosts[login]), hosts)
+    answers = dict(zip(hosts, told, strict=True))
     return {
         address: None if look is None else _machine(deployment, look, answers[look.login], digest)
         for address, look in looks.items()
@@ -166,8 +165,7 @@ def found(deployment: Deployment, skipping: tuple[type[Exception], ...] = ()) ->
         return []
 
     hosts = list(deployment.settings.hosts)
-    with ThreadPoolExecutor(len(hosts), thread_name_prefix="find") as pool:
-        return tuple(one for each in pool.map(on, hosts) for one in each)
+    return tuple(one for each in side_by_side(on, hosts) for one in each)
 
 
 def _on(deployment: Deployment, host: str) -> list[Found]:

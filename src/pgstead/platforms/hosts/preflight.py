@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -24,6 +23,7 @@ from pgstead.membership import (
     EtcdMember,
     PatroniMember,
 )
+from pgstead.parallel import side_by_side
 from pgstead.platforms.guests.roles import served
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.platforms.hosts.systems import ANYWHERE, Systems
@@ -232,8 +232,7 @@ def look(deployment: Deployment, ports: Mapping[str, Sequence[int]]) -> dict[str
         sources = {peer: told["sources"][peer]} if checked and peer in told["sources"] else {}
         return HostReport((), listeners, told["unreachable"], not absent, absent, sources)
 
-    with ThreadPoolExecutor(len(ports), thread_name_prefix="look") as pool:
-        return dict(zip(ports, pool.map(ask, ports), strict=True))
+    return dict(zip(ports, side_by_side(ask, ports), strict=True))
 
 
 _PROGRAMS = 'for one; do command -v "$one" >/dev/null || echo "$one"; done'

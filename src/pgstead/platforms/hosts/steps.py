@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from pgstead.agent.on_call.cards import CARDS, COMMAND
 from pgstead.engine.resource import EVERY_SERVICE, Data, Recorded, Resource, Step, Steps
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.machine import File, Machine, OnChange
+from pgstead.parallel import side_by_side
 from pgstead.platforms.base import KEPT, stamp
 from pgstead.platforms.guests.installation import write_and_set_up
 from pgstead.platforms.guests.running_machine import RunningMachine
@@ -197,8 +197,7 @@ def _on_all(deployment: Deployment, script: str, *words: str) -> tuple[Path, ...
         said = _run(way, argv, REMOVE_SECONDS).stdout
         return [Path(f"{host}:{line}") for line in said.splitlines()]
 
-    with ThreadPoolExecutor(len(hosts), thread_name_prefix="hosts") as pool:
-        return tuple(one for each in pool.map(ask, hosts) for one in each)
+    return tuple(one for each in side_by_side(ask, hosts) for one in each)
 
 
 def _run(way: GuestReach, argv: list[str], seconds: float = 60.0) -> Finished:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from pgstead import agent
 from pgstead.errors import PlatformError
+from pgstead.parallel import side_by_side
 from pgstead.platforms import releases
 from pgstead.platforms.hosts.deployment import Deployment
 from pgstead.spec.layout import running
@@ -78,8 +78,7 @@ class Systems:
     def all(self) -> Mapping[str, System]:
         """Each host's system, by the host's name. Raises `PlatformError` if one cannot tell."""
         hosts = list(self._deployment.settings.hosts)
-        with ThreadPoolExecutor(len(hosts), thread_name_prefix="system") as pool:
-            return dict(zip(hosts, pool.map(self.of, hosts), strict=True))
+        return dict(zip(hosts, side_by_side(self.of, hosts), strict=True))
 
     def _ask(self, host: str) -> System:
         way = self._deployment.on_host(self._deployment.login(host))
