@@ -33,10 +33,6 @@ _ODD_BLANK = re.compile("[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
 _INNER_BLANKS = re.compile(r"(?<=\S)[ \t]+|^(?=[ \t]*(?:#|$))[ \t]+", re.MULTILINE)
 """Those that indent nothing: after something in their line, or in a line without a value."""
 
-_BLANK = re.compile("[\u00a0\u2000-\u200a\u202f\u205f\u3000]")
-_INNER_TAB = re.compile(r"(?<=[^\s])[ \t]*\t[ \t]*|^[ \t]*\t[ \t]*(?=#|$)", re.MULTILINE)
-"""Tabs that indent nothing: after something in their line, or in a line without a value."""
-
 _BLANK = re.compile(r"[^\S\r\n]")
 _INDENT = re.compile(r"^[^\S\t\r\n]+|^[^\S\r\n]+$", re.MULTILINE)
 _SURROGATES = re.compile(r"(?<!\\)((?:\\\\)*)\\u([dD][89abAB]\w{2})\\u([dD][c-fC-F]\w{2})")
