@@ -140,9 +140,10 @@ MODULES = {
 """Modules that were renamed, or merged into another: both names give the same object."""
 
 _REBUILD = {
-    "agent.rebuild.conditions": "BY_NAME=REBUILD_COMMAND SEGMENT=WAL_FILE_NAME DAMAGED=DAMAGE_WORDS"
+    "agent.common.wal": "SEGMENT=WAL_FILE_NAME",
+    "agent.rebuild.conditions": "BY_NAME=REBUILD_COMMAND DAMAGED=DAMAGE_WORDS"
     " Do=Rebuild Verdict=RebuildVerdict Timelines=LeaderWal Standby=RebuildCandidate"
-    " decide=decide_rebuild damage_in holds_more"
+    " decide=decide_rebuild damage_in holds_more",
 }
 
 NAMES = {
@@ -236,6 +237,7 @@ NAMES = {
         "operations.backups.take": "T R POINTS only_target backup backups verify restore_point"
         " points",
     },
+    "operations.backups.inventory": {"agent.common.units": "size_in_words=format_size"},
     "operations.backups.restore": {
         "operations.backups.restore_plan": "FLUSHED Wanted Restoring make_plan source flush options"
     },

@@ -16,6 +16,7 @@ from importlib import resources
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pgstead.agent.common.sql import quote_setting
 from pgstead.caches import code_folder, read_checked, write_checked
 from pgstead.errors import SpecError
 
@@ -68,8 +69,7 @@ def haproxy_word(value: object) -> str:
 
 def conf_string(value: object) -> str:
     """`value` as a quoted string of postgresql.conf."""
-    text = _one_line(value, "PostgreSQL's configuration")
-    return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+    return quote_setting(_one_line(value, "PostgreSQL's configuration"))
 
 
 def _one_line(value: object, where: str) -> str:

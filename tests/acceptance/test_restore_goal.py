@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.backups.timelines import position
 from pgstead.agent.backups.wal import ENDS, POINT, WalArchive
+from pgstead.agent.common.wal import parse_lsn
 from support.backup_server import BackupServer, backup_server
 from support.members import eventually
 
@@ -33,7 +33,7 @@ def now(server: BackupServer) -> float:
 
 
 def lsn(server: BackupServer) -> int:
-    return position(server.sql("SELECT pg_current_wal_insert_lsn()::text"))
+    return parse_lsn(server.sql("SELECT pg_current_wal_insert_lsn()::text"))
 
 
 def archive_all(server: BackupServer) -> None:
@@ -70,8 +70,8 @@ def test_records_are_read_as_pg_waldump_reads_them_also_across_segments(
     events = [one for name in names for one in archive.events(name) or ()]
     dumped = server.pg("pg_waldump", "-p", wal, "-r", "Transaction", names[0], names[-1])
     ends = re.findall(r"lsn: (\S+), prev \S+ desc: (?:COMMIT|ABORT|PREPARE)", dumped)
-    assert [one.position for one in events if one.kind == ENDS] == list(map(position, ends))
-    assert position(ends[-1]) == 48 * MIB - 32
+    assert [one.position for one in events if one.kind == ENDS] == list(map(parse_lsn, ends))
+    assert parse_lsn(ends[-1]) == 48 * MIB - 32
     (point,) = (one for one in events if one.kind == POINT)
     assert before < point.at / 1e6 < after
     assert server.ask("point", name="größe") == {"time": point.at / 1e6, "position": 32 * MIB - 8}

@@ -404,7 +404,7 @@ def restore_on_disks(server: BackupServer, wal: Path, fast: Path) -> None:
     server.ask("flush")
     with (fast / "lost+found").open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(fast).free - 2**21)
-    with pytest.raises(calls.Failed, match=f"on the disk of {fast}, and 2 MiB are free"):
+    with pytest.raises(calls.Failed, match=f"on the disk of {fast}, and 2 MB are free"):
         server.ask("room", **request(label, target=target))
     wanted = request(label, target=target, keep="")
     assert server.ask("room", **wanted)["stop_first"]

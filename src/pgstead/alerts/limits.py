@@ -6,7 +6,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
-from pgstead.agent.alerts.problems import etcd_space, in_time, is_subscribers, uncopied_slots
+from pgstead.agent.alerts.problems import etcd_space, is_subscribers, uncopied_slots
+from pgstead.agent.common.wait import in_time
 from pgstead.clients.http import Https
 from pgstead.clusters.groups import Groups
 from pgstead.clusters.postgres.checks import Answers

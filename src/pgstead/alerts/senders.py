@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from pgstead.agent.alerts.notifier import Notes
-from pgstead.agent.alerts.problems import in_time
+from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.keys import (
     ALERT_NOTES,
     ALERT_NOTES_KEY,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from pgstead.agent.common.units import format_size, some
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
     Output,
@@ -159,7 +160,7 @@ def _show(found: Backups, console: Console) -> None:
         for column in ("data", "stored"):
             table.add_column(column, justify="right", no_wrap=True)
         for one in found.taken:
-            sizes = (_size(one.size), _size(one.stored))
+            sizes = (format_size(one.size), format_size(one.stored))
             kind = f"{one.kind}*" if one.damaged else one.kind
             table.add_row(one.label, kind, shown(one.begin), shown(one.end), *sizes)
         console.print(table)
@@ -187,10 +188,6 @@ def _show_verified(found: Backups, console: Console) -> None:
     said = "; ".join(line for line in found.verified.said.splitlines() if line.strip())
     how = "restored and checked" if found.verified.ok else "COULD NOT BE RESTORED"
     console.print(f"  {how} on {shown(found.verified.at)}: {said}", markup=False)
-
-
-def _size(size: int) -> str:
-    return f"{size / 1024**3:.1f} GB" if size >= 1024**3 else f"{size / 1024**2:.1f} MB"
 
 
 def restore(
@@ -341,11 +338,12 @@ def _show_plan(planned: Restoring, *, keeps: bool) -> None:
         lost = "what was written after that point"
     else:
         lost = "nothing that is archived; a leader that runs archives its last writes first"
+    wal = format_size(planned.wal)
     stops = " only at the end" if keeps else " at the end, or first if space is short"
     for line in (
         f"Restore {planned.target} to {planned.goal}:",
-        f"  backup    {planned.backup} of {shown(planned.backup_end)}, {_size(planned.size)}",
-        f"  timeline  {planned.timeline_number}{left}; up to {_size(planned.wal)} of archived WAL",
+        f"  backup    {planned.backup} of {shown(planned.backup_end)}, {format_size(planned.size)}",
+        f"  timeline  {planned.timeline_number}{left}; up to {wal} of archived WAL",
         f"  takes     about {_span(planned.seconds)}; PostgreSQL stops{stops}",
         f"  lost      {lost}",
         *(f"            {one}" for one in _not_restored(planned)),
@@ -359,19 +357,13 @@ def _not_restored(planned: Restoring) -> list[str]:
     if planned.unlogged is None:
         found.append("the rows of all unlogged tables")
     elif planned.unlogged:
-        found.append(f"the rows of unlogged tables: {_some(planned.unlogged)}")
+        found.append(f"the rows of unlogged tables: {some(planned.unlogged, 20)}")
     if planned.slots:
         found.append(
-            f"replication slots and their unread changes: {_some(planned.slots)}; their"
+            f"replication slots and their unread changes: {some(planned.slots, 20)}; their"
             " subscribers must copy their data again"
         )
     return found
-
-
-def _some(names: Sequence[str]) -> str:
-    from pgstead.clusters.condition import some  # noqa: PLC0415 - start-up time
-
-    return some(names, 20)
 
 
 def _span(seconds: float) -> str:
@@ -413,9 +405,9 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
     def accept(planned: Restoring, new: Path) -> bool:
         err().print(
             f"Make a new stack, {new}, with the data of {planned.target} at {planned.goal}:"
-            f" {_size(planned.size)} from the backup of {shown(planned.backup_end)}, then WAL of"
-            f" timeline {planned.timeline_number}. That takes about {_span(planned.seconds)} once"
-            " its machines are there.",
+            f" {format_size(planned.size)} from the backup of {shown(planned.backup_end)}, then"
+            f" WAL of timeline {planned.timeline_number}. That takes about {_span(planned.seconds)}"
+            " once its machines are there.",
             markup=False,
         )
         for one in _not_restored(replace(planned, slots=())):
@@ -491,7 +483,7 @@ def _show_lacking(done: Restored) -> None:
     from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415
     from pgstead.agent.patroni.lost_slots import BY_RESTORE  # noqa: PLC0415 - start-up time
 
-    empty = [f"unlogged tables are empty: {_some(done.unlogged)}"] if done.unlogged else []
+    empty = [f"unlogged tables are empty: {some(done.unlogged, 20)}"] if done.unlogged else []
     warn([*done.notes, *empty, *(lost_words(name, BY_RESTORE) for name in done.lost_slots)])
     for name in done.invalid:
         say(

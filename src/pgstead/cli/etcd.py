@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pgstead.agent.common.units import format_size
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, moment_of
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
 from pgstead.errors import SpecError
@@ -40,12 +41,8 @@ def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
         return
     for cluster in done:
         for one in cluster.members:
-            line = f"{one.machine}: {_mebibytes(one.before)} -> {_mebibytes(one.after)}"
-            out().print(f"{line}, {_mebibytes(one.used)} in use", markup=False)
-
-
-def _mebibytes(size: int) -> str:
-    return f"{size / 1024**2:.1f} MiB"
+            line = f"{one.machine}: {format_size(one.before)} -> {format_size(one.after)}"
+            out().print(f"{line}, {format_size(one.used)} in use", markup=False)
 
 
 def _json(done: Defragmented) -> dict[str, Any]:
@@ -152,7 +149,7 @@ def show_snapshots(found: Snapshots, console: Console) -> None:
         for column in ("revision", "stored"):
             table.add_column(column, justify="right", no_wrap=True)
         for one in found.taken:
-            table.add_row(one.label, shown(one.end), str(one.revision), _mebibytes(one.stored))
+            table.add_row(one.label, shown(one.end), str(one.revision), format_size(one.stored))
         console.print(table)
         console.print("  `pgstead etcd restore --to TIME` goes back to one of them")
     else:

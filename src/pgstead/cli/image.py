@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from pgstead.agent.common.units import format_size
 from pgstead.cli.terminal import err, out
 
 DEFAULT_IMAGE = Path("pgstead.qcow2")
@@ -62,9 +63,9 @@ def build(
         more=tuple(include or ()),
         rootfs=rootfs,
     )
-    size_mb = built.image.stat().st_size / 1e6
+    size_text = format_size(built.image.stat().st_size)
     out().print(
-        f"{built.image}: {size_mb:.0f} MB, {len(built.contents.packages)} packages, listed in"
+        f"{built.image}: {size_text}, {len(built.contents.packages)} packages, listed in"
         f" {built.packages}",
         markup=False,
     )

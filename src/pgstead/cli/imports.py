@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from pgstead.agent.common.units import counted, format_size
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say
 from pgstead.errors import SpecError
@@ -127,9 +128,6 @@ def _show(done: Imported | None, form: Format) -> None:
 
 def _told(checked: Checked) -> Iterator[str]:
     """What an import would do, in sentences."""
-    from pgstead.agent.alerts.problems import in_words  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.imports.catalog import counted  # noqa: PLC0415
-
     how = "logical replication" if checked.method == "logical" else "dump and restore"
     yield (
         f"From PostgreSQL {checked.source_version} on {checked.source} to PostgreSQL"
@@ -138,7 +136,7 @@ def _told(checked: Checked) -> Iterator[str]:
     for one in checked.databases:
         renamed = "" if one.source == one.target else f" as {one.target}"
         tables = counted(one.tables, "table")
-        yield f"  database {one.source}{renamed}: {tables}, {in_words(one.size)}"
+        yield f"  database {one.source}{renamed}: {tables}, {format_size(one.size)}"
     if checked.roles:
         yield f"  roles: {', '.join(checked.roles)}"
     sections = {

@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.clusters.condition import in_words
+from pgstead.agent.common.units import counted, format_size
 from pgstead.clusters.inspection.activity import (
     Activity,
     Backend,
@@ -26,7 +26,7 @@ from pgstead.clusters.inspection.activity import (
 )
 from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.tables import Tables, caution
-from pgstead.clusters.inspection.texts import counted, duration, percent, rounded
+from pgstead.clusters.inspection.texts import duration, percent, rounded
 
 DEEPEST = 8
 """Levels of the tree that are indented."""
@@ -127,7 +127,7 @@ def show_queries(seen: Queries, console: Console) -> None:
             rounded(one.calls),
             duration(one.mean_seconds),
             rounded(one.rows),
-            *map(in_words, (one.read, one.temporary, one.wal)),
+            *map(format_size, (one.read, one.temporary, one.wal)),
         )
         for one in seen.statements
     ]
@@ -165,10 +165,10 @@ def _table(names: Sequence[str], figures: Sequence[str], rows: Iterable[Sequence
 def show_tables(seen: Tables, console: Console) -> None:
     """Databases, tables, and unused indexes."""
     for one in seen.databases:
-        size = "" if one.size is None else f"{in_words(one.size)}, "
+        size = "" if one.size is None else f"{format_size(one.size)}, "
         has = f"not read: {one.closed}" if one.closed else counted(one.tables or 0, "table")
         console.print(Text.assemble((seen.place(one.machine, one.name), "bold"), f": {size}{has}"))
-    wal = ", ".join(f"{in_words(size)} on {machine}" for machine, size in seen.wal.items())
+    wal = ", ".join(f"{format_size(size)} on {machine}" for machine, size in seen.wal.items())
     console.print(Text(f"WAL: {wal}"))
     if seen.tables:
         title = f"{len(seen.tables)} of {counted(seen.count, 'table')}"
@@ -177,7 +177,7 @@ def show_tables(seen: Tables, console: Console) -> None:
             (
                 seen.place(one.machine, one.database),
                 one.name + (f" ({counted(one.partitions, 'partition')})" if one.partitions else ""),
-                *map(in_words, (one.size, one.indexes, one.toast)),
+                *map(format_size, (one.size, one.indexes, one.toast)),
                 rounded(one.rows),
                 f"{rounded(one.dead_rows)} ({percent(one.dead_share)})" if one.dead_rows else "0",
                 seen.ago(one.vacuumed),
@@ -188,14 +188,14 @@ def show_tables(seen: Tables, console: Console) -> None:
         console.print(_table(("database", "table"), figures, rows))
     if seen.unused_indexes:
         title = f"{len(seen.unused_indexes)} of {seen.unused_count:,}"
-        title = f"Indexes that no member uses: {title}, {in_words(seen.unused_size)} in all"
+        title = f"Indexes that no member uses: {title}, {format_size(seen.unused_size)} in all"
         console.print(f"\n{title}", style="bold")
         indexes = (
             (
                 seen.place(one.machine, one.database),
                 one.name,
                 one.table,
-                in_words(one.size),
+                format_size(one.size),
                 seen.ago(one.since),
             )
             for one in seen.unused_indexes

@@ -11,7 +11,8 @@ from rich.console import Console, Group
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.clusters.condition import Condition, in_words
+from pgstead.agent.common.units import format_size
+from pgstead.clusters.condition import Condition
 from pgstead.operations.agents import READY
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 
@@ -93,7 +94,7 @@ def _row(member: MemberStatus) -> list[Text]:
         Text(member.role, style="green" if member.role in ("leader", STANDBY_LEADER) else ""),
         Text(state, style="" if member.healthy else "red"),
         Text(member.address),
-        Text("" if member.lag is None else in_words(member.lag)),
+        Text("" if member.lag is None else format_size(member.lag)),
         Text("" if member.timeline is None else str(member.timeline)),
         _disk(member.condition or Condition()),
         _expiry(member.certificate_expires),

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from pgstead.agent.common.units import counted
 from pgstead.clients.postgres import Login, verified
 from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError
@@ -34,8 +35,8 @@ class Pools:
 
     def __str__(self) -> str:
         """E.g. `40 pooled clients on 5 connections`."""
-        clients = "1 pooled client" if self.clients == 1 else f"{self.clients} pooled clients"
-        found = f"{clients} on {self.connections} connection{'' if self.connections == 1 else 's'}"
+        clients = counted(self.clients, "pooled client")
+        found = f"{clients} on {counted(self.connections, 'connection')}"
         return f"{found}, the longest waits for {self.waits:.0f} s" if self.waits >= 1 else found
 
 

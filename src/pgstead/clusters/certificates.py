@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.agent.certificates.presented import Validity, presented_validity
+from pgstead.agent.common.wait import in_time
 from pgstead.certificates import read
 from pgstead.clients.tls import unverified_context
-from pgstead.clusters.condition import in_time
 from pgstead.machine import Machine
 from pgstead.membership import (
     EtcdMember,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from pgstead import agent
-from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, in_time, in_words, shortages
+from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, shortages
+from pgstead.agent.common.wait import in_time
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
@@ -24,13 +25,10 @@ __all__ = [
     "Memory",
     "Problem",
     "about",
-    "in_time",
-    "in_words",
     "last_words",
     "look",
     "read",
     "recent",
-    "some",
 ]
 
 SECONDS = 5.0
@@ -99,12 +97,6 @@ class Condition:
         for disk in self.disks:
             if disk.filling:
                 yield Problem(disk.filling, f"disk {disk.mount} filling")
-
-
-def some(names: Sequence[str], most: int = 5) -> str:
-    """The first names, and how many more there are."""
-    more = f", and {len(names) - most} more" if len(names) > most else ""
-    return ", ".join(names[:most]) + more
 
 
 def look(platform: Platform, machines: Iterable[Machine]) -> dict[str, Condition]:

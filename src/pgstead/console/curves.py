@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from pgstead.clusters.condition import in_words
+from pgstead.agent.common.units import format_size
 from pgstead.console.record import LONG, Outage, Point
 
 WIDTH, HEIGHT = 600.0, 100.0
@@ -63,7 +63,7 @@ def lag(
     for point in points:
         for name, value in point.lags.items():
             figures.setdefault(name, []).append((point.at, float(value)))
-    return _curve(_span(points), dict(sorted(figures.items())), LEAST_LAG, in_words, outages)
+    return _curve(_span(points), dict(sorted(figures.items())), LEAST_LAG, format_size, outages)
 
 
 def latency(points: Sequence[Point], outages: Iterable[Outage] = ()) -> Curve:

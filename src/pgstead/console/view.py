@@ -12,11 +12,12 @@ from typing import Any, Literal
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
 
+from pgstead.agent.common.units import counted, format_size
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups
-from pgstead.clusters.condition import about, in_words
+from pgstead.clusters.condition import about
 from pgstead.clusters.inspection import activity, tables
-from pgstead.clusters.inspection.texts import counted, duration, percent
+from pgstead.clusters.inspection.texts import duration, percent
 from pgstead.console.curves import lag, latency, rates
 from pgstead.console.facts import Facts
 from pgstead.console.inside import Inside
@@ -358,7 +359,7 @@ def _card(
         STANDBYS.get(member.role, member.role.removeprefix("etcd ")),
         leads,
         f"{state}, restart pending" if member.pending_restart else state,
-        "" if member.lag is None else in_words(member.lag),
+        "" if member.lag is None else format_size(member.lag),
         "" if member.timeline is None else str(member.timeline),
         member.address,
         round(at, 2),
@@ -462,11 +463,6 @@ def seconds(value: float) -> str:
     return f"{minutes} min" if minutes < 100 else f"{minutes / 60:.0f} h"  # noqa: PLR2004
 
 
-def size(value: float) -> str:
-    """Bytes in words."""
-    return in_words(value)
-
-
 def prose(text: str) -> list[tuple[str, bool]]:
     """A text in pieces, and whether each is a command: between backticks."""
     return [(one, number % 2 == 1) for number, one in enumerate(text.split("`")) if one]
@@ -517,7 +513,7 @@ def _environment() -> Environment:
     made.filters |= {
         "moment": moment,
         "seconds": seconds,
-        "size": size,
+        "size": format_size,
         "prose": prose,
         "redact": redact,
         "restorable": restorable,

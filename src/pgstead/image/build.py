@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import mkdtemp
 
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.units import format_size
 from pgstead.errors import PlatformError
 from pgstead.image.disk import compress, make_disk
 from pgstead.image.lock import Lock, differences
@@ -102,9 +104,7 @@ def _archive(work: Work, rootfs: Path) -> None:
 def _deliver(made: Path, target: Path, contents: Lock, rootfs: Path | None) -> Built:
     """Move everything to its place; the image last, since others look for it."""
     packages = packages_of(target)
-    part = made.with_suffix(".packages")
-    part.write_text(contents.text(), encoding="utf-8")
-    part.replace(packages)
+    write_durably(packages, contents.text(), 0o644)
     made.chmod(0o644)
     made.replace(target)
     return Built(target, packages, contents, rootfs)
@@ -130,8 +130,7 @@ def _existing(folder: Path) -> Path:
     free = shutil.disk_usage(folder).free
     if free < LEAST_FREE:
         raise PlatformError(
-            f"{folder} has {free / 1024**3:.1f} GiB free, but building takes"
-            f" {LEAST_FREE // 1024**3} GiB",
+            f"{folder} has {format_size(free)} free, but building takes {format_size(LEAST_FREE)}",
             hint="free some space, or give another place with --output",
         )
     return folder.resolve()

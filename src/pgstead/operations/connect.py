@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from pgstead.agent.common.files import write_durably
 from pgstead.clusters.postgres.content import HOME, password_key
 from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.connection import Connection, Endpoint, Target, passfile_line
@@ -271,13 +271,7 @@ def write_private(file: Path, text: str) -> None:
     if file.exists() and file.read_bytes() == content and not file.stat().st_mode & 0o077:
         return
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor, draft = tempfile.mkstemp(prefix=f".{file.name}.", dir=file.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as out:
-            out.write(content)
-        Path(draft).replace(file)
-    finally:
-        Path(draft).unlink(missing_ok=True)
+    write_durably(file, content)
 
 
 @dataclass(frozen=True, slots=True)

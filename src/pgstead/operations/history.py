@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.agent.common.units import counted
 from pgstead.engine.plan import Change
 from pgstead.engine.resource import Recorded, Step
 from pgstead.engine.state.store import State
@@ -68,8 +69,8 @@ def run_recorded(
     except Exception as error:
         session.state.end_apply(number, "failed", redact(f"{type(error).__name__}: {error}"))
         raise
-    counted = "1 resource" if len(changed) == 1 else f"{len(changed)} resources"
-    session.state.end_apply(number, "done", summary or f"{counted} changed")
+    resources = counted(len(changed), "resource")
+    session.state.end_apply(number, "done", summary or f"{resources} changed")
     return changed
 
 

@@ -13,7 +13,7 @@ from pgstead.clusters.inspection import queries as _queries
 from pgstead.clusters.inspection import tables as _tables
 from pgstead.clusters.inspection.activity import Activity, Backend
 from pgstead.clusters.inspection.queries import Queries
-from pgstead.clusters.inspection.servers import Server, ask_all
+from pgstead.clusters.inspection.servers import Server, ask_servers
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NotReady, Refused, SpecError
@@ -50,7 +50,7 @@ def activity(
         for one in session.machines
         if isinstance(one.membership, LoadBalancer)
     }
-    answers, missing = ask_all(servers, partial(_activity.read, balancers=balancers), _SECONDS)
+    answers, missing = ask_servers(servers, partial(_activity.read, balancers=balancers), _SECONDS)
     seen = sorted(answers.values(), key=lambda one: one.role == "standby")
     narrowed = (_activity.narrowed(one, database, everything=everything) for one in seen)
     return Activity(tuple(narrowed), missing)
@@ -142,7 +142,7 @@ def queries(
         )
     servers = _servers(session, machine)
     _must_know(servers, database)
-    counted, missing = ask_all(servers, _queries.read, _SECONDS)
+    counted, missing = ask_servers(servers, _queries.read, _SECONDS)
     if all(one.lacks for one in counted.values()):
         lacks = next(iter(counted.values())).lacks
         restarts = ", which restarts PostgreSQL" if lacks == _queries.NOT_LOADED else ""
@@ -154,7 +154,7 @@ def queries(
     if seconds is not None:
         time.sleep(seconds)  # the measurement itself
         before, servers = counted, [one for one in servers if one.machine in counted]
-        after, lost = ask_all(servers, _queries.read, _SECONDS)
+        after, lost = ask_servers(servers, _queries.read, _SECONDS)
         counted = {name: _queries.between(before[name], one) for name, one in after.items()}
         missing += lost
     found = _queries.ranked(
@@ -175,7 +175,7 @@ def tables(
     _must_know(servers, database)
     follows = is_following(session)
     ask = partial(_tables.read, order=order, limit=limit, database=database, follows=follows)
-    stored, missing = ask_all(servers, ask, _TABLES_SECONDS)
+    stored, missing = ask_servers(servers, ask, _TABLES_SECONDS)
     if not follows and all(one.standby for one in stored.values()):
         raise NotReady(
             "; ".join(("no leader answers, and only it knows the dead rows", *map(str, missing))),
@@ -224,7 +224,7 @@ def _must_know(servers: Sequence[Server], database: str | None) -> None:
         with server.reading() as reader:
             return [one.shown for one in reader.databases()]
 
-    known = {name for each in ask_all(servers, names, _SECONDS)[0].values() for name in each}
+    known = {name for each in ask_servers(servers, names, _SECONDS)[0].values() for name in each}
     if database not in known:
         raise SpecError(
             f"there is no database {database!r}", hint=f"name one of {', '.join(sorted(known))}"

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.agent.common.wal import format_lsn
 from pgstead.clusters import promotion
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.postgres import replay
@@ -242,7 +243,7 @@ class Promotion:
             return ""
         if closed:
             return f"{here} has all up to a clean shutdown; only later writes would be lost."
-        position = f"WAL position {lead.position >> 32:X}/{lead.position & 0xFFFFFFFF:X}"
+        position = f"WAL position {format_lsn(lead.position)}"
         if lead.last_commit is None:
             return f"All that {name} committed after {position} would be lost."
         age = max(time.time() - lead.last_commit.timestamp(), 0)

@@ -6,7 +6,7 @@ import json
 from contextlib import suppress
 from functools import partial
 
-from pgstead.agent.alerts.problems import in_words
+from pgstead.agent.common.units import format_size
 from pgstead.clusters import agents, promotion
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.rebuild_steps import LONGEST, Data
@@ -33,7 +33,7 @@ def loss(pair: Pair, theirs: Seen, *, new_copy: bool) -> str:
     amount = ""
     with suppress(ClientError, NotReady):
         if theirs.lead and (parted := pair.here.parted_at()) is not None:
-            amount = f" ({in_words(max(theirs.lead.position - parted, 0))} of WAL)"
+            amount = f" ({format_size(max(theirs.lead.position - parted, 0))} of WAL)"
     return f"What {name} has written and {here} lacks{amount} would be lost."
 
 

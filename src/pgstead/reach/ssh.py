@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pgstead import agent
+from pgstead.agent.common.files import write_durably
 from pgstead.errors import CommandFailed, PlatformError
 from pgstead.reach import sudo
 from pgstead.reach.base import Finished
@@ -84,9 +85,9 @@ def write_keys(target: SshTarget, *, private_key: str, host_key: str) -> None:
     `private_key` is in OpenSSH's or PEM form, `host_key` a public key's line: type and base64.
     """
     target.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _write(target.identity, private_key.rstrip("\n") + "\n")
+    write_durably(target.identity, private_key.rstrip("\n") + "\n")
     kind, key, *_ = host_key.split()
-    _write(target.known_hosts, f"{target.machine} {kind} {key}\n")
+    write_durably(target.known_hosts, f"{target.machine} {kind} {key}\n")
 
 
 def ssh_reach(target: SshTarget, text: Callable[[str], str] = str) -> GuestReach:
@@ -267,11 +268,3 @@ def _no_root(target: SshTarget, said: str) -> PlatformError:
         f"user {target.user} of machine {target.machine} may not become root: {tail(said, 1)}",
         hint="it needs `NOPASSWD: ALL` in the machine's sudoers",
     )
-
-
-def _write(path: Path, text: str) -> None:
-    """Write a file whole or not at all, readable for its owner alone."""
-    descriptor, part = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-        file.write(text)
-    Path(part).replace(path)

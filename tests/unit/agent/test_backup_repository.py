@@ -33,10 +33,7 @@ def test_so_is_one_below_what_fstab_wants_mounted(
         f"#/dev/c {tmp_path}/old ext4 defaults\n/dev/d {tmp_path}/usb ext4 noauto\n"
         "/dev/e none swap sw\n"
     )
-    read = repository.read_text
-    monkeypatch.setattr(
-        repository, "read_text", lambda file: fstab if file == "/etc/fstab" else read(file)
-    )
+    monkeypatch.setattr("pgstead.agent.common.mounts.read_text", {"/etc/fstab": fstab}.get)
     with pytest.raises(Failure, match="nothing is mounted on"):
         repository.check_mounted(server_in(tmp_path, tmp_path / "my disk/shop"))
     for other in ("old", "usb"):

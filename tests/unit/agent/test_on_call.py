@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import threading
 import zlib
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,7 @@ from pgstead.agent.backups.server import Failure
 from pgstead.agent.on_call import tools
 from pgstead.agent.on_call.cards import CARDS, COMMAND, Card, Peer, is_on_call, load_cards
 from pgstead.agent.on_call.main import USAGE, parse, programs_here
-from pgstead.agent.on_call.probes import EtcdState, ask_all
+from pgstead.agent.on_call.probes import EtcdState
 from pgstead.agent.on_call.status import backups_section, balancer_section, members_section
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.backups.resident import bare
@@ -139,8 +138,8 @@ def test_members_show_their_roles_and_lag(cards: dict[str, Card]) -> None:
     found = members_section(cards["postgres-2"], [leader(*BOTH), STANDBY, STANDBY])
     assert [(row[2], row[5]) for row in found.rows] == [
         ("leader", ""),
-        ("sync standby", "lag 2.0 KiB"),
-        ("standby", "lag 2.0 KiB"),
+        ("sync standby", "lag 2 kB"),
+        ("standby", "lag 2 kB"),
     ]
     assert found.problems == []
 
@@ -175,14 +174,6 @@ def test_only_the_leader_minds_wal_that_waits() -> None:
     survey |= {"error": "", "holes": [], "failed": {}, "check": {}}
     assert "7 WAL files are not archived" in backups_section(survey, leads=True).problems[0]
     assert backups_section(survey, leads=False).problems == []
-
-
-def test_a_question_that_hangs_does_not_hold_up_the_others() -> None:
-    never = threading.Event()
-    late, answered = ask_all(lambda hangs: hangs and never.wait(), [True, False], 0.2)
-    never.set()
-    assert isinstance(late, TimeoutError)
-    assert answered is False
 
 
 @pytest.mark.parametrize("quorum", [True, False])

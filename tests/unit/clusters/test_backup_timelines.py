@@ -10,14 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pgstead.agent.backups.timelines import (
-    joined_rows,
-    read_details,
-    read_history,
-    read_info,
-    segment_at,
-    segment_begin,
-)
+from pgstead.agent.backups.timelines import joined_rows, read_details, read_history, read_info
+from pgstead.agent.common.wal import segment_at, segment_begin
 from pgstead.clusters.backups.timelines import (
     Archived,
     Hole,

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from pgstead import redaction
+from pgstead.agent.common.wait import in_time
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, LogLine, Memory
 from pgstead.machine import path, replace_tokens
@@ -154,7 +155,7 @@ def test_a_standby_that_has_lost_its_leader_has_started() -> None:
 
 def test_a_machine_that_hangs_is_left_to_itself() -> None:
     for_ever = threading.Event()
-    found = condition.in_time({"a": lambda: "here", "b": lambda: str(for_ever.wait())}, 0.5)
+    found = in_time({"a": lambda: "here", "b": lambda: str(for_ever.wait())}, 0.5)
     assert found == {"a": "here"}
     for_ever.set()
 

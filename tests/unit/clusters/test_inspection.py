@@ -12,7 +12,7 @@ import pytest
 from pgstead.clusters.inspection import activity, queries, tables, texts
 from pgstead.clusters.inspection.activity import Activity, Backend, Prepared, ServerActivity
 from pgstead.clusters.inspection.queries import Costs, Counters, Key
-from pgstead.clusters.inspection.servers import Server, ask_all
+from pgstead.clusters.inspection.servers import Server, ask_servers
 from pgstead.clusters.inspection.tables import Contents, DatabaseSize, Stored
 from pgstead.errors import ClientError, SpecError
 from pgstead.operations import inspection
@@ -146,12 +146,12 @@ def test_a_server_that_freezes_or_fails_is_left_out() -> None:
         return 1
 
     servers = [Server(name, mock.Mock(), mock.Mock()) for name in ("frozen", "down", "well")]
-    answers, missing = ask_all(servers, ask, 1)
+    answers, missing = ask_servers(servers, ask, 1)
     thawed.set()
     assert answers == {"well": 1}
     assert [one.reason for one in missing] == ["no answer within 1 s", "Connection refused"]
     with pytest.raises(ClientError, match="no PostgreSQL server answers"):
-        ask_all(servers[1:2], ask, 1)
+        ask_servers(servers[1:2], ask, 1)
 
 
 def counters(since: datetime = NOW, **calls: int) -> Counters:

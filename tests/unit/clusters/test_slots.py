@@ -52,7 +52,7 @@ def test_a_lower_limit_does_not_cost_a_subscriber_its_slot(
 ) -> None:
     behind = LogicalSlot("cdc", "shop", active=False, retained=3 << 30)
     said = "".join(slots.beyond_limit([behind], PostgresAccess(()), has, wanted))
-    assert ("cdc needs 3072 MB of WAL" in said) == refused
+    assert ("cdc needs 3 GB of WAL" in said) == refused
 
 
 def test_a_slot_that_leaves_the_file_stays() -> None:

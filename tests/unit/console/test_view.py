@@ -273,7 +273,7 @@ def test_each_time_without_writes_is_told_with_its_cause() -> None:
 def test_curves_have_words_for_those_who_do_not_see_them() -> None:
     points = [Point(100 + one, {"pg-2": one * 1000}) for one in range(60)]
     html = view.parts(facts(points=points))["lag"]
-    assert 'aria-label="Replication lag: pg-2 at most 58 kB"' in html
+    assert 'aria-label="Replication lag: pg-2 at most 57.6 kB"' in html
 
 
 def test_texts_from_elsewhere_stay_text() -> None:

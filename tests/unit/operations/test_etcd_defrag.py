@@ -53,7 +53,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_progress_goes_to_standard_error_and_the_result_to_standard_output(file: Path) -> None:
     done = CliRunner().invoke(app, ["etcd", "defrag", str(file)])
     assert done.exit_code == 0, done.output
-    assert done.stdout == "etcd-1: 64.0 MiB -> 1.0 MiB, 0.5 MiB in use\n"
+    assert done.stdout == "etcd-1: 64 MB -> 1 MB, 512 kB in use\n"
     assert done.stderr.splitlines() == ["compact", "defragment etcd-1"]
 
 

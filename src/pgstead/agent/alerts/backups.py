@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from pgstead.agent.alerts.problems import A_DAY
+from pgstead.agent.common.units import format_size
 
 _MANY_WAITING = 8
 """Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.
@@ -56,7 +57,9 @@ def backup_problems(
     if found["failed"] and not follows:
         yield "failed", f"the last one failed: {found['failed'].splitlines()[0]}"
     if found["behind"]:
-        limit = f"{limits['queue']} MiB" if limits["small_queue"] else "the free disk space"
+        limit = (
+            format_size(limits["queue"] << 20) if limits["small_queue"] else "the free disk space"
+        )
         words = f"{found['waiting']} files of WAL wait for the repository, the oldest for"
         minutes = found["waiting_seconds"] // 60
         yield "archive", f"{words} {minutes} minutes; beyond {limit}, WAL is dropped"

@@ -20,10 +20,11 @@ from pgstead.agent.alerts.problems import (
     Problem,
     about,
     how_to_drop,
-    in_words,
     rough_span,
     slot_findings,
 )
+from pgstead.agent.common.sql import quote_ident, quote_literal
+from pgstead.agent.common.units import counted, format_size, some
 
 Row = Mapping[str, Any]
 
@@ -98,16 +99,7 @@ def harmless(text: str) -> str:
 def shown_name(name: str) -> str:
     """A user's name of something, quoted as in SQL unless it is a plain word."""
     plain = name.isidentifier() and name.isascii() and name.islower()
-    return name if plain else '"' + harmless(name).replace('"', '""') + '"'
-
-
-def _counted(count: int, what: str, plural: str = "s") -> str:
-    return f"{count} {what}{'' if count == 1 else plural}"
-
-
-def _first_names(names: Sequence[str], most: int = 3) -> str:
-    more = f" and {len(names) - most} more" if names[most:] else ""
-    return ", ".join(names[:most]) + more
+    return name if plain else quote_ident(harmless(name))
 
 
 def _is_on(setting: str | None) -> bool:
@@ -141,7 +133,7 @@ def _check_connection_limits(server: CheckedServer) -> Iterator[Problem]:
                 # A limit of one is there to keep a job from running twice.
                 yield (Problem if count >= most > 1 else Notice)(
                     f"{kind} {shown_name(one['name'])} uses {count} of the"
-                    f" {_counted(most, 'connection')} that it may have, and more are refused;"
+                    f" {counted(most, 'connection')} that it may have, and more are refused;"
                     " raise its connection limit, or make the applications' pools smaller",
                     f"limit of {kind} {shown_name(one['name'])}",
                 )
@@ -235,8 +227,8 @@ def _check_prepared(server: CheckedServer) -> Iterator[Problem]:
 
 
 def _end_prepared(one: Row) -> str:
-    name = harmless(one["gid"]).replace("'", "''")
-    return f"run COMMIT or ROLLBACK PREPARED '{name}' in database {shown_name(one['database'])}"
+    name = quote_literal(harmless(one["gid"]))
+    return f"run COMMIT or ROLLBACK PREPARED {name} in database {shown_name(one['database'])}"
 
 
 def _check_wraparound(server: CheckedServer) -> Iterator[Problem]:
@@ -302,7 +294,7 @@ def _check_settings(server: CheckedServer) -> Iterator[Problem]:
     databases = (one for one in facts["databases"] if one["used"] and _is_on(one["read_only"]))
     if names := [shown_name(one["name"]) for one in databases]:
         yield Notice(
-            f"writes to database {_first_names(names)} fail, since default_transaction_read_only is"
+            f"writes to database {some(names, 3)} fail, since default_transaction_read_only is"
             " set for it or its owner; ALTER DATABASE or ALTER ROLE ... RESET ends that",
             "read-only databases",
         )
@@ -338,7 +330,7 @@ def _check_databases(server: CheckedServer) -> Iterator[Problem]:
             yield Problem(invalid_database(one["name"]), f"database {shown_name(one['name'])}")
     contents = server.facts["contents"]
     if unseen := [shown_name(name) for name, one in contents.items() if one is None]:
-        words = f"indexes and sequences were not checked in database {_first_names(unseen)}"
+        words = f"indexes and sequences were not checked in database {some(unseen, 3)}"
         yield Notice(f"{words}: it is locked, or there was no time", "contents")
     for name, one in contents.items():
         if one is not None:
@@ -349,16 +341,16 @@ def _check_contents(database: str, contents: Row) -> Iterator[Problem]:
     """REINDEX would fail for the same reason as the build, and leave a second invalid index."""
     if indexes := [harmless(one) for one in contents["indexes"]]:
         yield Problem(
-            f"database {database} has {_counted(len(indexes), 'invalid index', 'es')}, which no"
-            f" query uses: {_first_names(indexes)}; run DROP INDEX CONCURRENTLY, and create again"
+            f"database {database} has {counted(len(indexes), 'invalid index', 'es')}, which no"
+            f" query uses: {some(indexes, 3)}; run DROP INDEX CONCURRENTLY, and create again"
             " what is needed (for a unique one, remove the duplicates first)",
             f"indexes of {database}",
         )
     if ending := sorted(contents["sequences"], key=lambda one: -one["share"]):
         names = [f"{harmless(one['name'])} ({min(one['share'], 1) * 100:.0f} %)" for one in ending]
         yield (Problem if ending[0]["share"] >= NEARLY_ALL else Notice)(
-            f"database {database} has {_counted(len(names), 'sequence')} near the last value, after"
-            f" which inserts fail: {_first_names(names)}; change the sequence and its column to"
+            f"database {database} has {counted(len(names), 'sequence')} near the last value, after"
+            f" which inserts fail: {some(names, 3)}; change the sequence and its column to"
             " bigint, or move its MAXVALUE or MINVALUE",
             f"sequences of {database}",
         )
@@ -377,7 +369,7 @@ def _check_subscriptions(server: CheckedServer) -> Iterator[Problem]:
             yield Problem(
                 f"{who} may have lost rows in a failover or restore; compare its tables with the"
                 " publisher's, or copy them again, then run"
-                f" SELECT pg_replication_origin_drop('{one['mark']}')",
+                f" SELECT pg_replication_origin_drop({quote_literal(one['mark'])})",
                 f"rows of {who}",
             )
         if one["enabled"] and one["synchronous"] and one["commit"].lower() in _UNREPLICATED:
@@ -409,7 +401,7 @@ def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Probl
     elif not one["receives"]:
         yield Problem(f"{who} {_NO_WORKER}; {log}", who)
     elif tables and errors.get("copy"):
-        yield Problem(f"{who} has failed to copy {_first_names(tables)}; {log}", who)
+        yield Problem(f"{who} has failed to copy {some(tables, 3)}; {log}", who)
 
 
 def _check_import(server: CheckedServer) -> Iterator[Problem]:
@@ -431,7 +423,7 @@ def _check_checksums(server: CheckedServer) -> Iterator[Problem]:
     for one in server.facts["checksums"]:
         where = f"database {shown_name(one['database'])}" if one["database"] else "shared catalogs"
         yield (Problem if one["seconds"] < A_DAY else Notice)(
-            f"data is damaged: {_counted(one['count'], 'checksum failure')} in {where}, the last"
+            f"data is damaged: {counted(one['count'], 'checksum failure')} in {where}, the last"
             f" {rough_span(one['seconds'])} ago; check the disk, and {step}",
             f"checksums in {where}",
         )
@@ -446,9 +438,11 @@ def _check_temporary_files(server: CheckedServer) -> Iterator[Problem]:
     fills = server.free is not None and size >= max(server.free, _LEAST_TEMPORARY)
     if fills or size >= _MUCH_TEMPORARY:
         pid = files[0]["pid"]
-        left = "" if server.free is None else f", and {in_words(server.free)} of the disk are free"
+        left = (
+            "" if server.free is None else f", and {format_size(server.free)} of the disk are free"
+        )
         yield (Problem if fills else Notice)(
-            f"temporary files take {in_words(size)}{left}; most are of {server.session(pid)}:"
+            f"temporary files take {format_size(size)}{left}; most are of {server.session(pid)}:"
             f" {server.end(pid, 'cancel')}, and temp_file_limit in `parameters` sets a limit",
             "temporary files",
         )
@@ -520,7 +514,7 @@ def pooler_findings(
         worst = max(late, key=lambda one: int(one["maxwait"]))
         count = int(worst["cl_waiting"])
         words = (
-            f"{_counted(count, 'client')} of role {shown_name(worst['user'])} and database"
+            f"{counted(count, 'client')} of role {shown_name(worst['user'])} and database"
             f" {shown_name(worst['database'])} wait{'s' if count == 1 else ''} at the pooler, the"
             f" first for {worst['maxwait']} s; `pgstead inspect activity {file}` shows what keeps"
             " its connections: end that, or raise pooler.pool_size"

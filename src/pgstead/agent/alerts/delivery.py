@@ -7,7 +7,6 @@ import json
 import os
 import pwd
 import ssl
-import subprocess
 import tempfile
 import urllib.request
 from collections.abc import Mapping
@@ -17,7 +16,8 @@ from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 
 from pgstead.agent.alerts.news import Alert
-from pgstead.agent.alerts.problems import in_time
+from pgstead.agent.common.process import TIMED_OUT, run_program, time_limited
+from pgstead.agent.common.wait import in_time
 
 DELIVERY_SECONDS = 30
 """For a command to end, or a webhook to answer."""
@@ -25,7 +25,7 @@ DELIVERY_SECONDS = 30
 _SHOWN_ANSWER = 300
 """Characters of what a command or a webhook says that are shown at most."""
 
-_TIMED_OUT = (124, 137, -9)
+_TIMED_OUT = (TIMED_OUT, 137, -9)
 """How timeout(1) ends if the time was over, and if the command also had to be killed."""
 
 _SHORTEST_TOKEN = 6
@@ -97,30 +97,19 @@ def _run_recipient(recipient: Recipient, command: str, stack: str, message: Aler
         "PGSTEAD_ALERT": message.kind.value,
         "PGSTEAD_COMMAND": command,
     }
-    late = Undelivered(f"the command timed out after {DELIVERY_SECONDS} s")
-    limit = ("timeout", "-k", "5", str(DELIVERY_SECONDS))
+    argv = time_limited(["/bin/sh", "-c", 'eval "$PGSTEAD_COMMAND"'], DELIVERY_SECONDS)
     try:
         # What goes on in the background would keep a pipe open, and the disk may be full.
         with _scratch_file() as output:
-            code = subprocess.run(
-                (*limit, "/bin/sh", "-c", 'eval "$PGSTEAD_COMMAND"'),
-                input=f"{message.text}\n".encode(errors="replace"),
-                env={**inherited, **own},
-                cwd="/",
-                stdout=output,
-                stderr=output,
-                timeout=DELIVERY_SECONDS + 10,
-                check=False,
-                **other,
-            ).returncode
+            options = {"cwd": "/", "stdout": output, "stderr": output, **other}
+            limit, text = DELIVERY_SECONDS + 10, f"{message.text}\n"
+            code = run_program(argv, {**inherited, **own}, limit, text, **options).returncode
             output.seek(max(0, output.seek(0, os.SEEK_END) - 4096))
             said = _one_line(" ".join(output.read().decode(errors="replace").splitlines()[-3:]))
-    except subprocess.TimeoutExpired:
-        raise late from None
     except OSError as error:
         raise Undelivered(f"the command cannot be started: {error}") from None
     if code in _TIMED_OUT:
-        raise late
+        raise Undelivered(f"the command timed out after {DELIVERY_SECONDS} s")
     if code != 0:
         raise Undelivered(f"the command failed with exit code {code}: {said or 'no output'}")
     return said

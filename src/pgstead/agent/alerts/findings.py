@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from glob import escape, glob
 from typing import Any
@@ -27,6 +26,8 @@ from pgstead.agent.alerts.problems import (
     shortages,
     slot_findings,
 )
+from pgstead.agent.common.mounts import mount_of
+from pgstead.agent.common.process import run_program, time_limited
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent
@@ -108,9 +109,7 @@ def _disks_of(data: str) -> list[Disk]:
     """The file systems of the data, the WAL and the tablespaces."""
     found = {}
     for folder in (data, f"{data}/pg_wal", *glob(f"{escape(data)}/pg_tblspc/*")):
-        mount = os.path.realpath(folder)
-        while not os.path.ismount(mount):
-            mount = os.path.dirname(mount)
+        mount = mount_of(folder)
         with suppress(OSError):
             one = os.statvfs(folder if os.path.exists(folder) else mount)
             # Some file systems, such as btrfs, have no fixed number of inodes, and say 0.
@@ -165,10 +164,9 @@ def backup_findings(
             yield Problem(f"backups of {target}: {words}", f"{target} backups {what}")
 
 
-def _answer_of(command: Iterable[str], seconds: int) -> Any:
+def _answer_of(command: Sequence[str], seconds: int) -> Any:
     """The JSON in a program's last line. Raises `OSError` or `ValueError` without one."""
-    words = ["timeout", "-k", "5", str(seconds), *command]
-    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    done = run_program(time_limited(command, seconds))
     if not done.stdout.strip():
         raise OSError(f"no answer within {seconds} s, or exit code {done.returncode}")
     return json.loads(done.stdout.splitlines()[-1])

@@ -24,6 +24,7 @@ from pgstead.agent.alerts.news import (
     remembered,
 )
 from pgstead.agent.alerts.problems import A_DAY, Problem
+from pgstead.agent.common.files import write_durably
 
 FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
 """Seconds until a message that was not accepted is sent again: twice as many each time."""
@@ -78,12 +79,7 @@ class Notes:
 
     def write(self, file: str | os.PathLike[str]) -> None:
         """Replace the file. Raises `OSError`."""
-        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        with os.fdopen(os.open(f"{file}.new", flags, 0o600), "w", encoding="utf-8") as opened:
-            opened.write(self.text)
-            opened.flush()
-            os.fsync(opened.fileno())
-        os.replace(f"{file}.new", file)
+        write_durably(file, self.text, only_writer=True)
 
     def including(self, other: Notes, now: float) -> Notes:
         """These notes, and what was told according to the `other` ones."""

@@ -16,13 +16,14 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from pgstead.agent.alerts.problems import ANY_FILE, etcd_space, in_time
+from pgstead.agent.alerts.problems import ANY_FILE, etcd_space
 from pgstead.agent.certificates.presented import (
     Validity,
     expiry_problems,
     presented_validity,
     unverifying_context,
 )
+from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.member import LocalMember, Tls
 
 _PROBE_SECONDS = 3.0

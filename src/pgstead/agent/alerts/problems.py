@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import re
-import threading
-import time
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
-_Answer = TypeVar("_Answer")
+from pgstead.agent.common.units import counted, format_size
 
 LEAST_FREE, LEAST_SHARE = 2**30, 0.05
 """A disk is nearly full with less free than this many bytes and than this share of it."""
@@ -99,7 +97,7 @@ class Disk:
         """A warning while there is still space, in words; empty if there is more than enough."""
         if self.free >= FILLING * self.size:
             return ""
-        free = f"{in_words(self.free)} of {in_words(self.size)}"
+        free = f"{format_size(self.free)} of {format_size(self.size)}"
         return f"the disk at {self.mount} is filling up: {free} are free"
 
     @property
@@ -111,8 +109,8 @@ class Disk:
             return ""
         level = "full" if self.free < WAL_FILE else "nearly full"
         return (
-            f"the disk at {self.mount} is {level}: {in_words(self.free)} of"
-            f" {in_words(self.size)} are free"
+            f"the disk at {self.mount} is {level}: {format_size(self.free)} of"
+            f" {format_size(self.size)} are free"
         )
 
 
@@ -129,8 +127,8 @@ class Memory:
         if self.available >= LEAST_MEMORY * self.size:
             return ""
         return (
-            f"memory is nearly used up: {in_words(self.available)} of"
-            f" {in_words(self.size)} are available"
+            f"memory is nearly used up: {format_size(self.available)} of"
+            f" {format_size(self.size)} are available"
         )
 
 
@@ -163,7 +161,7 @@ class Filling:
         limit = _FULL_LATER if key in self._soon else _FULL_SOON
         if left is not None and left < limit and disk.free < _MUCH_ROOM * disk.size:
             self._soon.add(key)
-            free = f"{in_words(disk.free)} of {in_words(disk.size)}"
+            free = f"{format_size(disk.free)} of {format_size(disk.size)}"
             words = f"the disk at {disk.mount} is full in about {rough_span(left)}: {free} are free"
             yield Problem(words, f"disk {disk.mount} filling")
             return
@@ -184,18 +182,7 @@ def rough_span(seconds: float) -> str:
     """About how long, in words."""
     units = ((A_DAY, "day"), (AN_HOUR, "hour"), (60.0, "minute"))
     size, name = next((one for one in units if seconds >= one[0]), units[-1])
-    count = max(round(seconds / size), 1)
-    return f"{count} {name}{'' if count == 1 else 's'}"
-
-
-def in_words(size: float) -> str:
-    """Bytes as PostgreSQL counts and names them."""
-    unit = "B"
-    for larger in ("kB", "MB", "GB", "TB"):
-        if size < 1024:  # noqa: PLR2004 - as PostgreSQL counts
-            break
-        size, unit = size / 1024, larger
-    return f"{size:.0f} {unit}"
+    return counted(max(round(seconds / size), 1), name)
 
 
 def etcd_space(machine: str, metrics: str, file: object) -> list[str]:
@@ -206,8 +193,8 @@ def etcd_space(machine: str, metrics: str, file: object) -> list[str]:
     if not quota or used <= _ETCD_SHARE * quota:
         return []
     words = (
-        f"{machine}: etcd uses {in_words(used)} of {in_words(quota)}, beyond which it takes no"
-        f" writes; run `pgstead etcd defrag {file}`"
+        f"{machine}: etcd uses {format_size(used)} of {format_size(quota)}, beyond which it takes"
+        f" no writes; run `pgstead etcd defrag {file}`"
     )
     return [Problem(words, f"{machine} space")]
 
@@ -241,8 +228,8 @@ def slot_findings(
             how = f" ({how_to_drop(name)})" if slot["logical"] and not own else ""
             words = (
                 f"replication slot {name} is {'behind' if slot['active'] else 'inactive'}, and"
-                f" {in_words(kept)} of WAL are kept for it"
-                + (f", and it is lost after {in_words(max(safe, 0))} more" if ends else "")
+                f" {format_size(kept)} of WAL are kept for it"
+                + (f", and it is lost after {format_size(max(safe, 0))} more" if ends else "")
                 + f"; see to its {'subscriber' if slot['logical'] else 'standby'}, or drop it{how}"
             )
             kind = Notice if slot["active"] and not (fills or ends) else Problem
@@ -295,20 +282,3 @@ def rollback_words(old: str, why: str) -> str:
     """What is said of a rollback to that version which has ended."""
     words = f"rollback to PostgreSQL {old} is no longer possible"
     return f"{words}: {why}; `pgstead upgrade --finish` cleans up"
-
-
-def in_time(asked: Mapping[str, Callable[[], _Answer]], seconds: float) -> dict[str, _Answer]:
-    """The answers of all, asked side by side. Those that take longer than allowed are left out."""
-    answers: dict[str, _Answer] = {}
-
-    def ask(name: str) -> None:
-        answers[name] = asked[name]()
-
-    # Daemon threads: those of an executor would keep the process from ending.
-    threads = [threading.Thread(target=ask, args=(name,), daemon=True) for name in asked]
-    for thread in threads:
-        thread.start()
-    end = time.monotonic() + seconds
-    for thread in threads:
-        thread.join(max(0.0, end - time.monotonic()))
-    return dict(answers)

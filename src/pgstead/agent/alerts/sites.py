@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.problems import WAL_FILE, Problem, in_words, rough_span
+from pgstead.agent.alerts.problems import WAL_FILE, Problem, rough_span
+from pgstead.agent.common.units import format_size
 
 FAR_BEHIND, LONG_BEHIND = 256 * 2**20, 300
 """Bytes and seconds from which a site is behind. After a quiet time the seconds count from the last
@@ -30,7 +31,7 @@ SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
 def lag_words(one: Mapping[str, Any]) -> str:
     """How far a site is behind."""
     long = one["lag"] >= 2 * WAL_FILE and one["seconds"] >= LONG_BEHIND
-    return f"{in_words(one['lag'])}{' and ' + rough_span(one['seconds']) if long else ''} behind"
+    return f"{format_size(one['lag'])}{' and ' + rough_span(one['seconds']) if long else ''} behind"
 
 
 def _is_behind(one: Mapping[str, Any]) -> bool:
@@ -66,7 +67,7 @@ def follower_problems(cluster: str, facts: Mapping[str, Any], other: str) -> Ite
     if one["lost"]:
         words = "cannot follow any more: the WAL that it needs is gone; destroy and recreate it"
     elif not one["active"]:
-        words = f"does not follow, and {in_words(one['lag'])} of WAL are kept for it; {see}"
+        words = f"does not follow, and {format_size(one['lag'])} of WAL are kept for it; {see}"
     elif _is_behind(one):
         words = f"is {lag_words(one)}; {see}"
     else:

@@ -40,7 +40,6 @@ from pgstead.agent.alerts.problems import (
     Filling,
     Problem,
     about,
-    in_time,
     is_checked,
     lost_words,
     rollback_ended,
@@ -48,6 +47,7 @@ from pgstead.agent.alerts.problems import (
     uncopied_slots,
 )
 from pgstead.agent.certificates.presented import Validity
+from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
 from pgstead.agent.daemon.keys import (
     ALERT_NOTES,

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import struct
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 
 from pgstead.agent.backups.repository import archive_ids, check_answers
-from pgstead.agent.backups.server import Failure, Server, read_text
-from pgstead.agent.backups.timelines import position, segment_begin
+from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.files import read_text, remove_file
+from pgstead.agent.common.wait import wait_for_zero
+from pgstead.agent.common.wal import (
+    WAL_FILE_NAME,
+    parse_lsn,
+    segment_begin,
+    timeline_ends,
+    timeline_of,
+)
 
 FLUSH_PATIENCE = 170.0
 """Seconds without an archived file. After failures, PostgreSQL tries again once a minute."""
 
-_SEGMENT_FILE = re.compile(r"[0-9A-F]{24}")
 
 _SLOT_ON_DISK = struct.Struct("=I76xI12xQ")
 """Of ReplicationSlotOnDisk (slot.c), the same from 9.4 on: magic, database, restart_lsn."""
@@ -30,7 +35,7 @@ def _segment_bytes(server: Server) -> int:
 
 
 def _local_segments(server: Server) -> list[str]:
-    return sorted(filter(_SEGMENT_FILE.fullmatch, os.listdir(f"{server.data}/pg_wal")))
+    return sorted(filter(WAL_FILE_NAME.fullmatch, os.listdir(f"{server.data}/pg_wal")))
 
 
 def _has_status(server: Server, name: str, status: str) -> bool:
@@ -41,13 +46,12 @@ def _timeline_ends(server: Server) -> dict[int, int]:
     """Where each earlier timeline ended, by the newest history in pg_wal."""
     names = [one for one in os.listdir(f"{server.data}/pg_wal") if one.endswith(".history")]
     text = read_text(f"{server.data}/pg_wal/{max(names)}") if names else ""
-    found = re.findall(r"^(\d+)\s+(\w+/\w+)", text or "", re.MULTILINE)
-    return {int(timeline): position(at) for timeline, at in found}
+    return timeline_ends(text or "")
 
 
 def _is_past_end(name: str, size: int, ends: dict[int, int]) -> bool:
     """Whether its timeline ended in the segment, or before: `ended` in the shell script."""
-    end = ends.get(int(name[:8], 16))
+    end = ends.get(timeline_of(name))
     return end is not None and segment_begin(name, size) + size > end
 
 
@@ -74,7 +78,7 @@ def archive_missed(server: Server) -> None:
     size, ends = _segment_bytes(server), _timeline_ends(server)
     for name in _local_segments(server):
         marked = _has_status(server, name, "ready") or _has_status(server, name, "done")
-        former = int(name[:8], 16) == max(ends, default=0)
+        former = timeline_of(name) == max(ends, default=0)
         if former and not marked and not _is_past_end(name, size, ends):
             _push_segment(server, name)
 
@@ -93,16 +97,16 @@ def flush_archive(server: Server) -> bool:
         )
     except Failure:
         return False
-    fewest, since = None, time.monotonic()
-    while waiting := _waiting_until(server, last):
-        if fewest is None or waiting < fewest:
-            fewest, since = waiting, time.monotonic()
-            server.report(f"{waiting} left")
-        elif time.monotonic() - since > FLUSH_PATIENCE:
-            check_answers(server)
-            said = (read_text(server.note("refusal")) or "").strip()
-            raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {said or 'it hangs'}")
-        time.sleep(0.05)
+
+    def left() -> int:
+        waiting = _waiting_until(server, last)
+        server.report(f"{waiting} left")
+        return waiting
+
+    if not wait_for_zero(left, FLUSH_PATIENCE, 0.05):
+        check_answers(server)
+        said = (read_text(server.note("refusal")) or "").strip()
+        raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {said or 'it hangs'}")
     if not _is_archived(server, last):
         raise Failure(f"the WAL segment {last} was dropped, and is not in the archive")
     return True
@@ -134,7 +138,7 @@ def free_wal(server: Server, *, how: str, drops: bool = True) -> str:
     if "Latest checkpoint's REDO location" not in control:
         raise Failure("pg_controldata does not tell which WAL is needed")
     size, ends = _segment_bytes(server), _timeline_ends(server)
-    needed = min((position(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
+    needed = min((parse_lsn(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
     with open(server.note("delivering"), "w", encoding="utf-8") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         old = [one for one in _local_segments(server) if segment_begin(one, size) + size <= needed]
@@ -169,8 +173,7 @@ def _note_gap(server: Server, *, allowed: bool) -> None:
 
 def _remove_segment(server: Server, name: str) -> None:
     for file in (name, f"archive_status/{name}.done", f"archive_status/{name}.ready"):
-        with suppress(FileNotFoundError):
-            os.unlink(f"{server.data}/pg_wal/{file}")
+        remove_file(f"{server.data}/pg_wal/{file}")
 
 
 def _has_archive(server: Server) -> bool:

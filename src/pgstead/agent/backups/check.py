@@ -13,8 +13,11 @@ from dataclasses import dataclass, field
 from pgstead.agent.backups.copies import alone, throwaway_copy
 from pgstead.agent.backups.listing import read_stanza
 from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
-from pgstead.agent.backups.server import Failure, Server, reason_of, run_program
+from pgstead.agent.backups.server import Failure, Server, run_tool
 from pgstead.agent.backups.watch import Watch
+from pgstead.agent.common.process import reason_of
+from pgstead.agent.common.sql import quote_literal
+from pgstead.agent.common.units import counted, format_size
 
 _ANY_WAL = 1 << 62
 """How much WAL follows is not looked up: the copy will be about as large as the data."""
@@ -31,7 +34,7 @@ FROM pg_class WHERE {_USER_TABLES} \\gexec
 
 _NAME_OF_FILE = """
 SELECT coalesce(owner.oid, c.oid)::regclass::text FROM pg_class c
-LEFT JOIN pg_class owner ON owner.reltoastrelid = c.oid WHERE pg_relation_filepath(c.oid) = '{}'"""
+LEFT JOIN pg_class owner ON owner.reltoastrelid = c.oid WHERE pg_relation_filepath(c.oid) = {}"""
 
 
 @dataclass
@@ -94,23 +97,19 @@ def _check_copy(server: Server, result: CheckResult, said: list[str]) -> None:
         postgres.stop()
         damaged |= _check_pages(postgres)
     said.append(
-        f"has {_counted(result.rows, 'row')} in {_counted(result.tables, 'table')}"
-        f" of {_counted(result.databases, 'database')}"
+        f"has {counted(result.rows or 0, 'row')} in {counted(result.tables or 0, 'table')}"
+        f" of {counted(result.databases or 0, 'database')}"
     )
     result.damaged = sorted(damaged)
     if damaged:
         said.append(f"corrupt, as on the server when it was backed up: {', '.join(result.damaged)}")
 
 
-def _counted(number: int | None, noun: str) -> str:
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
 def _lacking(server: Server, reached: str, result: CheckResult) -> list[str]:
     """What losing all servers now would cost: this server's commits after the copy's end."""
     try:
         end, timeline, behind = server.sql(
-            f"SELECT at, left(pg_walfile_name(at), 8), at - '{reached}'"
+            f"SELECT at, left(pg_walfile_name(at), 8), at - {quote_literal(reached)}"
             " FROM pg_current_wal_flush_lsn() AS at"
         ).split("|")
     except Failure:  # it no longer leads
@@ -119,15 +118,15 @@ def _lacking(server: Server, reached: str, result: CheckResult) -> list[str]:
     if int(behind) > 0:
         words = [server.program("pg_waldump"), f"--path={server.data}/pg_wal", "--rmgr=Transaction"]
         words += [f"--timeline={int(timeline, 16)}", f"--start={reached}", f"--end={end}"]
-        done = run_program(words, {**server.environment(), "TZ": "UTC"}, server.patience)
+        done = run_tool(words, {**server.environment(), "TZ": "UTC"}, server.patience)
         commits = re.findall(r"desc: COMMIT\S* (?:\d+: )?([\d-]+ [\d:]+)", done.stdout)
         if done.returncode != 0 and not commits:
-            return [f"lacks the last {(int(behind) + 1023) // 1024} KiB of WAL"]
+            return [f"lacks the last {format_size(int(behind))} of WAL"]
     result.lost_commits, result.lost_seconds = len(commits), 0
     if not commits:
         return ["lacks no commit"]
     result.lost_seconds = int(now) - timegm(time.strptime(commits[0], "%Y-%m-%d %H:%M:%S")) + 1
-    return [f"lacks {_counted(len(commits), 'commit')} of the last {result.lost_seconds} s"]
+    return [f"lacks {counted(len(commits), 'commit')} of the last {result.lost_seconds} s"]
 
 
 def _count_rows(postgres: HandStarted, result: CheckResult) -> set[str]:
@@ -181,7 +180,8 @@ def _name_of_file(postgres: HandStarted, file: str) -> str:
     folder = file.split("/")[-2]
     with suppress(Failure, IndexError):
         database = postgres.databases(f"oid = {folder}" if folder.isdigit() else "true")[0]
-        return f"{database}.{postgres.column(_NAME_OF_FILE.format(file), database)[0]}"
+        query = _NAME_OF_FILE.format(quote_literal(file))
+        return f"{database}.{postgres.column(query, database)[0]}"
     return file
 
 

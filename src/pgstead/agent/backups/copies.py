@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import fcntl
 import json
+import math
 import os
 import re
 import signal
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -27,11 +27,15 @@ from pgstead.agent.backups.disks import (
     remember_disks,
     remove_path,
     set_link,
-    sync_path,
 )
 from pgstead.agent.backups.repository import check_answers
-from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, write_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.watch import RESERVE, Watch
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.pgdata import read_postmaster
+from pgstead.agent.common.process import reason_of, send_signal
+from pgstead.agent.common.units import format_size
+from pgstead.agent.common.wait import attempts
 
 DATA_KEY = "data"
 """Stands for the data folder itself, beside the keys of its links."""
@@ -178,10 +182,7 @@ class Copy:
 def store_json(path: str, value: object) -> None:
     """Write a file whole or not at all, for good even if the power fails."""
     os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-    write_text(f"{path}.new", json.dumps(value))
-    sync_path(f"{path}.new")
-    os.replace(f"{path}.new", path)
-    sync_path(os.path.dirname(path))
+    write_durably(path, json.dumps(value), only_writer=True)
 
 
 def with_source(server: Server) -> Server:
@@ -224,7 +225,7 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
 
     def progress() -> str:
         done = min(watch.written, total)
-        return f"restoring {manifest.label}, {done >> 20} of {total >> 20} MiB"
+        return f"restoring {manifest.label}, {format_size(done)} of {format_size(total)}"
 
     done = watch.run(words, copy.environment(server), progress)
     if done.returncode != 0:
@@ -249,8 +250,8 @@ def _hold_settings(copy: Copy) -> None:
     file = f"{copy.data}/postgresql.auto.conf"
     with open(file, encoding="utf-8", errors="surrogateescape") as lines:
         kept = "".join(line for line in lines if not _RECOVERY_SETTING.match(line))
-    write_text(f"{copy.root}/postgresql.auto.conf", kept)
-    write_text(file, "")
+    write_durably(f"{copy.root}/postgresql.auto.conf", kept)
+    write_durably(file, "")
 
 
 def passing_copy(server: Server, suffix: str, manifest: Manifest, wal: int) -> Copy:
@@ -303,7 +304,7 @@ def skipping_damaged(label: str, labels: Sequence[str], skipped: list[str]) -> I
 
 def postmaster_of(folder: str) -> int | None:
     """The process of the server that runs in a data folder, if one does."""
-    pid = (read_text(f"{folder}/postmaster.pid") or "").partition("\n")[0].lstrip("-")
+    pid = read_postmaster(folder).pid.lstrip("-")
     with suppress(OSError, ValueError):
         try:
             return int(pid) if os.path.samefile(f"/proc/{int(pid)}/cwd", folder) else None
@@ -315,13 +316,11 @@ def postmaster_of(folder: str) -> int | None:
 
 def stop_leftover(folder: str, seconds: float = 60) -> None:
     """End the server of a copy, which a killed command may have left."""
-    until = time.monotonic() + seconds
-    while (pid := postmaster_of(folder)) is not None:
-        if time.monotonic() > until:
-            raise Failure(f"PostgreSQL in {folder} did not end within {seconds:g} s")
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGQUIT)
-        time.sleep(0.1)
+    for _ in attempts(seconds):
+        if (pid := postmaster_of(folder)) is None:
+            return
+        send_signal(pid, signal.SIGQUIT)
+    raise Failure(f"PostgreSQL in {folder} did not end within {seconds:g} s")
 
 
 @contextmanager
@@ -331,19 +330,16 @@ def alone(server: Server, name: str, *, patient: bool = False) -> Iterator[None]
     A pgstead that was killed leaves its work running here. That is ended, unless one is `patient`.
     """
     with open(server.note(name), "a+", encoding="utf-8") as lock:
-        until = time.monotonic() + server.patience
-        while True:
+        for _ in attempts(math.inf if patient else server.patience, 0.2):
             with suppress(BlockingIOError):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             holder = (read_text(lock.name) or "").strip()
             server.report(f"waiting for process {holder}, which does the same")
             if not patient and holder:
-                with suppress(ProcessLookupError):
-                    os.kill(int(holder), signal.SIGTERM)
-                if time.monotonic() > until:
-                    raise Failure(f"process {holder} still works on a restore, and does not end")
-            time.sleep(0.2)
+                send_signal(int(holder), signal.SIGTERM)
+        else:
+            raise Failure(f"process {holder} still works on a restore, and does not end")
         lock.truncate(0)
         with suppress(OSError):  # a full disk is a reason to restore
             os.write(lock.fileno(), b"%d" % os.getpid())

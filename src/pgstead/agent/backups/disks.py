@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
-from pgstead.agent.backups.server import Failure, Server, read_text, write_text
+from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.files import read_text, remove_file, sync_folder, write_durably
+from pgstead.agent.common.mounts import mount_points
+from pgstead.agent.common.units import format_size
 
 PG_WAL = "pg_wal"
 
@@ -37,8 +39,7 @@ def links_of(data: str) -> dict[str, str]:
 
 def set_link(data: str, key: str, folder: str) -> None:
     """Make the link of that key lead to a folder."""
-    with suppress(FileNotFoundError):
-        os.unlink(link_path(data, key))
+    remove_file(link_path(data, key))
     os.symlink(folder, link_path(data, key))
 
 
@@ -50,7 +51,7 @@ def remember_disks(server: Server) -> dict[str, str]:
     found = links_of(server.data)
     if json.dumps(found) != noted:
         with suppress(OSError):
-            write_text(server.note("disks"), json.dumps(found))
+            write_durably(server.note("disks"), json.dumps(found))
     return found
 
 
@@ -87,16 +88,10 @@ def _nearest(path: str) -> str:
     return path
 
 
-def _mount_points() -> set[str]:
-    """Unlike `os.path.ismount`, this knows bind mounts, across which nothing is renamed either."""
-    lines = (read_text("/proc/self/mountinfo") or "").splitlines()
-    return {re.sub(r"\\(\d{3})", lambda it: chr(int(it[1], 8)), one.split()[4]) for one in lines}
-
-
 def aside(folder: str, suffix: str) -> str:
     """A place on the same file system for another set of a folder's files: beside it, or in it."""
     parent = os.path.dirname(folder)
-    if is_usable(parent) and not os.path.ismount(folder) and folder not in _mount_points():
+    if is_usable(parent) and not os.path.ismount(folder) and folder not in mount_points():
         return f"{folder}{suffix}"
     return f"{folder}/{_INSIDE}{suffix}"
 
@@ -121,17 +116,8 @@ def move_files(source: str, target: str, names: Iterable[str]) -> None:
         os.makedirs(target, 0o700, exist_ok=True)
         os.rename(f"{source}/{name}", f"{target}/{name}")
     for folder in (target, source, os.path.dirname(target)):
-        sync_path(folder)
-
-
-def sync_path(path: str) -> None:
-    """Write a file or the names in a folder to disk, if it is there."""
-    with suppress(FileNotFoundError, PermissionError):
-        number = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(number)
-        finally:
-            os.close(number)
+        with suppress(FileNotFoundError):
+            sync_folder(folder)
 
 
 def remove_path(path: str) -> None:
@@ -172,7 +158,6 @@ def check_free_space(needs: Mapping[str, int]) -> None:
     for folders in systems.values():
         need, free = sum(needs[one] for one in folders), free_bytes(folders[0])
         if need > free:
-            words = (
-                f"the restored data takes {need >> 20} MiB on the disk of {_nearest(folders[0])}"
-            )
-            raise Failure(f"{words}, and {free >> 20} MiB are free", kind="no room")
+            words = f"takes {format_size(need)} on the disk of {_nearest(folders[0])}"
+            words = f"the restored data {words}, and {format_size(free)} are free"
+            raise Failure(words, kind="no room")

@@ -16,7 +16,6 @@ from itertools import count
 
 from pgstead.agent.backups.repository import archive_ids
 from pgstead.agent.backups.server import Server
-from pgstead.agent.backups.timelines import segment_at
 from pgstead.agent.backups.wal import (
     DELETES,
     ENDS,
@@ -27,6 +26,7 @@ from pgstead.agent.backups.wal import (
     WalSegment,
     open_wal_archive,
 )
+from pgstead.agent.common.wal import segment_at
 
 _LOOK_BACK_SECONDS, _LOOK_BACK_SEGMENTS = 300, 16
 """How far before a moment a DROP DATABASE is looked for that was still running then."""

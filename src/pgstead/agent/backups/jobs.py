@@ -17,6 +17,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.common.pgdata import read_postmaster
+from pgstead.agent.common.process import Child, send_signal, start_program
+from pgstead.agent.common.wait import attempts
 from pgstead.agent.daemon.tasks import Agent, task
 
 _JOBS_NOTE = "backup-jobs"
@@ -31,12 +34,12 @@ class _BackupJobs:
         self.lock = threading.RLock()
         self.running: dict[str, dict[str, Any]] = {}
         # subprocess would reap a child whose object is gone, and its exit code would be lost.
-        self._started: dict[str, subprocess.Popen[bytes]] = {}
+        self._started: dict[str, Child] = {}
 
     def start(self, verb: str, words: list[str], request: object, **output: Any) -> Any:
         with self.lock:
             began = time.time()
-            self._started[verb] = process = subprocess.Popen(words, **output)
+            self._started[verb] = process = start_program(words, **output)
             self.running[verb] = {"pid": process.pid, "began": began, "request": request}
         return process
 
@@ -65,12 +68,11 @@ def end_backup_jobs(_agent: Agent, _settings: Mapping[str, Any]) -> None:
     jobs.lock.acquire()
     jobs.ended()
     for job in jobs.running.values():
-        with suppress(ProcessLookupError):
-            os.kill(job["pid"], signal.SIGTERM)
-    until = time.monotonic() + 15
-    while jobs.running and time.monotonic() < until:
-        time.sleep(0.1)
+        send_signal(job["pid"], signal.SIGTERM)
+    for _ in attempts(15):
         jobs.ended()
+        if not jobs.running:
+            return
 
 
 @task("backup", stop=end_backup_jobs)
@@ -92,12 +94,9 @@ def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
 
 
 def _ready_postmaster(data: str) -> str:
-    """Its process and start time, if it takes connections (utils/pidfile.h)."""
-    with suppress(OSError), open(f"{data}/postmaster.pid", encoding="latin-1") as file:
-        lines = file.readlines()
-        if "".join(lines[7:8]).startswith("ready"):
-            return lines[0] + lines[2]
-    return ""
+    """Its process and start time, if it takes connections."""
+    postmaster = read_postmaster(data)
+    return f"{postmaster.pid} {postmaster.started}" if postmaster.status == "ready" else ""
 
 
 def _look_and_start(agent: Agent, program: list[str]) -> Any:
@@ -108,7 +107,7 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
         agent.log(f"{verb} ended with exit code {job['code']}")
     request = json.dumps({"running": jobs.running, "ended": ended})
     words = agent.cached(*program, "look", request)
-    look = jobs.start("look", words, {}, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    look = jobs.start("look", words, {})
     try:
         said, complained = look.communicate(timeout=_LOOK_SECONDS)
     except subprocess.TimeoutExpired:
@@ -126,7 +125,7 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
     if verb := found["verb"]:
         words = [*python, *program, verb, json.dumps(found["request"])]
         words = ["nice", "-n", "19", *words] if verb == "verify" else words
-        jobs.start(verb, words, found["request"], stdout=subprocess.DEVNULL)
+        jobs.start(verb, words, found["request"], stdout=subprocess.DEVNULL, stderr=None)
     if verb or ended:
         with suppress(OSError):  # the disk may be full
             agent.keep(_JOBS_NOTE, jobs.running)

@@ -19,7 +19,7 @@ from math import inf
 from typing import Any
 
 from pgstead.agent.backups.repository import check_mounted
-from pgstead.agent.backups.server import Failure, Server, read_text, write_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.timelines import (
     Archived,
     BackupDetails,
@@ -30,10 +30,11 @@ from pgstead.agent.backups.timelines import (
     read_details,
     read_history,
     read_info,
-    segment_at,
-    segment_begin,
 )
 from pgstead.agent.backups.wal import written
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.pgdata import read_postmaster
+from pgstead.agent.common.wal import segment_at, segment_begin, timeline_of
 
 _AT_ONCE = 8
 """Folders that are listed at the same time."""
@@ -127,14 +128,15 @@ def read_note(server: Server, name: str) -> dict[str, Any]:
 
 
 def write_note(server: Server, name: str, content: dict[str, Any]) -> None:
-    """Write a note in JSON, unless the disk is full."""
+    """Write a note in JSON, unless the disk is full. Listings and `status` wait for no disk."""
     with suppress(OSError):
-        write_text(server.note(name), json.dumps({**content, "place": place_of(server)}))
+        text = json.dumps({**content, "place": place_of(server)})
+        write_durably(server.note(name), text, sync=False)
 
 
 def runs_as_leader(server: Server) -> bool:
     """Whether PostgreSQL runs on this machine, and not as a standby."""
-    pid = (read_text(f"{server.data}/postmaster.pid") or "").partition("\n")[0]
+    pid = read_postmaster(server.data).pid
     runs = pid.isdigit() and os.path.exists(f"/proc/{pid}")
     return runs and not os.path.exists(f"{server.data}/standby.signal")
 
@@ -174,7 +176,7 @@ def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
     caught_up = not pending or any(
         row.end >= segment_begin(pending, stanza.segment_size)
         for one in timelines
-        if one.number == int(pending[:8], 16)
+        if one.number == timeline_of(pending)
         for row in one.archived
     )
     return Listing(tuple(timelines), len(names) - len(noted["folders"]), caught_up)
@@ -238,7 +240,7 @@ def _read_histories(
             if since != entry["time"]:
                 text = server.backrest("repo-get", f"{noted['root']}/{name}", seconds=20)
             noted["histories"][name] = (entry["time"], text)
-            found[int(name[:8], 16)] = read_history(int(name[:8], 16), entry["time"], text)
+            found[timeline_of(name)] = read_history(timeline_of(name), entry["time"], text)
     return found
 
 
@@ -253,12 +255,12 @@ def _with_rows(
     for name in names:
         base = segment_begin(f"{name}00000000", size)
         ranges = folders[name]["segments"] if name in folders else [(0, 2**32 // size)]
-        own = pieces.setdefault(int(name[:8], 16), [])
+        own = pieces.setdefault(timeline_of(name), [])
         own += [(base + first * size, base + end * size) for first, end in ranges]
     found = dict(lines)
     for number, own in pieces.items():
         rows = joined_rows(own)
-        if pending and number == int(pending[:8], 16):
+        if pending and number == timeline_of(pending):
             rows = tuple(row for row in rows if row.begin <= segment_begin(pending, size))
         found[number] = replace(lines.get(number, Timeline(number, 0.0)), archived=rows)
     return [found[number] for number in sorted(found)]

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 import json
 import os
-import pwd
 import re
 import shlex
 import signal
 import sys
-import time
 import zlib
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
@@ -39,11 +36,14 @@ from pgstead.agent.backups.replacement import (
 )
 from pgstead.agent.backups.repository import prepare_stanza
 from pgstead.agent.backups.schedule import look_at_schedule
-from pgstead.agent.backups.server import Ended, Failure, Server, read_text
+from pgstead.agent.backups.server import Ended, Failure, Server
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
 from pgstead.agent.backups.storage import repository_options
 from pgstead.agent.backups.survey import backups_state
 from pgstead.agent.backups.take import take_backup, verify_backup
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import become_user, send_signal
+from pgstead.agent.common.wait import wait_until
 
 OUTDATED = 78
 """The exit code if pgstead asks for another version of this program."""
@@ -52,19 +52,15 @@ OUTDATED = 78
 def end_job(server: Server, *, of: str, seconds: float = 120) -> bool:
     """Stop the work that reports as job `of`, and wait until it has cleaned up. Whether it ran."""
     pid = json.loads(read_text(server.note(f"job-{of}")) or "{}").get("pid")
-    until = time.monotonic() + seconds
 
     def runs() -> bool:
         return pid is not None and of in (read_text(f"/proc/{pid}/cmdline") or "")
 
     if not runs():
         return False
-    with suppress(ProcessLookupError):
-        os.kill(pid, signal.SIGTERM)
-    while runs():
-        if time.monotonic() > until:
-            raise Failure(f"process {pid} did not end within {seconds:g} s")
-        time.sleep(0.1)
+    send_signal(pid, signal.SIGTERM)
+    if not wait_until(lambda: not runs(), seconds):
+        raise Failure(f"process {pid} did not end within {seconds:g} s")
     return True
 
 
@@ -137,11 +133,7 @@ def load_settings(file: str, script: str | None = None) -> Server:
 
 def _become_postgres() -> None:
     if os.geteuid() == 0:
-        user = pwd.getpwnam("postgres")
-        os.initgroups(user.pw_name, user.pw_gid)
-        os.setgid(user.pw_gid)
-        os.setuid(user.pw_uid)
-        os.environ.update(HOME=user.pw_dir, USER=user.pw_name, LOGNAME=user.pw_name)
+        become_user("postgres")
         os.chdir("/")
     os.umask(0o077)
 

@@ -30,15 +30,13 @@ from pgstead.agent.backups.disks import (
 )
 from pgstead.agent.backups.listing import THOROUGH, backup_details, list_archive, read_stanza
 from pgstead.agent.backups.replacement import clear_data
-from pgstead.agent.backups.server import (
-    Failure,
-    Server,
-    reason_of,
-    run_program,
-    write_text,
-)
-from pgstead.agent.backups.timelines import TakenBackup, is_cut_off, position
+from pgstead.agent.backups.server import Failure, Server, run_tool
+from pgstead.agent.backups.timelines import TakenBackup, is_cut_off
 from pgstead.agent.backups.watch import Watch
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.pgdata import data_version
+from pgstead.agent.common.process import reason_of
+from pgstead.agent.common.wal import parse_lsn
 
 
 def copy_member(server: Server) -> str:
@@ -52,15 +50,15 @@ def copy_member(server: Server) -> str:
     leader = given["--connstring"]
     # Which cluster it is, the data does not tell yet.
     words = [server.program("psql"), "-XqAtw", f"{leader} replication=1", "-c", "IDENTIFY_SYSTEM"]
-    done = run_program(words, {**os.environ, "PGOPTIONS": "", "PGCONNECT_TIMEOUT": "10"}, 60)
+    done = run_tool(words, {**os.environ, "PGOPTIONS": "", "PGCONNECT_TIMEOUT": "10"}, 60)
     if done.returncode != 0:
         raise Failure(reason_of(done))
     system, timeline, at, *_ = done.stdout.split("|")
-    write_text(server.note("stanza"), f"{system}\n")
+    write_durably(server.note("stanza"), f"{system}\n")
     server = replace(server, stanza_of=system)
     own, locations = _cleared(server), _leaders_tablespaces(server, leader)
     try:
-        backup = _backup_to_copy(server, int(timeline), position(at))
+        backup = _backup_to_copy(server, int(timeline), parse_lsn(at))
         details = backup_details(server, backup.label)
         backed_up = {str(oid): folder for oid, folder in details.tablespaces.items()}
         homes = _standby_homes(server, {**backed_up, **locations}, own)
@@ -162,7 +160,7 @@ def prepare_standby(
     since the backup to its first location. Where those are not this member's folders, they may be
     the leader's own: then its data is removed, so that it is copied again.
     """
-    if not server.major() or postmaster_of(server.data):
+    if not data_version(server.data) or postmaster_of(server.data):
         return
     own = remember_disks(server)
     here = _standby_homes(server, {**homes, **created}, own)
@@ -193,7 +191,7 @@ def _leaders_tablespaces(server: Server, leader: str) -> dict[str, str]:
     login = f"{leader} dbname=postgres user={server.role}"
     query = "SELECT json_object_agg(oid, pg_tablespace_location(oid)) FROM pg_tablespace"
     words = [server.program("psql"), "-XqAtw", login, "-c", query]
-    found = json.loads(run_program(words, server.environment(), 60).stdout or "{}")
+    found = json.loads(run_tool(words, server.environment(), 60).stdout or "{}")
     return {oid: folder for oid, folder in found.items() if os.path.isabs(folder)}
 
 

@@ -15,8 +15,9 @@ from typing import Any
 
 from pgstead.agent.backups.due import FailedBackup
 from pgstead.agent.backups.listing import place_of, read_note, runs_as_leader, write_note
-from pgstead.agent.backups.server import Failure, Server, read_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.timelines import Stanza
+from pgstead.agent.common.files import read_text
 
 _LONGEST_RECORD = 4000
 """Characters of what a program said. pgBackRest reads all annotations for most commands."""

@@ -17,7 +17,6 @@ import re
 import select
 import shlex
 import signal
-import subprocess
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -27,10 +26,15 @@ from typing import Any
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy
 from pgstead.agent.backups.disks import PG_WAL, names_in, remove_path
-from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, write_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records, wal_page_size
-from pgstead.agent.backups.timelines import segment_begin
 from pgstead.agent.backups.watch import Watch
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.pgdata import data_version, read_postmaster
+from pgstead.agent.common.process import Child, Completed, has_ended, reason_of, start_program
+from pgstead.agent.common.sql import PSQL_SCRIPT
+from pgstead.agent.common.units import format_size
+from pgstead.agent.common.wal import WAL_FILE_NAME, segment_begin
 
 _FETCH = "echo %f %p > ../asked && read -r status < ../answered && exit $status; exit 126"
 """PostgreSQL takes a status of up to 125 for the end of the archive, and ends there in silence."""
@@ -62,7 +66,7 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
     With hot_standby, recovery would pause wherever the WAL raises a limit. The limits are those of
     the present data: they are written to the WAL, and larger ones would pause its standbys.
     """
-    major = int(read_text(f"{copy.data}/PG_VERSION") or 0)
+    major = data_version(copy.data)
     return {
         **(limits_of(server, server.data) or limits_of(server, copy.data)),
         "hot_standby": "off",
@@ -113,7 +117,7 @@ class HandStarted:
         self.server, self.copy, self.settings = server, copy, dict(settings)
         self.data = data or copy.data
         self.watch = Watch(server, [] if data else copy.folders)
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Child | None = None
 
     def __enter__(self) -> HandStarted:  # noqa: PYI034 - Python 3.9 has no Self
         """Nothing runs before `start`."""
@@ -124,15 +128,14 @@ class HandStarted:
         for sign in (signal.SIGQUIT, signal.SIGKILL):
             if self.process is not None and self.process.poll() is None:
                 self.process.send_signal(sign)
-                with suppress(subprocess.TimeoutExpired):
-                    self.process.wait(20)
+                has_ended(self.process, 20)
 
     def start(self, **more: str) -> None:
         """Start it, without waiting."""
         root, confined = self.copy.root, self.data == self.copy.data
         rules = f'local all all trust\nhostssl all "{self.server.role}" all scram-sha-256\n'
         for name, text in (("hba", rules), ("ident", ""), ("conf", "")):
-            write_text(f"{root}/{name}", text)
+            write_durably(f"{root}/{name}", text)
         if confined:
             self.copy.check_links()
             os.chmod(f"{self.data}/pg_tblspc", 0o500)
@@ -149,30 +152,24 @@ class HandStarted:
         }
         words = [f"--{name}={value}" for name, value in settings.items()]
         with open(f"{root}/log", "wb") as log:
-            self.process = subprocess.Popen(
+            self.process = start_program(
                 [self.server.program("postgres"), "-D", self.data, *words],
-                env={name: one for name, one in os.environ.items() if not name.startswith("PG")},
-                stdin=subprocess.DEVNULL,
+                {name: one for name, one in os.environ.items() if not name.startswith("PG")},
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                preexec_fn=partial(  # noqa: PLW1509 - there are no threads
-                    confine, signal.SIGQUIT, self.copy.folders if confined else ()
-                ),
+                preexec_fn=partial(confine, signal.SIGQUIT, self.copy.folders if confined else ()),
             )
 
     def runs(self, seconds: float = 0) -> bool:
         """Whether it still runs after these seconds."""
-        with suppress(subprocess.TimeoutExpired):
-            return self.process is not None and self.process.wait(seconds) is None
-        return True
+        return self.process is not None and not has_ended(self.process, seconds)
 
     def is_ready(self) -> bool:
         """Whether it takes writes. Raises `Failure` with its words if it has ended."""
         if not self.runs():
             raise Failure(self.last_words(), kind="server")
-        lines = (read_text(f"{self.data}/postmaster.pid") or "").splitlines()
-        return [line.strip() for line in lines[7:8]] == ["ready"]
+        return read_postmaster(self.data).status == "ready"
 
     def open(self) -> None:
         """Start it on data that needs no recovery, and wait for it."""
@@ -206,7 +203,7 @@ class HandStarted:
 
     def client(
         self, words: Sequence[str], doing: str, *, database: str = "postgres", stdin: str = ""
-    ) -> subprocess.CompletedProcess[str]:
+    ) -> Completed:
         """Run one of PostgreSQL's clients on it. `doing` is the progress that is shown."""
         environment = self.server.environment()
         environment["PGOPTIONS"] += " -c session_replication_role=replica"  # no triggers
@@ -218,7 +215,7 @@ class HandStarted:
 
     def sql(self, text: str, database: str = "postgres") -> str:
         """What psql prints for a script. Raises `Failure`."""
-        words = ["psql", "-XqAtw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse"]
+        words = ["psql", *PSQL_SCRIPT, "-v", "VERBOSITY=terse"]
         done = self.client(words, "reading the restored data", database=database, stdin=text)
         if done.returncode != 0:
             raise Failure(reason_of(done))
@@ -262,8 +259,7 @@ class Replay:
         self.last_pages: dict[int, bytes] = {}
         self.segment_size = 0
         control = postgres.server.control(self.copy.data)
-        major = (read_text(f"{self.copy.data}/PG_VERSION") or "").strip()
-        self.version = f"PG_{major}_{control.get('Catalog version number')}"
+        self.version = f"PG_{data_version(self.copy.data)}_{control.get('Catalog version number')}"
 
     def run(self, timeline: str, target: Mapping[str, str], *, promote: bool = True) -> None:
         """Replay up to the `target`, or all of the archive; then the server takes writes.
@@ -272,7 +268,7 @@ class Replay:
         """
         for name in ("recovery.signal", "standby.signal"):
             remove_path(f"{self.copy.data}/{name}")
-        write_text(f"{self.copy.data}/{'recovery' if promote else 'standby'}.signal", "")
+        write_durably(f"{self.copy.data}/{'recovery' if promote else 'standby'}.signal", "")
         settings = {
             **target,
             "recovery_target_timeline": timeline,
@@ -350,8 +346,8 @@ class Replay:
 
     def _progress(self) -> str:
         done = len(self.served) * self.segment_size
-        of = f" of up to {self.expected >> 20}" if self.expected >= done > 0 else ""
-        return f"replaying WAL, {done >> 20}{of} MiB"
+        of = f" of up to {format_size(self.expected)}" if self.expected >= done > 0 else ""
+        return f"replaying WAL, {format_size(done)}{of}"
 
     def _damaged(self, name: str) -> Failure:
         about = re.compile(r"record|invalid|unexpected|incorrect|out-of-sequence")
@@ -360,7 +356,7 @@ class Replay:
 
     def _serve(self, name: str, path: str) -> bool:
         found = fetch_wal(self.postgres.server, self.copy, name, path, self._progress)
-        if re.fullmatch(r"[0-9A-F]{24}", name):
+        if WAL_FILE_NAME.fullmatch(name):
             (self.served if found else self.missed)[name] += 1
             if self.served[name] > _ASKED_IN_VAIN:
                 raise self._damaged(name)

@@ -12,8 +12,10 @@ import re
 import time
 
 from pgstead.agent.backups.listing import GLANCE, list_archive, read_stanza
-from pgstead.agent.backups.server import Server, read_text, write_text
+from pgstead.agent.backups.server import Server
 from pgstead.agent.backups.timelines import Timeline, leads_to, read_history
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.wal import timeline_of
 from pgstead.agent.daemon.member import Tls
 from pgstead.agent.daemon.web import web_request
 
@@ -27,7 +29,7 @@ def relay_duty(server: Server, *, segment: str) -> str:
         return "keep"
     server.touch("follows")
     if not _continues_a_backup(server):
-        write_text(server.note("unneeded"), f"{segment[:8]}\n")
+        write_durably(server.note("unneeded"), f"{segment[:8]}\n")
         return "skip"
     return "push" if web_request(f"{url}/standby-leader", tls)[0] == 200 else "keep"  # noqa: PLR2004
 
@@ -46,7 +48,7 @@ def _continues_a_backup(server: Server) -> bool:
     for name in os.listdir(f"{server.data}/pg_wal"):
         if re.fullmatch(r"[0-9A-F]{8}\.history", name):
             text = read_text(f"{server.data}/pg_wal/{name}") or ""
-            own[int(name[:8], 16)] = read_history(int(name[:8], 16), 0.0, text)
+            own[timeline_of(name)] = read_history(timeline_of(name), 0.0, text)
     line = own[max(own)]
     for one in list_archive(server, stanza, GLANCE).timelines:
         is_needed = one.number in (line.number, *line.left)

@@ -10,7 +10,6 @@ import json
 import os
 import re
 import shutil
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -44,7 +43,6 @@ from pgstead.agent.backups.disks import (
     remove_path,
     server_files,
     set_link,
-    sync_path,
     tablespace_home,
 )
 from pgstead.agent.backups.recovery import (
@@ -56,15 +54,11 @@ from pgstead.agent.backups.recovery import (
     put_back_records,
     settings_for,
 )
-from pgstead.agent.backups.server import (
-    Failure,
-    Server,
-    read_text,
-    reason_of,
-    run_program,
-    write_text,
-)
+from pgstead.agent.backups.server import Failure, Server, run_tool
 from pgstead.agent.backups.watch import Watch
+from pgstead.agent.common.files import read_text, sync_folder, write_durably
+from pgstead.agent.common.process import reason_of
+from pgstead.agent.common.wait import attempts
 
 _RESTORING, _DISCARDED = ".restoring", ".replaced"
 
@@ -279,7 +273,7 @@ def _new_journal(server: Server, copy: Copy, request: RestoreRequest) -> Restore
 
 def _major(server: Server) -> str:
     """That of the programs, since the data may be lost."""
-    said = run_program([server.program("postgres"), "--version"], seconds=60).stdout
+    said = run_tool([server.program("postgres"), "--version"], seconds=60).stdout
     return "".join(re.findall(r"\d+", said)[:1])
 
 
@@ -457,8 +451,7 @@ def _settle_settings(server: Server, copy: Copy, *, apart: bool) -> None:
     """Give the copy its settings of ALTER SYSTEM again, and the server's own links, as for logs."""
     with open(f"{copy.root}/postgresql.auto.conf", encoding="utf-8", errors="surrogateescape") as f:
         kept = "".join(line for line in f if not (apart and _REACHES_OUT.match(line)))
-    write_text(f"{copy.data}/postgresql.auto.conf", kept)
-    sync_path(f"{copy.data}/postgresql.auto.conf")
+    write_durably(f"{copy.data}/postgresql.auto.conf", kept)
     for name in server_files(server.data):
         path = f"{server.data}/{name}"
         if os.path.islink(path) and not re.match(r"base$|global$|pg_[a-z_]+$", name):
@@ -522,7 +515,7 @@ def _relink(data: str, folders: Mapping[str, str]) -> None:
     if os.path.isdir(f"{data}/pg_tblspc"):
         for key, folder in folders.items():
             set_link(data, key, folder)
-        sync_path(f"{data}/pg_tblspc")
+        sync_folder(f"{data}/pg_tblspc")
 
 
 def _swap(server: Server, copy: Copy, journal: RestoreJournal) -> None:
@@ -574,9 +567,8 @@ def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> No
     server.touch("owed")  # if the repository does not take it now
     with HandStarted(server, copy, settings, server.data) as postgres:
         postgres.open()
-        until = time.monotonic() + 30
-        while time.monotonic() < until and postgres.runs(0.02):
-            if not any(name.endswith(".ready") for name in names_in(status)):
+        for _ in attempts(30, 0.02):
+            if not (postgres.runs() and any(name.endswith(".ready") for name in names_in(status))):
                 break
         postgres.stop()
     remove_path(f"{server.data}/postmaster.opts")

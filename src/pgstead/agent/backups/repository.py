@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from contextlib import suppress
 
-from pgstead.agent.backups.server import Failure, Server, read_text, write_text
+from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.files import read_text, write_durably
+from pgstead.agent.common.mounts import fstab_mounts, is_below, mount_of
 
 
 def check_answers(server: Server) -> None:
@@ -28,30 +29,17 @@ def check_mounted(server: Server) -> None:
     if server.kind != "folder" or server.stanza_of:
         return
     folder = os.path.realpath(f"{server.place}/{server.cluster}")
-    on = folder
-    while not os.path.ismount(on):
-        on = os.path.dirname(on)
+    on = mount_of(folder)
     was = (read_text(server.note("mounted")) or "").rstrip("\n")
     if os.path.exists(f"{folder}/archive/{server.stanza()}/archive.info"):
         if was != on:
             with suppress(OSError):
-                write_text(server.note("mounted"), f"{on}\n")
+                write_durably(server.note("mounted"), f"{on}\n")
         return
-    for wanted in filter(None, (was, *_fstab_mounts())):
-        if _is_below(folder, wanted) and not _is_below(on, wanted):
+    for wanted in filter(None, (was, *fstab_mounts())):
+        if is_below(folder, wanted) and not is_below(on, wanted):
             words = f"nothing is mounted on {wanted}, where the backups belong"
             raise Failure(words, kind="not mounted")
-
-
-def _fstab_mounts() -> Iterator[str]:
-    for line in (read_text("/etc/fstab") or "").splitlines():
-        _, point, _, options, *_ = [*line.split(), "", "", "", ""]
-        if point.startswith("/") and not line.lstrip().startswith("#") and "noauto" not in options:
-            yield point.replace("\\040", " ")
-
-
-def _is_below(path: str, folder: str) -> bool:
-    return f"{path.rstrip('/')}/".startswith(f"{folder.rstrip('/')}/")
 
 
 def archive_ids(server: Server, seconds: float = 20) -> list[str]:
@@ -70,7 +58,7 @@ def prepare_stanza(server: Server) -> None:
         check_answers(server)
         server.backrest("--no-online", "stanza-create")
         server.touch("owed")
-        write_text(server.note("ready"), f"{stanza}\n")
+        write_durably(server.note("ready"), f"{stanza}\n")
     if server.age("owed") is not None:
         _archive_histories(server)
         server.forget("owed")

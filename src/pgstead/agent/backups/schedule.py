@@ -20,6 +20,7 @@ from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.survey import Survey, survey
 from pgstead.agent.backups.take import record_failed_backup
 from pgstead.agent.backups.timelines import Stanza, is_cut_off
+from pgstead.agent.common.wal import timeline_of
 
 _FORMER_NOTES = ("begun", "failed", "restored", "searched", "timelines", "verifying", "written")
 """What the shell script of earlier releases left, and nothing reads."""
@@ -98,7 +99,7 @@ def _look_once(server: Server, running: Mapping[str, Any]) -> Look:
     if own["segment"]:
         with suppress(Failure):
             server.sql(_NUDGE, seconds=20)
-        return _due_on_leader(server, running, int(own["segment"][:8], 16))
+        return _due_on_leader(server, running, timeline_of(own["segment"]))
     server.forget("summary.json")
     return Look(server.pause)
 

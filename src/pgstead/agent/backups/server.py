@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-import signal
-import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead.agent.common.files import read_text, remove_file, write_durably
+from pgstead.agent.common.pgdata import data_version, parse_controldata
+from pgstead.agent.common.process import TIMED_OUT, Completed, reason_of, run_program
+from pgstead.agent.common.sql import PSQL_SCRIPT
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
-
-TIMED_OUT = 124
-"""The exit code that `run_program` gives for a program that it had to end, as timeout(1) does."""
 
 
 class Failure(Exception):
@@ -73,10 +72,6 @@ class Server:
         """The path of one of PostgreSQL's programs."""
         return f"{self.programs}/{name}"
 
-    def major(self) -> int:
-        """The major version of the data; 0 without data."""
-        return int(read_text(f"{self.data}/PG_VERSION") or 0)
-
     def environment(self) -> dict[str, str]:
         """What psql and pgBackRest need to find the server and to log in."""
         return {
@@ -84,7 +79,7 @@ class Server:
             "LC_ALL": "C",
             "PGCONNECT_TIMEOUT": "5",
             "PGPASSFILE": self.pgpass,
-            "PGOPTIONS": pgoptions(self.major(), client_encoding=UNCONVERTED),
+            "PGOPTIONS": pgoptions(data_version(self.data), client_encoding=UNCONVERTED),
             "PGBACKREST_PG1_PATH": self.data,
             "PGBACKREST_PG1_SOCKET_PATH": self.sockets,
             "PGBACKREST_PG1_USER": self.role,
@@ -93,9 +88,7 @@ class Server:
     def control(self, folder: str | None = None) -> dict[str, str]:
         """What pg_controldata says of the data, or of another folder; empty without data."""
         words = [self.program("pg_controldata"), folder or self.data]
-        said = run_program(words, {**os.environ, "LC_ALL": "C"}).stdout
-        lines = (line.partition(":") for line in said.splitlines())
-        return {name: value.strip() for name, _, value in lines if value}
+        return parse_controldata(run_tool(words, {**os.environ, "LC_ALL": "C"}).stdout)
 
     def stanza(self) -> str:
         """The cluster's name in the repository: its system identifier.
@@ -111,7 +104,7 @@ class Server:
             found = str(int.from_bytes(file.read(8), "little"))
             if found not in ("0", noted):
                 with suppress(OSError):
-                    write_text(self.note("stanza"), f"{found}\n")
+                    write_durably(self.note("stanza"), f"{found}\n")
                 return found
         return noted
 
@@ -132,7 +125,7 @@ class Server:
 
     def backrest(self, *words: str, seconds: float | None = None, stdin: str = "") -> str:
         """What pgBackRest prints. Raises `Failure` with its words; `kind` is its exit code."""
-        done = run_program(self.backrest_words(*words), self.environment(), seconds, stdin)
+        done = run_tool(self.backrest_words(*words), self.environment(), seconds, stdin)
         if done.returncode == TIMED_OUT and seconds is not None:
             self.touch("hangs")
             raise Failure(f"the repository did not answer within {seconds:g} s", kind="hangs")
@@ -150,11 +143,11 @@ class Server:
         seconds: float | None = 60.0,
     ) -> str:
         """What psql prints for a script, unaligned. `sockets` and `port` name another server."""
-        words = [self.program("psql"), "-XqAtw", "-v", "ON_ERROR_STOP=1", "-U", self.role]
+        words = [self.program("psql"), *PSQL_SCRIPT, "-U", self.role]
         # As an argument, a database's name with `=` would be taken for a connection string.
         where = {"PGHOST": sockets or self.sockets, "PGDATABASE": database}
         where |= {"PGPORT": str(port)} if port else {}
-        done = run_program(words, {**self.environment(), **where}, seconds, text)
+        done = run_tool(words, {**self.environment(), **where}, seconds, text)
         if done.returncode != 0:
             raise Failure(reason_of(done), kind="sql")
         return done.stdout.rstrip("\n")
@@ -182,77 +175,26 @@ class Server:
     def forget(self, *names: str) -> None:
         """Remove notes."""
         for name in names:
-            with suppress(FileNotFoundError):
-                os.unlink(self.note(name))
+            remove_file(self.note(name))
 
     def report(self, progress: str, **more: Any) -> None:
         """Tell pgstead how far the work is, in words that fit after a colon, and maybe more."""
         if self.job:
             with suppress(OSError):
                 said = {"pid": os.getpid(), "progress": progress, **more}
-                write_text(self.note(f"job-{self.job}"), json.dumps(said))
+                write_durably(self.note(f"job-{self.job}"), json.dumps(said), sync=False)
 
 
-def read_text(path: str) -> str | None:
-    """The text of a file; None if it cannot be read."""
-    with suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
-        return file.read()
-    return None
-
-
-def write_text(path: str, text: str) -> None:
-    """Write a file whole or not at all."""
-    with open(f"{path}.{os.getpid()}", "w", encoding="utf-8", errors="surrogateescape") as file:
-        file.write(text)
-    os.replace(file.name, path)
-
-
-def run_program(
-    words: Sequence[str],
+def run_tool(
+    argv: Sequence[str],
     environment: Mapping[str, str] | None = None,
     seconds: float | None = None,
     stdin: str = "",
-) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end. It and its children end after `seconds`, or with this program."""
+) -> Completed:
+    """`run_program` for names in any encoding. Raises `Failure` if it cannot be started."""
     try:
-        process = subprocess.Popen(
-            words,
-            env=environment,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            encoding="utf-8",
-            errors="surrogateescape",
-            start_new_session=True,
+        return run_program(
+            argv, environment, seconds, stdin, errors="surrogateescape", start_new_session=True
         )
     except OSError as error:
-        raise Failure(f"cannot start {words[0]}: {error.strerror}") from None
-    try:
-        said, complained = process.communicate(stdin, seconds)
-    except subprocess.TimeoutExpired:
-        late = f"{os.path.basename(words[0])} did not end within {seconds:g} s"
-        return subprocess.CompletedProcess(words, TIMED_OUT, "", late)
-    finally:
-        end_process(process)
-    return subprocess.CompletedProcess(words, process.returncode, said, complained)
-
-
-def end_process(process: subprocess.Popen[Any], seconds: float = 2.0) -> None:
-    """End a child that leads a session, with its own children, unless it has ended."""
-    for sign in (signal.SIGTERM, signal.SIGKILL):
-        if process.poll() is None:
-            with suppress(ProcessLookupError, subprocess.TimeoutExpired):
-                os.killpg(process.pid, sign)
-                process.wait(seconds)
-    for pipe in (process.stdin, process.stdout, process.stderr):
-        if pipe is not None:
-            with suppress(OSError):
-                pipe.close()
-
-
-def reason_of(done: subprocess.CompletedProcess[str]) -> str:
-    """Why a program failed, in one line of its own words."""
-    lines = [line.strip() for line in (done.stderr or done.stdout).splitlines() if line.strip()]
-    # pgBackRest's error may be followed by many hints.
-    errors = [line for line in lines[:-3] if "ERROR: " in line]
-    return "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.returncode}"
+        raise Failure(f"cannot start {argv[0]}: {error.strerror}") from None

@@ -17,8 +17,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from pgstead.agent.backups.repository import check_mounted
-from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, run_program
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.storage import Storage, storage_of
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import reason_of, run_program
 
 STORED_STATE = "state"
 

@@ -19,7 +19,9 @@ from http import HTTPStatus
 from typing import Protocol
 from urllib.parse import quote
 
-from pgstead.agent.backups.server import Failure, Server, read_text, reason_of, run_program
+from pgstead.agent.backups.server import Failure, Server, run_tool
+from pgstead.agent.common.files import read_text, remove_file, write_durably
+from pgstead.agent.common.process import reason_of
 
 SSH_OPTIONS = {
     "IdentitiesOnly": "yes",
@@ -130,19 +132,11 @@ class _FolderStorage:
         folder = os.path.dirname(path)
         with _explained(f"write to {folder}"):
             os.makedirs(folder, 0o750, exist_ok=True)
-            handle, new = tempfile.mkstemp(dir=folder, prefix=".new-")
-            try:
-                with open(handle, "wb") as file:
-                    file.write(content)
-                    file.flush()
-                    os.fsync(handle)
-                os.replace(new, path)
-            finally:
-                self.remove(new)
+            write_durably(path, content)
 
     def remove(self, path: str) -> None:
-        with _explained(f"delete {path}"), suppress(FileNotFoundError):
-            os.unlink(path)
+        with _explained(f"delete {path}"):
+            remove_file(path)
 
 
 class _S3Storage:
@@ -298,7 +292,7 @@ class _SftpStorage:
             script += f"@{' '.join((command, *quoted))}\n"
         login = (f"-o{name}={value}" for name, value in self.login.items())
         words = ["sftp", "-F", "/dev/null", *login, "-b", "-", "repository"]
-        done = run_program(words, {**os.environ, "LC_ALL": "C.UTF-8"}, 120, script)
+        done = run_tool(words, {**os.environ, "LC_ALL": "C.UTF-8"}, 120, script)
         if done.returncode == 0:
             return done.stdout
         lacks = re.search("No such file|not found|not a directory", done.stderr)

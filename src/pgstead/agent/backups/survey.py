@@ -22,8 +22,9 @@ from pgstead.agent.backups.listing import (
     write_note,
 )
 from pgstead.agent.backups.records import is_clean, last_record
-from pgstead.agent.backups.server import Failure, Server, read_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.timelines import Hole, Stanza, holes
+from pgstead.agent.common.files import read_text
 
 
 @dataclass(frozen=True)

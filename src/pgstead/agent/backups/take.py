@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import select
-import subprocess
 import tempfile
 import time
 from contextlib import suppress
@@ -18,8 +17,10 @@ from pgstead.agent.backups.due import FailedBackup, was_restored
 from pgstead.agent.backups.listing import GLANCE, list_archive, read_stanza
 from pgstead.agent.backups.records import last_record, note_record, store_records
 from pgstead.agent.backups.repository import check_answers, prepare_stanza
-from pgstead.agent.backups.server import Failure, Server, end_process, reason_of, write_text
+from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.survey import survey
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.process import Child, Completed, end_process, reason_of, start_program
 
 _BACKUP_LOCKED = "50"
 """pgBackRest's exit code while another backup runs on this machine."""
@@ -77,26 +78,19 @@ def _backed_up(server: Server, kind: str, reason: str) -> bool:
     why = [f"--annotation=pgstead-reason={reason}"] if reason else []
     words = server.backrest_words(f"--type={kind}", "--log-level-console=detail", *why, "backup")
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as errors:
-        process = subprocess.Popen(
-            words,
-            env=server.environment(),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            start_new_session=True,
-        )
+        process = start_program(words, server.environment(), stderr=errors, start_new_session=True)
         try:
             _watch_backup(server, process, "backing-up" if reason else "")
         finally:
             end_process(process)
         errors.seek(0)
-        done = subprocess.CompletedProcess(words, process.returncode, "", errors.read())
+        done = Completed(words, process.returncode, "", errors.read())
     if str(done.returncode) not in ("0", _BACKUP_LOCKED):
         raise Failure(reason_of(done), kind=str(done.returncode))
     return done.returncode == 0
 
 
-def _watch_backup(server: Server, process: subprocess.Popen[bytes], note: str) -> None:
+def _watch_backup(server: Server, process: Child, note: str) -> None:
     """Until pgBackRest ends. The `note`, if any, gets its id whenever it makes progress."""
     assert process.stdout is not None  # noqa: S101 - it is a pipe
     output, told = process.stdout.fileno(), 0.0
@@ -109,7 +103,7 @@ def _watch_backup(server: Server, process: subprocess.Popen[bytes], note: str) -
             told = time.monotonic()
             if note:
                 with suppress(OSError):
-                    write_text(server.note(note), f"{process.pid}\n")
+                    write_durably(server.note(note), f"{process.pid}\n", sync=False)
             for percent in re.findall(rb", (\d+)[.\d]*%\)", said)[-1:]:
                 server.report(f"{int(percent)}% copied")
     raise Failure(f"pgBackRest made no progress for {_BACKUP_STALLED / 60:.0f} minutes")

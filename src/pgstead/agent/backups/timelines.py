@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
+from pgstead.agent.common.wal import parse_lsn, segment_begin, timeline_of
+
 FAILOVER = "no recovery target specified"
 """PostgreSQL's reason for a timeline that began with a promotion, which abandons no WAL."""
 
@@ -160,16 +162,16 @@ def _read_backup(said: Mapping[str, Any]) -> TakenBackup:
         end=said["timestamp"]["stop"],
         size=said["info"]["size"],
         stored=said["info"]["repository"]["delta"],
-        timeline=int(said["archive"]["stop"][:8], 16),
-        position=position(said["lsn"]["stop"]),
-        first=position(said["lsn"]["start"]),
+        timeline=timeline_of(said["archive"]["stop"]),
+        position=parse_lsn(said["lsn"]["stop"]),
+        first=parse_lsn(said["lsn"]["start"]),
         damaged=bool(said.get("error")),
     )
 
 
 def _segment_size_of(backups: Sequence[Mapping[str, Any]]) -> int:
     """The size with which each backup's first position is in its first segment."""
-    starts = [(one["archive"]["start"], position(one["lsn"]["start"])) for one in backups]
+    starts = [(one["archive"]["start"], parse_lsn(one["lsn"]["start"])) for one in backups]
     for size in (2**24, *(1 << power for power in range(20, 31))):
         if all(0 <= at - segment_begin(name, size) < size for name, at in starts):
             return size
@@ -187,22 +189,6 @@ def read_details(text: str) -> BackupDetails:
     )
 
 
-def position(text: str) -> int:
-    """A place in the WAL, written `0/5000000`, as a number of bytes."""
-    high, low = text.split("/")
-    return (int(high, 16) << 32) + int(low, 16)
-
-
-def segment_begin(name: str, size: int) -> int:
-    """The position of the first byte in the segment of that name."""
-    return (int(name[8:16], 16) << 32) + int(name[16:24], 16) * size
-
-
-def segment_at(timeline: int, at: int, size: int) -> str:
-    """The name of the segment that holds that position."""
-    return f"{timeline:08X}{at >> 32:08X}{(at & 0xFFFFFFFF) // size:08X}"
-
-
 def read_history(number: int, since: float, text: str) -> Timeline:
     """The timeline that a history file describes."""
     left: dict[int, int] = {}
@@ -211,8 +197,8 @@ def read_history(number: int, since: float, text: str) -> Timeline:
         line.split(None, 2) for line in text.splitlines() if line.strip()[:1].isdigit()
     ):
         # A recovery may have ended before the timeline began that it was to follow.
-        left = {one: min(at, position(lsn)) for one, at in left.items()}
-        left[int(former)] = position(lsn)
+        left = {one: min(at, parse_lsn(lsn)) for one, at in left.items()}
+        left[int(former)] = parse_lsn(lsn)
         abandons = reason not in ([], [FAILOVER])
     return Timeline(number, since, left, abandons)
 

@@ -19,13 +19,9 @@ from functools import lru_cache
 from itertools import count
 from typing import NamedTuple
 
-from pgstead.agent.backups.server import (
-    Failure,
-    Server,
-    reason_of,
-    run_program,
-)
-from pgstead.agent.backups.timelines import segment_at, segment_begin
+from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.process import reason_of, run_program
+from pgstead.agent.common.wal import segment_at, segment_begin, timeline_of
 
 ENDS, POINT, REMOVES, MARKS, DELETES = "ends", "point", "removes", "marks", "deletes"
 """The kinds of `WalEvent`."""
@@ -172,7 +168,7 @@ class WalArchive:
     def events(self, name: str, later: Iterable[str] | None = None) -> list[WalEvent] | None:
         """A segment's events; None if it is missing. `later` ones may be on another timeline."""
         begins = count(segment_begin(name, self.size) + self.size, self.size)
-        same_timeline = (segment_at(int(name[:8], 16), one, self.size) for one in begins)
+        same_timeline = (segment_at(timeline_of(name), one, self.size) for one in begins)
 
         def following() -> Iterator[WalSegment]:
             for one in same_timeline if later is None else later:

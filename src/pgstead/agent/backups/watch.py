@@ -13,7 +13,9 @@ from functools import partial
 
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.disks import free_bytes, names_in
-from pgstead.agent.backups.server import Failure, Server, end_process, read_text
+from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import Completed, end_process, start_program
 
 RESERVE = 64 << 20
 """Bytes that a copy leaves free on each disk: the running server needs them for its WAL."""
@@ -57,20 +59,14 @@ class Watch:
         *,
         stdin: str = "",
         folder: str = "/",
-    ) -> subprocess.CompletedProcess[str]:
+    ) -> Completed:
         """Run a program to its end, in a folder."""
         with tempfile.TemporaryFile() as given:
             given.write(os.fsencode(stdin))
             given.seek(0)
-            process = subprocess.Popen(
-                words,
-                env=environment,
-                cwd=folder,
-                stdin=given,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                start_new_session=True,
-                preexec_fn=partial(confine, signal.SIGTERM),  # noqa: PLW1509 - there are no threads
+            dies = partial(confine, signal.SIGTERM)
+            process = start_program(
+                words, environment, cwd=folder, stdin=given, start_new_session=True, preexec_fn=dies
             )
         try:
             while True:
@@ -79,7 +75,7 @@ class Watch:
                 except subprocess.TimeoutExpired as late:
                     self.look(progress, partial(_last_line, late.stderr))
                 else:
-                    return subprocess.CompletedProcess(words, process.returncode, said, complained)
+                    return Completed(words, process.returncode, said, complained)
         finally:
             end_process(process)
 

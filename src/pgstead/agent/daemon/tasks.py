@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import json
-import os
 import sys
 import threading
 import time
@@ -13,6 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from pgstead.agent.common.files import remove_file, sync_folder, write_durably
 from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.member import LocalMember
 
@@ -122,19 +122,10 @@ class Agent:
         """Store a note so that it survives a loss of power; None removes it."""
         place = f"{self.folder}/{name}"
         if value is None:
-            with suppress(FileNotFoundError):
-                os.unlink(place)
+            remove_file(place)
+            sync_folder(self.folder)
         else:
-            with open(f"{place}.new", "w", encoding="utf-8") as file:
-                json.dump(value, file)
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(f"{place}.new", place)
-        folder = os.open(self.folder, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+            write_durably(place, json.dumps(value), only_writer=True)
 
 
 TaskFunction = Callable[[Agent, Mapping[str, Any]], None]

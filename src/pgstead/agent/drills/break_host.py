@@ -11,10 +11,12 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
 import sys
 import time
-from contextlib import suppress
+
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import output_or_exit, send_signal
+from pgstead.agent.common.wait import attempts
 
 KILL_SECONDS = 10.0
 
@@ -25,9 +27,7 @@ ONLY = {"unplugged": "keepalived", "postgres-frozen": "postgres"}
 
 def proc_file(pid: str, name: str) -> str:
     """Empty if the process has ended."""
-    with suppress(OSError), open(f"/proc/{pid}/{name}", errors="replace") as file:
-        return file.read()
-    return ""
+    return read_text(f"/proc/{pid}/{name}") or ""
 
 
 def members(prefixes: list[str], program: str = "") -> list[int]:
@@ -43,8 +43,7 @@ def members(prefixes: list[str], program: str = "") -> list[int]:
 
 def send(pids: list[int], number: int) -> None:
     for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, number)
+        send_signal(pid, number)
 
 
 def stop(prefixes: list[str], program: str = "") -> None:
@@ -55,42 +54,34 @@ def stop(prefixes: list[str], program: str = "") -> None:
         stopped += new
 
 
-def call(*words: str) -> str:
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    if done.returncode:
-        sys.exit(f"{words[0]} failed: {done.stderr.strip()}")
-    return done.stdout
-
-
 def give_up(address: str) -> None:
     """The kernel would go on answering ARP for it, which a lost host does not."""
-    for line in call("ip", "-oneline", "address", "show", "to", address).splitlines():
+    for line in output_or_exit("ip", "-oneline", "address", "show", "to", address).splitlines():
         _, interface, _, network, *_ = line.split()
-        call("ip", "address", "delete", network, "dev", interface)
+        output_or_exit("ip", "address", "delete", network, "dev", interface)
 
 
 def kill(prefixes: list[str], units: list[str]) -> None:
     send(members(prefixes), signal.SIGKILL)
-    call("systemctl", "stop", "--no-block", *units)  # or systemd would start them again
-    deadline = time.monotonic() + KILL_SECONDS
-    while left := members(prefixes):
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out waiting for the end of the processes {left}")
+    output_or_exit("systemctl", "stop", "--no-block", *units)  # or systemd starts them again
+    for _ in attempts(KILL_SECONDS, 0.05):
+        if not (left := members(prefixes)):
+            return
         send(left, signal.SIGKILL)
-        time.sleep(0.05)
+    sys.exit(f"timed out waiting for the end of the processes {left}")
 
 
 def main(how: str, given: str) -> None:
     settings = json.loads(given)
     prefixes, units = settings["prefixes"], settings["units"]
     if how == "restore":
-        call("nft", settings["rules"])
+        output_or_exit("nft", settings["rules"])
         send(members(prefixes), signal.SIGCONT)
-        call("systemctl", "start", *units)
+        output_or_exit("systemctl", "start", *units)
         return
     silent = how in ("dead", "unplugged")
     if silent:
-        call("nft", settings["rules"])
+        output_or_exit("nft", settings["rules"])
     print(time.time())
     stop(prefixes, ONLY.get(how, ""))
     if silent and settings["virtual_ip"]:

@@ -18,6 +18,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
+from pgstead.agent.common.files import read_text
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 
 READ_PRIMARY = "SELECT inet_server_addr() WHERE NOT pg_is_in_recovery()"
@@ -47,14 +48,8 @@ def ask(
         time.sleep(BETWEEN_STATEMENTS if said else AFTER_FAILURE)
 
 
-def text_of(path: str) -> str:
-    with suppress(FileNotFoundError), open(path) as file:
-        return file.read()
-    return ""
-
-
 def stay(path: str) -> None:
-    text = text_of(path)
+    text = read_text(path) or ""
     given = json.loads(text)
     writes = ((row, given["insert"] % row) for row in itertools.count(given["first"]))
     answers: list[str] = []
@@ -64,7 +59,7 @@ def stay(path: str) -> None:
     wanted = True
     while wanted:
         time.sleep(BETWEEN_REPORTS)
-        wanted = text_of(path) == text
+        wanted = read_text(path) == text
         count = len(answers)
         try:
             print(*answers[:count], sep="\n", flush=True)

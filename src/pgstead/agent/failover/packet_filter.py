@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
+from pgstead.agent.common.process import TIMED_OUT, Completed, run_program
 from pgstead.agent.daemon.member import LocalMember, endpoint_of
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, GATE_SHUT
 
@@ -135,19 +135,12 @@ class PacketFilter:
         self.gate, self.written = gate, time.monotonic()
 
 
-def _filter_program(*words: str, given: str = "") -> subprocess.CompletedProcess[str]:
-    try:
-        return subprocess.run(
-            words,
-            input=given,
-            capture_output=True,
-            text=True,
-            timeout=20,
-            check=False,
-            env={"PATH": f"{os.environ.get('PATH', '')}:{_FILTER_PATH}".lstrip(":")},
-        )
-    except subprocess.TimeoutExpired as error:
-        raise OSError(f"{words[0]} does not answer") from error
+def _filter_program(*argv: str, given: str = "") -> Completed:
+    environment = {"PATH": f"{os.environ.get('PATH', '')}:{_FILTER_PATH}".lstrip(":")}
+    done = run_program(argv, environment, 20, given)
+    if done.returncode == TIMED_OUT:
+        raise OSError(f"{argv[0]} does not answer")
+    return done
 
 
 def _patronis_sockets(peers: Sequence[str]) -> Iterator[tuple[str, str]]:

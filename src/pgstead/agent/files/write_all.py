@@ -1,30 +1,20 @@
 """write_all <JSON: replace files, each in one step; JSON lists [path, text, owner, mode]."""
 
+from __future__ import annotations
+
 import json
 import os
 import pwd
 import sys
-import tempfile
+
+from pgstead.agent.common.files import write_durably
 
 
 def write(path: str, text: str, owner: str, mode: int) -> None:
-    folder = os.path.dirname(path)
     os.umask(0o022)
-    os.makedirs(folder, exist_ok=True)
-    os.umask(0o077)
+    os.makedirs(os.path.dirname(path), exist_ok=True)
     user = pwd.getpwnam(owner)
-    handle, part = tempfile.mkstemp(prefix="." + os.path.basename(path) + ".", dir=folder)
-    try:
-        with open(handle, "wb") as file:
-            file.write(text.encode())
-            file.flush()
-            os.fchown(handle, user.pw_uid, user.pw_gid)
-            os.fchmod(handle, mode)
-            os.fsync(handle)
-        os.replace(part, path)
-    except BaseException:
-        os.unlink(part)
-        raise
+    write_durably(path, text, mode, owner=(user.pw_uid, user.pw_gid))
 
 
 if __name__ == "__main__":

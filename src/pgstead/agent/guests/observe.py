@@ -10,12 +10,13 @@ import base64
 import json
 import os
 import stat
-import subprocess
 import sys
 
+from pgstead.agent.common.process import run_program
 
-def output(*words: str, stderr: int | None = None) -> str:
-    return subprocess.run(words, stdout=subprocess.PIPE, stderr=stderr, check=False).stdout.decode()
+
+def output(*argv: str) -> str:
+    return run_program(argv).stdout
 
 
 def describe(path: str, *, with_text: bool) -> dict[str, object] | None:
@@ -34,7 +35,7 @@ def describe(path: str, *, with_text: bool) -> dict[str, object] | None:
 def packages(*names: str) -> dict[str, str]:
     """The versions of installed packages; empty for a name that another package provides."""
     shown = "${Package}\t${db:Status-Status}\t${Version}\t${Provides}\n"
-    said = output("dpkg-query", "-W", "-f", shown, *names, stderr=subprocess.DEVNULL)
+    said = output("dpkg-query", "-W", "-f", shown, *names)
     found: dict[str, str] = {}
     provided: dict[str, str] = {}
     for line in said.splitlines():

@@ -13,13 +13,13 @@ import os
 import signal
 import sys
 
+from pgstead.agent.common.files import read_text
+
 
 def fields(pid: int) -> tuple[int, str, str] | None:
     """The parent, name and identity of a process; None if it has ended."""
-    try:
-        with open(f"/proc/{pid}/stat", errors="replace") as file:
-            name, _, rest = file.read().partition("(")[2].rpartition(")")
-    except OSError:
+    name, _, rest = (read_text(f"/proc/{pid}/stat") or "").partition("(")[2].rpartition(")")
+    if not rest:
         return None
     state, parent, *others = rest.split()
     return None if state in "ZX" else (int(parent), name, f"{pid}:{others[17]}")
@@ -27,11 +27,7 @@ def fields(pid: int) -> tuple[int, str, str] | None:
 
 def in_unit(pid: int, prefix: str) -> bool:
     """A process stays in its unit's cgroup, whatever becomes of its parents."""
-    try:
-        with open(f"/proc/{pid}/cgroup") as file:
-            return f"/{prefix}" in file.read()
-    except OSError:
-        return False
+    return f"/{prefix}" in (read_text(f"/proc/{pid}/cgroup") or "")
 
 
 def show(prefix: str | None = None) -> None:

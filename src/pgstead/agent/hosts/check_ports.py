@@ -11,35 +11,28 @@ from __future__ import annotations
 import json
 import re
 import socket
-import subprocess
 import sys
 import threading
 import time
 from contextlib import suppress
 
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import output_or_exit
+from pgstead.agent.common.wait import attempts
+
 OTHER_STACK = "the stack "
 """What stands before the name of another stack, in place of its process."""
 
 
-def cgroup_of(pid: str) -> str:
-    try:
-        with open(f"/proc/{pid}/cgroup") as file:
-            return file.read()
-    except OSError:
-        return ""
-
-
 def listeners(own: list[str], ports: list[int], mark: str) -> dict[str, str]:
     """The other programs that listen on those ports, by port."""
-    words = ["ss", "-Hltnp"]
-    said = subprocess.run(words, stdout=subprocess.PIPE, check=True).stdout.decode()
     found = {}
-    for line in said.splitlines():
+    for line in output_or_exit("ss", "-Hltnp").splitlines():
         address, _, port = line.split()[3].rpartition(":")
         address = address.partition("%")[0].strip("[]")
         if int(port) in ports and address in ("*", "0.0.0.0", "::", *own):  # noqa: S104 - only read
             who = re.search(r'\("([^"]*)",pid=(\d+)', line)
-            cgroup = cgroup_of(who[2]) if who else ""
+            cgroup = (who and read_text(f"/proc/{who[2]}/cgroup")) or ""
             if mark in cgroup:
                 continue
             if stack := re.search(r"/pgstead_([^_/]+)_", cgroup):
@@ -91,12 +84,11 @@ def unreachable(
                 servers.append(socket.create_server((address, port), family=family(address)))
 
     def connect(mine: str, address: str, port: int) -> None:
-        while time.monotonic() < until:
+        for _ in attempts(until - time.monotonic()):
             with suppress(OSError):
                 socket.create_connection((address, port), 1, (mine, 0)).close()
                 met.append((address, port))
                 return
-            time.sleep(0.1)
 
     ways = [
         (mine, address, port)

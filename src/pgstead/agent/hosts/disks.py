@@ -12,10 +12,13 @@ import json
 import os
 import re
 import stat
-import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
+
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.mounts import fstab_mounts, is_below, mount_points
+from pgstead.agent.common.process import output_or_exit
 
 UNITS = "/etc/systemd/system"
 DROP_IN = "disks.conf"
@@ -62,28 +65,14 @@ def lines_of(path: str) -> list[str]:
     return []
 
 
-def unescaped(field: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field)
-
-
 def mounted() -> set[str]:
     """All mount points. One of the automounter is there without its disk, too."""
-    lines = (one for one in lines_of("/proc/self/mountinfo") if " - autofs " not in one)
-    return {unescaped(one.split()[4]) for one in lines}
+    return mount_points(automounts=False)
 
 
 def declared() -> set[str]:
     """The mount points of fstab(5) that are meant to be there after each boot."""
-    entries = (one.split() for one in lines_of("/etc/fstab") if not one.lstrip().startswith("#"))
-    return {
-        os.path.realpath(unescaped(one[1]))
-        for one in entries
-        if one[1:] and one[1].startswith("/") and "noauto" not in ",".join(one[3:4]).split(",")
-    }
-
-
-def is_below(path: str, folder: str) -> bool:
-    return f"{path}/".startswith(f"{folder.rstrip('/')}/")
+    return set(map(os.path.realpath, fstab_mounts()))
 
 
 def disks_of(machine: Machine) -> list[str]:
@@ -180,11 +169,7 @@ def write(path: str, lines: list[str]) -> bool:
         return False
     if lines:
         os.makedirs(os.path.dirname(path), exist_ok=True)
-        with open(f"{path}.new", "w", encoding="utf-8") as file:
-            file.writelines(f"{one}\n" for one in lines)
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(f"{path}.new", path)
+        write_durably(path, "".join(f"{line}\n" for line in lines), 0o644, only_writer=True)
     else:
         os.unlink(path)
         if path.endswith(DROP_IN):
@@ -194,9 +179,7 @@ def write(path: str, lines: list[str]) -> bool:
 
 
 def systemctl(*words: str) -> None:
-    argv = ["systemctl", *words]
-    if subprocess.run(argv, check=False).returncode != 0:
-        sys.exit(f"systemctl {words[0]} failed")
+    output_or_exit("systemctl", *words)
 
 
 def prepare(machine: Machine) -> None:

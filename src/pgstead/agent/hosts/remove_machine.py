@@ -11,18 +11,16 @@ from __future__ import annotations
 import errno
 import glob
 import os
-import re
 import shutil
 import sys
 
+from pgstead.agent.common.mounts import is_below, mount_points
 
-def mount_points(folder: str) -> list[str]:
+
+def mounts_in(folder: str) -> list[str]:
     """Those in a folder, by their paths through it."""
-    with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
-        fields = [line.split()[4] for line in file]
-    points = (re.sub(r"\\([0-7]{3})", lambda it: chr(int(it[1], 8)), one) for one in fields)
     real = os.path.realpath(folder)
-    return [folder + one[len(real) :] for one in points if f"{one}/".startswith(f"{real}/")]
+    return [folder + one[len(real) :] for one in mount_points() if is_below(one, real)]
 
 
 def names_in(folder: str) -> list[str]:
@@ -68,7 +66,7 @@ def main(fate: str, mark: str, folder: str, aside: str, *data: str) -> None:
         for one in (path, *glob.glob(glob.escape(path + mark) + "*"))
         if os.path.isdir(one) and names_in(one)
     ]
-    mounts = mount_points(folder)
+    mounts = mounts_in(folder)
     if fate == "aside":
         suffix = mark + aside.rpartition("-")[2]
         full = [put_aside(one, aside + one[len(folder) :], suffix, mounts) for one in full]

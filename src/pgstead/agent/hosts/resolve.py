@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 import socket
-import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterable
-from contextlib import suppress
+
+from pgstead.agent.common.process import output_or_exit
+from pgstead.agent.common.wait import ask_all
 
 RESOLVE_SECONDS = 3.0
 """A DNS server that is down would hold up each name for half a minute (resolv.conf(5))."""
@@ -17,24 +16,17 @@ RESOLVE_SECONDS = 3.0
 
 def resolved(names: Iterable[str]) -> dict[str, list[str]]:
     """The addresses of each name; none for one that gets no answer in time."""
-    found: dict[str, list[str]] = {name: [] for name in names}
 
-    def ask(name: str) -> None:
-        with suppress(OSError):
-            found[name] = sorted({str(one[4][0]) for one in socket.getaddrinfo(name, None)})
+    def ask(name: str) -> list[str]:
+        return sorted({str(one[4][0]) for one in socket.getaddrinfo(name, None)})
 
-    threads = [threading.Thread(target=ask, args=(name,), daemon=True) for name in found]
-    for thread in threads:
-        thread.start()
-    until = time.monotonic() + RESOLVE_SECONDS
-    for thread in threads:
-        thread.join(max(until - time.monotonic(), 0))
-    return dict(found)
+    names = list(names)
+    answers = zip(names, ask_all(ask, names, RESOLVE_SECONDS))
+    return {name: answer if isinstance(answer, list) else [] for name, answer in answers}
 
 
 def own_addresses() -> list[str]:
-    words = ["ip", "-json", "address", "show"]
-    interfaces = json.loads(subprocess.run(words, stdout=subprocess.PIPE, check=True).stdout)
+    interfaces = json.loads(output_or_exit("ip", "-json", "address", "show"))
     return [one["local"] for each in interfaces for one in each.get("addr_info", ())]
 
 

@@ -12,12 +12,13 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
+
+from pgstead.agent.common.process import run_program
+from pgstead.agent.common.wait import attempts
 
 JOBS = str(min(max(os.cpu_count() or 1, 2), 4))
 
@@ -30,18 +31,14 @@ class Dump:
         self.folder = Path(f"{options['data']}.import")
 
     def _run(self, program: str, *words: object, settings: str = "") -> str:
-        done = subprocess.run(
+        done = run_program(
             [f"{self.options['programs']}/{program}", "--no-password", *map(str, words)],
-            env={
+            {
                 "PGPASSFILE": self.options["passwords"],
                 "PGOPTIONS": settings,
                 "PGCONNECT_TIMEOUT": "10",
                 "LC_ALL": "C",
             },
-            capture_output=True,
-            encoding="utf-8",
-            errors="replace",
-            check=False,
         )
         if done.returncode:
             # Further lines quote statements and rows.
@@ -58,7 +55,7 @@ class Dump:
         with suppress(PermissionError):  # it leads its own session already
             os.setpgid(0, 0)
         file = Path(f"{self.folder}.lock").open("a+", encoding="ascii")  # noqa: SIM115
-        for _ in range(300):
+        for _ in attempts(30):
             with suppress(BlockingIOError):
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 file.truncate(0)
@@ -68,7 +65,6 @@ class Dump:
             file.seek(0)
             with suppress(ValueError, ProcessLookupError):
                 os.killpg(int(file.read()), signal.SIGKILL)
-            time.sleep(0.1)
         sys.exit(f"an earlier dump still holds {self.folder}.lock")
 
     def look(self) -> dict[str, Any]:

@@ -1,7 +1,5 @@
 """Keeps fluent-bit's configuration current from an etcd prefix or a git repository.
 
-This file is laid on a machine as it is: it needs Python 3.9 and nothing else of pgstead.
-
     fluent-bit-configuration.py SETTINGS [--defaults | --once]
 
 Each version is a folder of its own; `current` is a link to the newest one, changed at once
@@ -16,13 +14,15 @@ import hashlib
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
+
+from pgstead.agent.common.files import remove_file, write_durably
+from pgstead.agent.common.process import run_program
 
 INDEX = "index.conf"
 SECONDS = 60
@@ -58,8 +58,8 @@ def look(settings: Mapping[str, Any]) -> bool:
         if install(settings, files):
             run(settings["reload"])
             say("took a newer configuration: " + ", ".join(sorted(files)))
-    except (Refused, OSError, ValueError, subprocess.SubprocessError) as error:
-        say("kept the configuration: " + reason(error))
+    except (Refused, OSError, ValueError) as error:
+        say(f"kept the configuration: {error}")
         return False
     return True
 
@@ -95,8 +95,7 @@ def install(settings: Mapping[str, Any], files: Files) -> bool:
         write(fresh, files)
         fresh.rename(target)
     link = versions / ".current"
-    if link.is_symlink():
-        link.unlink()
+    remove_file(link)
     link.symlink_to(target)
     link.replace(current)
     for old in versions.iterdir():
@@ -110,8 +109,7 @@ def write(folder: Path, files: Files) -> None:
     for name, content in files.items():
         place = folder / name
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        place.write_bytes(content)
-        place.chmod(0o600)
+        write_durably(place, content)
 
 
 def digest(files: Files) -> str:
@@ -188,8 +186,8 @@ def verify(keys: Sequence[str], repository: str, folder: Path) -> None:
         for key in keys:
             run(["gpg", "--batch", "--quiet", "--no-autostart", "--import", key], **gpg)
         run(["git", "--git-dir", repository, "verify-commit", "FETCH_HEAD^{commit}"], **gpg)
-    except subprocess.CalledProcessError as error:
-        raise Refused("no trusted key signed the commit: " + reason(error)) from None
+    except Refused as error:
+        raise Refused(f"no trusted key signed the commit: {error}") from None
 
 
 def ssh_command(git: Mapping[str, Any], folder: Path) -> str:
@@ -242,26 +240,12 @@ def server(repo: str) -> list[str]:
 
 
 def run(words: Sequence[str], **environment: str) -> bytes:
-    """A program's output. Raises `CalledProcessError`; secrets go by the environment only."""
-    done = subprocess.run(
-        list(words),
-        check=True,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        timeout=SECONDS,
-        env={**os.environ, **environment},
-    )
-    return done.stdout
-
-
-def reason(error: BaseException) -> str:
-    """An error in one line, without the command line that it came from."""
-    if isinstance(error, subprocess.CalledProcessError):
-        words = (error.stderr or b"").decode(errors="replace").split()
-        return "{} ended with {}: {}".format(error.cmd[0], error.returncode, " ".join(words))
-    if isinstance(error, subprocess.TimeoutExpired):
-        return f"{error.cmd[0]} took more than {SECONDS} seconds"
-    return str(error)
+    """A program's output. Raises `Refused` if it fails; secrets go by the environment only."""
+    done = run_program(words, {**os.environ, **environment}, SECONDS, errors="surrogateescape")
+    if done.returncode != 0:
+        said = done.stderr.encode(errors="replace").decode().split()
+        raise Refused(f"{words[0]} ended with {done.returncode}: {' '.join(said)}")
+    return done.stdout.encode(errors="surrogateescape")
 
 
 def say(text: str) -> None:

@@ -1,7 +1,5 @@
 """PostgreSQL's numbers, and those of its disks and backups, as text for Prometheus.
 
-On a machine it needs Python 3.9 and psql, and nothing else of pgstead.
-
     exporter.py SETTINGS            print them
     exporter.py SETTINGS --serve    serve them over TLS to clients with a certificate
 
@@ -18,7 +16,6 @@ import re
 import signal
 import socket
 import ssl
-import subprocess
 import sys
 import threading
 import time
@@ -29,6 +26,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pgstead.agent.common.mounts import mount_of
+from pgstead.agent.common.pgdata import data_version
+from pgstead.agent.common.process import run_program
+from pgstead.agent.common.sql import quote_setting
 from pgstead.agent.postgres.pgoptions import pgoptions
 
 SECONDS = 8
@@ -204,7 +205,7 @@ def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
 
 def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, Any]]]:
     """Rows of all queries; none if PostgreSQL does not answer. A query that fails has none."""
-    script = [f"\\set {name} {quoted(value)}" for name, value in VARIABLES.items()]
+    script = [f"\\set {name} {quote_setting(value)}" for name, value in VARIABLES.items()]
     script += ["SET ROLE pg_monitor;"]
     for number, family in enumerate(FAMILIES):
         script += [
@@ -217,8 +218,8 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
             "\\endif",
         ]
     major = 0
-    with suppress(OSError, ValueError):
-        major = int(Path(settings["data"], "PG_VERSION").read_text("utf-8"))
+    with suppress(ValueError):
+        major = data_version(settings["data"])
     environment = {
         "PATH": "/usr/bin:/bin",
         "LC_ALL": "C.UTF-8",
@@ -232,17 +233,10 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
             major, statement_timeout=f"{SECONDS // 2}s", default_transaction_read_only="on"
         ),
     }
+    psql = [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"]
     try:
-        done = subprocess.run(
-            [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"],
-            input="\n".join(script),
-            env=environment,
-            capture_output=True,
-            encoding="utf-8",
-            timeout=SECONDS,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
+        done = run_program(psql, environment, SECONDS, "\n".join(script))
+    except OSError as error:
         say(f"PostgreSQL cannot be asked: {error}")
         return
     if done.stderr:
@@ -251,11 +245,6 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
         position, _, row = line.partition("\t")
         if row:
             yield FAMILIES[int(position)], json.loads(row)
-
-
-def quoted(value: str) -> str:
-    """A word of psql's own commands."""
-    return "'" + value.replace("'", "''") + "'"
 
 
 def of_row(family: Family, row: Mapping[str, Any]) -> Iterator[Sample]:
@@ -275,13 +264,12 @@ def of_disks(data: str) -> Iterator[Sample]:
     seen = set()
     for folder in (data, f"{data}/pg_wal", *map(str, Path(data).glob("pg_tblspc/*"))):
         with suppress(OSError):
-            place = Path(folder).resolve()
-            mount = next(one for one in (place, *place.parents) if one.is_mount())
+            mount = mount_of(folder)
             if mount in seen:
                 continue
             seen.add(mount)
             found = os.statvfs(folder)
-            labels = {"mountpoint": str(mount)}
+            labels = {"mountpoint": mount}
             yield Sample("pgstead_disk_size_bytes", found.f_blocks * found.f_frsize, labels)
             yield Sample("pgstead_disk_free_bytes", found.f_bavail * found.f_frsize, labels)
 

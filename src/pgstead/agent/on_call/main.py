@@ -6,11 +6,11 @@ import glob
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from typing import NoReturn
 
 from pgstead.agent.backups.server import Failure
+from pgstead.agent.common.process import run_attached, run_program
 from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, load_cards
 from pgstead.agent.on_call.status import show_status
 from pgstead.agent.on_call.tools import TOOLS, become
@@ -75,11 +75,10 @@ def _through_sudo(words: list[str]) -> NoReturn:
     try:
         os.close(os.open("/dev/tty", os.O_RDWR))
     except OSError:
-        tried = [sudo, "-n", COMMAND, "help"]
-        done = subprocess.run(tried, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        done = run_program([sudo, "-n", COMMAND, "help"])
         if done.returncode != 0:
             raise Failure(
-                f"this needs root; {done.stderr.decode(errors='replace').strip()}",
+                f"this needs root; {done.stderr.strip()}",
                 hint="use `ssh -t`, so that sudo can ask for a password, or log in as root",
             ) from None
     _replace_by([sudo, COMMAND, *words])
@@ -101,7 +100,7 @@ def _carry_out(words: list[str]) -> int:
         codes: list[int] = []
         for name, program in programs.items():
             print("\n" * bool(codes), end="", flush=True)
-            codes.append(subprocess.call([sys.executable, "-IS", program, "--stack", name]))
+            codes.append(run_attached([sys.executable, "-IS", program, "--stack", name]))
         return max(map(abs, codes))
     stack = next(iter(programs), "") if stack is None else stack
     if stack not in programs:

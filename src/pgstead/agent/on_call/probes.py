@@ -1,40 +1,17 @@
-"""Questions to servers, side by side and each with a deadline."""
+"""Questions to servers, each with a deadline."""
 
 from __future__ import annotations
 
 import csv
 import re
 import socket
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
-from typing import TypeVar
 
-from pgstead.agent.alerts.problems import in_time
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.daemon.member import Tls
 from pgstead.agent.daemon.web import web_request
 
 ASK_SECONDS = 4.0
-
-Item = TypeVar("Item")
-Answer = TypeVar("Answer")
-
-
-def ask_all(
-    ask: Callable[[Item], Answer], items: Sequence[Item], seconds: float = 2 * ASK_SECONDS
-) -> list[Answer | Exception]:
-    """Each answer, or why there is none. A thread that hangs, e.g. on a disk, is left behind."""
-
-    def answer(item: Item) -> Answer | Exception:
-        try:
-            return ask(item)
-        except Exception as error:  # noqa: BLE001 - the other answers still count
-            return error
-
-    asked = {str(number): partial(answer, one) for number, one in enumerate(items)}
-    found, late = in_time(asked, seconds), TimeoutError(f"no answer within {seconds:g} s")
-    return [found.get(number, late) for number in asked]
 
 
 def why_not(error: BaseException) -> str:

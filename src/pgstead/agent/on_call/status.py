@@ -5,7 +5,6 @@ from __future__ import annotations
 import glob
 import json
 import os
-import re
 import shutil
 import socket
 import sys
@@ -19,11 +18,16 @@ from typing import Any
 from pgstead.agent.alerts.checks import CheckedServer, server_findings
 from pgstead.agent.alerts.problems import ANY_FILE, Notice
 from pgstead.agent.alerts.queries import ServerReader
-from pgstead.agent.backups.server import TIMED_OUT, Failure, read_text, reason_of, run_program
+from pgstead.agent.backups.server import Failure, run_tool
+from pgstead.agent.common.files import read_text
+from pgstead.agent.common.process import TIMED_OUT, reason_of
+from pgstead.agent.common.sql import conninfo
+from pgstead.agent.common.units import format_size
+from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.member import Tls
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
-from pgstead.agent.on_call.probes import ASK_SECONDS, ask_all, etcd_state, haproxy_rows, why_not
+from pgstead.agent.on_call.probes import ASK_SECONDS, etcd_state, haproxy_rows, why_not
 from pgstead.agent.on_call.tools import etcd_tls, psql_call
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
@@ -41,12 +45,6 @@ class Section:
 
     rows: list[Sequence[str]] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
-
-
-def _bytes(count: float) -> str:
-    power = min((max(int(count), 1).bit_length() - 1) // 10, 4)
-    unit = ("B", "KiB", "MiB", "GiB", "TiB")[power]
-    return f"{count / 1024**power:.{1 if power else 0}f} {unit}"
 
 
 def _ago(moment: float) -> str:
@@ -70,7 +68,7 @@ def _members(card: Card) -> Section:
             raise Failure(f"HTTP status {status}")
         return said
 
-    return members_section(card, ask_all(ask, card.members))
+    return members_section(card, ask_all(ask, card.members, 2 * ASK_SECONDS))
 
 
 def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]) -> Section:
@@ -107,7 +105,7 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
         timeline = f"timeline {said['timeline']}" if "timeline" in said else ""
         end = leader.get("xlog", {}).get("location")
         replayed = said.get("xlog", {}).get("replayed_location")
-        lag = f"lag {_bytes(max(0, end - replayed))}" if end and replayed else ""
+        lag = f"lag {format_size(max(0, end - replayed))}" if end and replayed else ""
         running = said.get("state") == "running"
         found.rows.append((peer.name, peer.address, role if running else "-", state, timeline, lag))
         if not running:
@@ -121,10 +119,8 @@ def _sql(card: Card, database: str, statements: str) -> str:
     """What this host's server answers. Raises `OSError`."""
     for more in ({}, AS_WAL_SENDER):
         login = {"dbname": database, "options": pgoptions(), "connect_timeout": "3", **more}
-        escaped = {key: re.sub(r"['\\]", r"\\\g<0>", one) for key, one in login.items()}
-        place = " ".join(f"{key}='{one}'" for key, one in escaped.items())
-        call = psql_call(card, ["-XAtqw", "-d", place, "-c", statements])
-        done = run_program(["runuser", "-u", call.user, "--", *call.words], None, 2 * ASK_SECONDS)
+        call = psql_call(card, ["-XAtqw", "-d", conninfo(**login), "-c", statements])
+        done = run_tool(["runuser", "-u", call.user, "--", *call.words], None, 2 * ASK_SECONDS)
         if done.returncode == 0:
             return str(done.stdout.strip())
         if NO_CONNECTION_LEFT not in done.stderr:
@@ -164,7 +160,7 @@ def _etcd(card: Card) -> Section:
         tls, places = Tls(**login["tls"]), login["endpoints"]
     names = {one.place: (one.name, one.address) for one in card.peers}
     found, serving = Section(), 0
-    for place, state in zip(places, ask_all(partial(etcd_state, tls=tls), places)):
+    for place, state in zip(places, ask_all(partial(etcd_state, tls=tls), places, 2 * ASK_SECONDS)):
         name, address = names.get(place, (place, ""))
         if isinstance(state, Exception):
             found.rows.append((name, address, "no answer"))
@@ -172,9 +168,10 @@ def _etcd(card: Card) -> Section:
             continue
         serving += state.has_leader
         role = "leader" if state.leads else "follower" if state.has_leader else "no leader"
-        found.rows.append((name, address, role, _bytes(state.size)))
+        found.rows.append((name, address, role, format_size(state.size)))
         if state.size > FULL_DISK * state.quota > 0:
-            found.problems.append(f"{name} uses {_bytes(state.size)} of {_bytes(state.quota)}")
+            used = f"{format_size(state.size)} of {format_size(state.quota)}"
+            found.problems.append(f"{name} uses {used}")
     if not serving:
         found.problems.insert(0, "etcd has no quorum, so there is no failover")
     return found
@@ -191,7 +188,7 @@ def _balancers(cards: list[Card]) -> Section:
         return Section([(peer.name, peer.address, f"port {peer.port} is open")])
 
     found, peers = Section(), [one for one in cards[0].peers if one.kind == BALANCER]
-    for peer, said in zip(peers, ask_all(ask, peers)):
+    for peer, said in zip(peers, ask_all(ask, peers, 2 * ASK_SECONDS)):
         if isinstance(said, Section):
             found.rows += said.rows
             found.problems += said.problems
@@ -219,7 +216,7 @@ def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
 
 def _backups(card: Card) -> Section:
     words = [sys.executable, "-IS", card.files["backup program"], card.files["backups"], "state"]
-    done = run_program(words, None, BACKUP_SECONDS)
+    done = run_tool(words, None, BACKUP_SECONDS)
     if done.returncode != 0:
         slow = f"the repository did not answer within {BACKUP_SECONDS:g} s"
         raise Failure(slow if done.returncode == TIMED_OUT else reason_of(done))
@@ -266,7 +263,7 @@ def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
 def _services(cards: list[Card]) -> Section:
     units = [pair for card in cards for pair in card.units.items()]
     asked = "--property=ActiveState,SubState,ActiveEnterTimestampMonotonic,NRestarts,UnitFileState"
-    done = run_program(["systemctl", "show", asked, *(one for _, one in units)], None, ASK_SECONDS)
+    done = run_tool(["systemctl", "show", asked, *(one for _, one in units)], None, ASK_SECONDS)
     if done.returncode != 0:
         raise Failure(reason_of(done))
     found = Section()
@@ -300,7 +297,9 @@ def _disks(cards: list[Card]) -> Section:
             continue
         used, free = disk.f_blocks - disk.f_bfree, disk.f_bavail
         share = used / max(1, used + free)
-        found.rows.append((folder, f"{share:.0%} used", f"{_bytes(free * disk.f_frsize)} free"))
+        found.rows.append(
+            (folder, f"{share:.0%} used", f"{format_size(free * disk.f_frsize)} free")
+        )
         if share >= FULL_DISK:
             found.problems.append(f"the disk of {folder} is {share:.0%} full")
         if folder != "/":

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 import os
-import pwd
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 
 from pgstead.agent.backups.server import Failure, Server
+from pgstead.agent.common.process import become_user
+from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.member import Tls
 from pgstead.agent.on_call.cards import ETCD, POSTGRES, Card, elsewhere, text_of
-from pgstead.agent.on_call.probes import EtcdState, ask_all, etcd_state
+from pgstead.agent.on_call.probes import ASK_SECONDS, EtcdState, etcd_state
 
 
 @dataclass(frozen=True)
@@ -81,7 +82,7 @@ def etcdctl(cards: list[Card], words: list[str]) -> Call:
             return isinstance(state, EtcdState) and state.has_leader
 
         def ask(places: list[str]) -> list[EtcdState | Exception]:
-            return ask_all(lambda place: etcd_state(place, etcd_tls(card)), places)
+            return ask_all(lambda place: etcd_state(place, etcd_tls(card)), places, 2 * ASK_SECONDS)
 
         places = [one.place for one in members]
         if any(map(serves, ask(places[:1]))) or any(map(serves, ask(places[1:]))):
@@ -141,14 +142,9 @@ TOOLS: dict[str, Callable[[list[Card], list[str]], Call]] = {
 def become(name: str) -> None:
     """Be that user from now on, in the same folder if it may enter that."""
     try:
-        user = pwd.getpwnam(name)
+        become_user(name)
     except KeyError:
         raise Failure(f"this host has no user {name}", hint="run `pgstead up`") from None
-    if os.geteuid() != user.pw_uid:
-        os.initgroups(name, user.pw_gid)
-        os.setgid(user.pw_gid)
-        os.setuid(user.pw_uid)
-        os.environ.update(HOME=user.pw_dir, USER=name, LOGNAME=name)
     try:
         os.chdir(os.getcwd())
     except OSError:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.patroni.lost_slots import BY_DROP, give_up_slots
 
@@ -45,7 +46,6 @@ def run_lost_slots(agent: Agent, _settings: Mapping[str, Any]) -> None:
 
 def _primary_postmaster(data: str) -> str:
     """The process and the start time of the server, if it is a primary."""
-    with suppress(OSError), open(f"{data}/postmaster.pid", encoding="latin-1") as file:
-        if not os.path.exists(f"{data}/standby.signal"):
-            return "".join(file.readlines()[:3])
-    return ""
+    postmaster = read_postmaster(data)
+    is_primary = postmaster.pid and not os.path.exists(f"{data}/standby.signal")
+    return f"{postmaster.pid} {postmaster.started}" if is_primary else ""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 from pathlib import Path
+
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.process import run_attached
 
 EMPTIED = ("postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf")
 """Debian keeps three of them elsewhere, and Patroni needs them. What ALTER SYSTEM has set would
@@ -30,14 +32,13 @@ def rewind(command: list[str]) -> int:
     With the other site's patroni.dynamic.json, this one would take writes after a loss of etcd.
     """
     if "-D" not in command:
-        return subprocess.run(command, check=False).returncode
+        return run_attached(command)
     data = Path(command[command.index("-D") + 1])
     own = {one: one.read_bytes() for name in (*EMPTIED, *REMOVED) for one in data.glob(name)}
-    code = subprocess.run(command, check=False).returncode
+    code = run_attached(command)
     drop_configuration(data)
     for file, content in own.items():
-        file.touch(0o600)
-        file.write_bytes(content)
+        write_durably(file, content)
     return code
 
 
@@ -52,7 +53,7 @@ def copy() -> int:
     # The other members copy the standby leader with this method, too, and that has no such slot.
     if f"host={given.source}" in given.connstring.split():
         command.append(f"--slot={given.slot}")
-    code = subprocess.run(command, check=False).returncode
+    code = run_attached(command)
     if code == 0:
         drop_configuration(Path(given.datadir))
     return code

@@ -12,6 +12,8 @@ import os
 import re
 import sys
 
+from pgstead.agent.common.wal import timeline_of
+
 SKIPPED = "pgstead_skipped_timeline"
 """In Patroni's dynamic configuration: the last timeline that a promotion must not take."""
 
@@ -22,7 +24,7 @@ def skip_timelines(data: str) -> None:
     if not last:
         return
     names = [one for one in os.listdir(f"{data}/pg_wal") if re.fullmatch(r"\w{8}\.history", one)]
-    newest = max((int(one[:8], 16) for one in names), default=1)
+    newest = max(map(timeline_of, names), default=1)
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
             file.write("# skipped\n")

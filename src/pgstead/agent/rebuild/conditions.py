@@ -10,6 +10,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+from pgstead.agent.common.wal import (
+    WAL_FILE_NAME,
+    segment_at,
+    segment_begin,
+    timeline_ends,
+    timeline_of,
+)
 from pgstead.agent.postgres.log_lines import SESSION_ENDS
 
 PAUSED_CLUSTER = "the cluster is paused; `patronictl resume` ends that"
@@ -42,8 +49,6 @@ FROM pg_catalog.pg_is_in_recovery() AS follows,
 REBUILD_COMMAND = "pgstead rebuild"
 """The command for a standby that `up` leaves to the user."""
 
-WAL_FILE_NAME = re.compile(r"[0-9A-F]{24}")
-"""The name of a WAL file: timeline, then the two halves of its number."""
 
 DAMAGE_WORDS = re.compile(
     r"could not locate (a valid|required) checkpoint record"
@@ -96,14 +101,12 @@ class LeaderWal:
     def of(cls, row: Sequence[object]) -> LeaderWal:
         """From the answer to `LEADER_WAL_QUERY`."""
         name, end, segment, system, history = (str(one or "") for one in row)
-        ends = re.findall(r"^(\d+)\s+(\w+)/(\w+)", history, re.MULTILINE)
-        left = {int(line): (int(high, 16) << 32) + int(low, 16) for line, high, low in ends}
-        return cls(int(name[:8], 16), int(end), left, int(segment), system)
+        return cls(timeline_of(name), int(end), timeline_ends(history), int(segment), system)
 
     def after(self, name: str) -> str:
         """The WAL file that follows one on its timeline."""
-        carry, low = divmod(int(name[16:], 16) + 1, 2**32 // self.segment)
-        return f"{name[:8]}{int(name[8:16], 16) + carry:08X}{low:08X}"
+        following = segment_begin(name, self.segment) + self.segment
+        return segment_at(timeline_of(name), following, self.segment)
 
     def shared(self, timeline: int) -> int:
         """Up to which position another server's WAL on that timeline equals the leader's."""
@@ -113,9 +116,7 @@ class LeaderWal:
         """The standby's WAL files that may hold what the leader lacks, and from which position."""
         found = []
         for name in sorted(filter(WAL_FILE_NAME.fullmatch, names)):
-            timeline, high, low = (int(name[at : at + 8], 16) for at in (0, 8, 16))
-            begin = (high * (2**32 // self.segment) + low) * self.segment
-            shared = self.shared(timeline)
+            begin, shared = segment_begin(name, self.segment), self.shared(timeline_of(name))
             if begin + self.segment > shared:
                 found.append((name, max(begin, shared)))
         return tuple(found)

@@ -6,7 +6,9 @@ import os
 import subprocess
 from contextlib import suppress
 
-from pgstead.agent.rebuild.conditions import WAL_FILE_NAME, LeaderWal, holds_more
+from pgstead.agent.common.process import start_program
+from pgstead.agent.common.wal import WAL_FILE_NAME, format_lsn
+from pgstead.agent.rebuild.conditions import LeaderWal, holds_more
 
 
 def control_file_damage(programs: str, data: str) -> str:
@@ -29,7 +31,7 @@ def is_ahead(programs: str, data: str, leader: LeaderWal) -> bool | None:
         for name, at in leader.beyond(names):
             # pg_waldump leaves out a record that goes on in a file which it was not given.
             following = [one for one in [leader.after(name)] if one in names]
-            start = f"--start={at >> 32:X}/{at & 0xFFFFFFFF:X}"
+            start = f"--start={format_lsn(at)}"
             words = ("--rmgr=Transaction", start, f"--path={wal}", name, *following)
             code, said = _read_with(waldump, *words)
             found = holds_more(said)
@@ -57,16 +59,8 @@ def _read_with(*words: str) -> tuple[int, list[str]]:
     Raises `OSError` if it was killed, since its silence then proves nothing.
     """
     lines: list[str] = []
-    with subprocess.Popen(
-        words,
-        env={**os.environ, "LC_ALL": "C"},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        encoding="utf-8",
-        errors="replace",
-    ) as process:
-        for line in process.stdout or ():
+    with start_program(words, {**os.environ, "LC_ALL": "C"}, stderr=subprocess.STDOUT) as process:
+        for line in (raw.decode(errors="replace") for raw in process.stdout or ()):
             if holds_more([line]):
                 process.kill()
                 return 0, [line]

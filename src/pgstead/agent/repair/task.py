@@ -10,15 +10,22 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
-from concurrent import futures
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from pgstead.agent.common.pgdata import read_postmaster
+from pgstead.agent.common.process import (
+    TIMED_OUT,
+    has_ended,
+    run_program,
+    start_program,
+    time_limited,
+)
+from pgstead.agent.common.wait import ask_all
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
 from pgstead.agent.daemon.keys import HOLD_KEY, REPAIR_KEY
 from pgstead.agent.daemon.libpq import SqlSession
@@ -201,12 +208,11 @@ class _Repairs:
         """The damage that PostgreSQL has just logged. A machine's units have one prefix."""
         own = re.search(r"([^/\s]*)agent\.service", Path("/proc/self/cgroup").read_text("utf-8"))
         words = [one.replace("{units}", own[1] if own else "") for one in self.settings["log"]]
-        limit = ("timeout", "-k", "5", str(_ANSWER_SECONDS))
-        done = subprocess.run([*limit, *words], capture_output=True, check=False)
+        done = run_program(time_limited(words, _ANSWER_SECONDS))
         if done.returncode != 0:
-            said = done.stderr.decode(errors="replace").strip()[-200:]
+            said = done.stderr.strip()[-200:]
             raise OSError(f"{words[0]}: {said or f'exit code {done.returncode}'}")
-        lines = filter(None, map(fatal_line, done.stdout.decode(errors="replace").splitlines()))
+        lines = filter(None, map(fatal_line, done.stdout.splitlines()))
         now = time.time()
         return damage_in(text for at, _, text in lines if now - at.timestamp() < FRESH_DAMAGE)[:300]
 
@@ -269,19 +275,17 @@ class _Repairs:
         self, verb: str, goes_on: Callable[[], bool] = lambda: True, **request: object
     ) -> dict[str, Any]:
         """Its `answer` or `error`. The time limit holds even if the agent ends."""
-        limit = ("timeout", "-k", "30", str(_ROOM_SECONDS))
-        words = [*limit, *self.settings["backups"], verb, json.dumps(request)]
-        with subprocess.Popen(words, stdout=subprocess.PIPE) as process:
+        argv = [*self.settings["backups"], verb, json.dumps(request)]
+        with start_program(time_limited(argv, _ROOM_SECONDS, 30), stderr=None) as process:
             try:
-                while process.poll() is None and goes_on():
-                    with suppress(subprocess.TimeoutExpired):
-                        process.wait(1)
+                while not has_ended(process) and goes_on():
+                    has_ended(process, 1)
             finally:
                 process.terminate()
             lines = process.communicate()[0].splitlines()
         with suppress(ValueError, IndexError):
             said = dict(json.loads(lines[-1]))
-            if said.get("kind") == "ended" and process.returncode == 124:  # noqa: PLR2004
+            if said.get("kind") == "ended" and process.returncode == TIMED_OUT:
                 return {"error": "the repository does not answer"}
             return said
         return {"error": f"the backup program ended with exit code {process.returncode}"}
@@ -337,16 +341,16 @@ class _Repairs:
         if not address:
             raise OSError(f"etcd has no address of the leader {view.leader}")
 
-        def ask() -> list[list[str]]:
-            with closing(SqlSession(self.member, address)) as session:
+        def ask(host: str) -> list[list[str]]:
+            with closing(SqlSession(self.member, host)) as session:
                 return session.rows(sql)
 
-        pool = futures.ThreadPoolExecutor(1)
-        answer = pool.submit(ask)
-        pool.shutdown(wait=False)
-        if not futures.wait([answer], _ANSWER_SECONDS).done:
+        (answer,) = ask_all(ask, [address], _ANSWER_SECONDS)
+        if isinstance(answer, TimeoutError):
             raise OSError(f"the leader {view.leader} gave no answer in {_ANSWER_SECONDS} s")
-        return answer.result()
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
 
     def _say(self, topic: str, words: str) -> None:
         """Tell once, until the server serves again, why it waits for a person."""
@@ -366,14 +370,12 @@ def _read_for_repair(etcd: Etcd) -> tuple[dict[str, EtcdValue], RepairView]:
 
 
 def _standalone_state(data: str) -> str:
-    """Each start creates postmaster.pid, and with that sets the folder's time, even on a full disk.
-
-    The file's eighth line is the server's status (PostgreSQL's pidfile.h).
-    """
-    with suppress(OSError, ValueError, IndexError):
-        lines = Path(data, "postmaster.pid").read_text("utf-8", "replace").splitlines()
-        os.kill(int(lines[0]), 0)
-        return {"starting": "starting", "stopping": "absent"}.get(lines[7].strip(), "serves")
+    """Each start creates postmaster.pid, which sets the folder's time, even on a full disk."""
+    postmaster = read_postmaster(data)
+    with suppress(OSError, ValueError):
+        os.kill(int(postmaster.pid), 0)
+        if postmaster.status:
+            return {"starting": "starting", "stopping": "absent"}.get(postmaster.status, "serves")
     with suppress(OSError):
         if time.time() - os.stat(data).st_mtime < _RESTARTS_WITHIN:
             return "start failed"

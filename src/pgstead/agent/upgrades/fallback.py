@@ -22,6 +22,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pgstead.agent.common.files import sync_folder, write_durably
+from pgstead.agent.common.sql import conninfo
+from pgstead.agent.common.wait import attempts
+
 if TYPE_CHECKING or __package__:
     from pgstead.agent.upgrades import major
 else:
@@ -390,10 +394,7 @@ class WayBack(major.Upgrade):
 
     def _write_note(self) -> None:
         """The service calls this program with these options."""
-        part = self.note.with_suffix(".part")
-        part.write_text(json.dumps(self.options), "utf-8")
-        major.flush(part)
-        part.rename(self.note)
+        write_durably(self.note, json.dumps(self.options), only_writer=True)
 
     # -- while the new version serves
 
@@ -440,13 +441,13 @@ class WayBack(major.Upgrade):
             sys.stderr.write(f"the way back has ended: {reason}\n")
             with suppress(OSError):  # on a full disk, it is all the more urgent
                 self.ended.write_text(reason, "utf-8")
-        end = time.monotonic() + 30
-        while self._ask(f"SELECT count(*) {SLOTS}") != "0":
-            if time.monotonic() > end:
-                raise major.Failed("the slots of the way back are still in use after 30 s")
+        for _ in attempts(30, 0):
+            if self._ask(f"SELECT count(*) {SLOTS}") == "0":
+                return
             self._ask(f"SELECT pg_terminate_backend(active_pid) {SLOTS}")
             with suppress(major.Failed):  # the follower may be back already
                 self._ask(f"SELECT pg_drop_replication_slot(slot_name) {SLOTS} AND NOT active")
+        raise major.Failed("the slots of the way back are still in use after 30 s")
 
     def _start_follower(self, *, subscribing: bool = True) -> None:
         """With settings of its own: no clients, no archive, no jobs, and little memory.
@@ -484,7 +485,7 @@ class WayBack(major.Upgrade):
     def _subscribe(self) -> None:
         there = self._ask("SELECT subname FROM pg_subscription", port=FOLLOWER).split()
         for slot in self.databases.keys() - there:
-            source = major.conninfo(
+            source = conninfo(
                 host=self.way["address"],
                 port=self.port,
                 user=self.user,
@@ -577,7 +578,7 @@ class WayBack(major.Upgrade):
             if self.data.exists():
                 self.data.rename(f"{self.data}{self.options['keep']}")
             self.kept.rename(self.data)
-            major.flush(self.data.parent)
+            sync_folder(self.data.parent)
         self.forget()
         return {"system": self._control(self.old, self.data)["Database system identifier"]}
 

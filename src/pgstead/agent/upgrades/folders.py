@@ -11,6 +11,8 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+from pgstead.agent.common.files import sync_folder
+
 OLD_WAL, NEW_WAL = "pgstead-old", "pgstead-new"
 _NOT_WAL = (OLD_WAL, NEW_WAL, "lost+found")
 
@@ -25,15 +27,6 @@ def version_of(folder: Path) -> int:
         return int((folder / "PG_VERSION").read_text("utf-8"))
     except (FileNotFoundError, ValueError):
         return 0
-
-
-def flush(path: Path) -> None:
-    """Write a file, or the names in a folder, to disk."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def tablespaces(folder: Path) -> dict[str, Path]:
@@ -134,12 +127,12 @@ def move_wal(folder: Path, subfolder: str = "") -> None:
     place.mkdir(mode=0o700, exist_ok=True)
     _empty(place)
     _link_all(link.resolve(), place)
-    flush(place.parent if subfolder else place)
+    sync_folder(place.parent if subfolder else place)
     part = folder / "pg_wal.part"
     part.unlink(missing_ok=True)
     part.symlink_to(home / subfolder)
     part.replace(link)
-    flush(folder)
+    sync_folder(folder)
 
 
 def tidy_wal(folder: Path) -> None:
@@ -157,7 +150,7 @@ def _link_all(source: Path, place: Path) -> None:
         elif one.name not in _NOT_WAL:
             (place / one.name).mkdir(mode=0o700)
             _link_all(one, place / one.name)
-    flush(place)
+    sync_folder(place)
 
 
 def _empty(wal: Path) -> None:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import pwd
 import re
 import shlex
 import shutil
@@ -22,11 +21,17 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.common.files import sync_folder, write_durably
+from pgstead.agent.common.pgdata import parse_controldata, read_postmaster
+from pgstead.agent.common.process import Completed, become_user, run_program, start_program
+from pgstead.agent.common.sql import PSQL_SCRIPT, conninfo, quote_literal, quote_setting
+from pgstead.agent.common.units import format_size
+from pgstead.agent.common.wait import wait_for_zero, wait_until
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
 from pgstead.agent.upgrades.folders import (
     OLD_WAL,
@@ -34,7 +39,6 @@ from pgstead.agent.upgrades.folders import (
     contents,
     discard,
     disks,
-    flush,
     in_tablespaces,
     move_wal,
     obstacles,
@@ -45,7 +49,7 @@ from pgstead.agent.upgrades.folders import (
 )
 from pgstead.agent.upgrades.links import decode, encode, extent, lack, pack, unpack
 
-__all__ = ["Failed", "Upgrade", "conninfo", "flush", "main", "version_of"]
+__all__ = ["Failed", "Upgrade", "main", "version_of"]
 
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
@@ -192,7 +196,7 @@ class Upgrade:
                 part.rmdir()
         needed = ROOM + ROOM_OF_DATABASE * int(self._ask("SELECT count(*) FROM pg_database"))
         full = (
-            f"{place} has {free >> 20} MB free, and {needed >> 20} MB are needed"
+            f"{place} has {format_size(free)} free, and {format_size(needed)} are needed"
             for place in disks(self.data)
             if (free := shutil.disk_usage(place).free) < needed
         )
@@ -249,7 +253,7 @@ class Upgrade:
     def _unread_slots(self) -> Iterator[str]:
         """Note the subscribers' slots. A server that stops sends everything to those that read."""
         text = self._ask(SLOTS)
-        (self.work / "slots").write_text(text, "utf-8")
+        write_durably(self.work / "slots", text)
         return (_unread(one["slot_name"]) for one in json.loads(text) if not one["is_read"])
 
     def _slow_subscribers(self) -> list[str]:
@@ -257,8 +261,8 @@ class Upgrade:
         if not self._slots():
             return []
         position = self._ask("SELECT pg_current_wal_flush_lsn()")
-        asked = f"SET pgstead.position = '{position}'; SELECT slot_name {UNCONFIRMED}"
-        _shrinks(lambda: len(self._ask(asked).split()), CONFIRMS)
+        asked = f"SET pgstead.position = {quote_literal(position)}; SELECT slot_name {UNCONFIRMED}"
+        wait_for_zero(lambda: len(self._ask(asked).split()), CONFIRMS)
         return [_unread(name) for name in self._ask(asked).split()]
 
     def _slots(self) -> list[dict[str, Any]]:
@@ -285,8 +289,7 @@ class Upgrade:
         shutil.copy2(self.fresh / "postgresql.conf", self.work / "postgresql.conf")
         with (self.fresh / "postgresql.conf").open("a", encoding="utf-8") as file:
             for name, value in facts["settings"].items():
-                text = value.replace("'", "''")
-                file.write(f"{name} = '{text}'\n")
+                file.write(f"{name} = {quote_setting(value)}\n")
 
     def _major(self, programs: Path) -> int:
         return int(re.findall(r"\) (\d+)", self._run([programs / "postgres", "--version"]))[0])
@@ -404,8 +407,8 @@ class Upgrade:
         """Wait while this standby gets closer to that position; empty once it is there."""
         if self._ask("SELECT pg_is_wal_replay_paused()") == "t":
             return "its replay of WAL is paused"
-        behind = f"SELECT '{position}' - pg_last_wal_replay_lsn()"
-        if not _shrinks(lambda: int(self._ask(behind)), PATIENCE):
+        behind = f"SELECT {quote_literal(position)} - pg_last_wal_replay_lsn()"
+        if not wait_for_zero(lambda: int(self._ask(behind)), PATIENCE):
             return f"it has replayed no WAL for {PATIENCE} s"
         return ""
 
@@ -418,7 +421,7 @@ class Upgrade:
         if until := self.options.get("until"):
             self._why_behind(until)
         elif not self.options.get("hurried") and self._ask("SHOW archive_mode") != "off":
-            _shrinks(lambda: len(list(waiting.glob("*.ready"))) - 1, PATIENCE)
+            wait_for_zero(lambda: len(list(waiting.glob("*.ready"))) - 1, PATIENCE)
         self._ask("CHECKPOINT")
         self._sync(self.data)
         return {} if until else {"position": self._ask("SELECT pg_current_wal_flush_lsn()")}
@@ -445,15 +448,9 @@ class Upgrade:
         }
         script = self.work / "drain.sql"
         script.write_text(DRAIN, "utf-8")
-        options = ("-d", "postgres", "-XAtqw", "-v", "ON_ERROR_STOP=1", "-f", script)
-        psql = subprocess.Popen(  # it ends with the server
-            list(map(str, [self.new / "psql", *self._at(), *options])),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            cwd=self.work,
-            env={**os.environ, **session},
-        )
+        argv = [self.new / "psql", *self._at(), "-d", "postgres", *PSQL_SCRIPT, "-f", script]
+        # It ends with the server.
+        psql = start_program(argv, os.environ | session, stderr=subprocess.STDOUT, cwd=self.work)
         said = psql.stdout.readline().decode(errors="replace") if psql.stdout else ""
         if not said.startswith("["):
             raise Failed(f"the subscribers could not be asked: {said}")
@@ -466,11 +463,9 @@ class Upgrade:
 
         A standby is given time to replay what the leader wrote last, which ends at `until`.
         """
-        until, end = self.options.get("until"), time.monotonic() + 60
-        while until and time.monotonic() < end and _is_running(self.data):
-            if self._ask(f"SELECT pg_last_wal_replay_lsn() > '{until}'") == "t":
-                break
-            time.sleep(0.05)
+        if until := self.options.get("until"):
+            replayed = f"SELECT pg_last_wal_replay_lsn() > {quote_literal(until)}"
+            wait_until(lambda: not _is_running(self.data) or self._ask(replayed) == "t", 60, 0.05)
         self._stop(self.old, self.data)
         control = self._control(self.old, self.data)
         if not control["Database cluster state"].startswith("shut down"):
@@ -506,7 +501,7 @@ class Upgrade:
             raise Failed("the new version has written to the old data")
         self._mark()
         shutil.copy2(self.work / "postgresql.conf", self.fresh / "postgresql.conf")
-        with subprocess.Popen(["sync", "-f", *disks(self.fresh)]) as syncing:  # noqa: S607
+        with start_program(["sync", "-f", *disks(self.fresh)], stderr=None) as syncing:
             system = self._control(self.new, self.fresh)["Database system identifier"]
             packed = self.packed.write_text(self._pack() if self.options["pack"] else "", "ascii")
         if syncing.returncode != 0:
@@ -523,9 +518,7 @@ class Upgrade:
 
     def _mark(self) -> None:
         """Note when the new data was whole, and its next transaction."""
-        next_one = self._control(self.new, self.fresh)[NEXT_ID]
-        (self.work / "converted").write_text(next_one, "utf-8")
-        flush(self.work / "converted")
+        write_durably(self.work / "converted", self._control(self.new, self.fresh)[NEXT_ID])
 
     def _touched(self, folder: Path) -> bool:
         """Whether a file that the old version shares was written since it was linked."""
@@ -569,7 +562,7 @@ class Upgrade:
                 self.data.rename(self.former)
             move_wal(self.fresh)
             self.fresh.rename(self.data)
-            flush(self.data.parent)
+            sync_folder(self.data.parent)
         if self._has_new():
             self._confirm_writes(needed=self.options.get("strict", False))
         return {"new": self._has_new()}
@@ -580,10 +573,8 @@ class Upgrade:
         if file := next((one for one in files if one.exists()), None):
             line, before = CONFIRMED_WRITES.encode(), file.read_bytes()
             if (line in before) != needed:
-                part = file.with_suffix(".part")
-                part.write_bytes(line + before if needed else before.replace(line, b""))
-                flush(part)
-                part.replace(file)
+                after = line + before if needed else before.replace(line, b"")
+                write_durably(file, after, only_writer=True)
 
     def _has_new(self) -> bool:
         version = version_of(self.data)
@@ -697,13 +688,10 @@ class Upgrade:
             self._run([programs / "pg_ctl", "-D", folder, *stop])
 
     def _control(self, programs: Path, folder: Path) -> dict[str, Any]:
-        lines = self._run([programs / "pg_controldata", folder]).splitlines()
-        return {
-            key.strip(): value.strip() for key, _, value in (one.partition(":") for one in lines)
-        }
+        return parse_controldata(self._run([programs / "pg_controldata", folder]))
 
     def _ask(self, sql: str, *more: str, database: str = "postgres", port: str = "") -> str:
-        options = ("-d", conninfo(dbname=database), "-XAtqw", "-v", "ON_ERROR_STOP=1", *more)
+        options = ("-d", conninfo(dbname=database), *PSQL_SCRIPT, *more)
         session = pgoptions(self._version_at(port))
         return self._run([self.new / "psql", *self._at(port), *options], sql, session).strip()
 
@@ -731,50 +719,24 @@ class Upgrade:
             raise Failed(f"{name}: {_tail_of(done.stderr or done.stdout)}")
         return done.stdout
 
-    def _started(
-        self, words: list[Any], said: str = "", session: str = ""
-    ) -> subprocess.CompletedProcess[str]:
+    def _started(self, words: list[Any], said: str = "", session: str = "") -> Completed:
         """Servers that it starts keep neither our output nor the lock open."""
         session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED)
         with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
-            done = subprocess.run(
-                list(map(str, words)),
-                input=said.encode(),
-                stdout=output,
-                stderr=errors,
-                cwd=self.work,
-                env={**os.environ, "PGOPTIONS": session},
-                check=False,
-            )
+            options: dict[str, Any] = {"stdout": output, "stderr": errors, "cwd": self.work}
+            done = run_program(words, {**os.environ, "PGOPTIONS": session}, None, said, **options)
             output.seek(0)
             errors.seek(0)
             texts = [one.read().decode(errors="replace") for one in (output, errors)]
-        return subprocess.CompletedProcess(done.args, done.returncode, *texts)
-
-
-def conninfo(**values: str) -> str:
-    """These values as libpq reads them, whatever characters they have."""
-    escaped = {key: re.sub(r"['\\]", r"\\\g<0>", value) for key, value in values.items()}
-    return " ".join(f"{key}='{value}'" for key, value in escaped.items())
+        return Completed(done.args, done.returncode, *texts)
 
 
 def _is_running(folder: Path) -> bool:
     """A server that was killed leaves its file, and another process may get its id."""
-    try:
-        pid = (folder / "postmaster.pid").read_text("utf-8").split()[0]
-        return folder.samefile(f"/proc/{pid}/cwd")
-    except (OSError, IndexError):
-        return False
-
-
-def _shrinks(left: Callable[[], int], patience: float) -> bool:
-    """Wait until nothing is `left`; False once it has not become less for so many seconds."""
-    least, since = left(), time.monotonic()
-    while least > 0 and time.monotonic() - since < patience:
-        time.sleep(0.1)
-        if (now := left()) < least:
-            least, since = now, time.monotonic()
-    return least <= 0
+    with suppress(OSError):
+        pid = read_postmaster(str(folder)).pid
+        return bool(pid) and folder.samefile(f"/proc/{pid}/cwd")
+    return False
 
 
 def _unread(slot: str) -> str:
@@ -799,19 +761,9 @@ def _tail_of(text: str) -> str:
     return "\n".join([line for line in text.splitlines() if line.strip()][-6:])
 
 
-def _become(name: str) -> None:
-    """PostgreSQL's programs refuse to work for root."""
-    if os.geteuid() == 0:
-        user = pwd.getpwnam(name)
-        os.initgroups(user.pw_name, user.pw_gid)
-        os.setgid(user.pw_gid)
-        os.setuid(user.pw_uid)
-        os.environ["HOME"] = user.pw_dir
-
-
 def main(kind: type[Upgrade], verb: str, options: str) -> int:
     """Do what the verb says, once whatever an earlier pgstead began has ended."""
-    _become("postgres")
+    become_user("postgres")  # PostgreSQL's programs refuse to work for root
     os.umask(0o077)
     upgrade = kind(json.loads(options))
     # The folder: this file is replaced when pgstead sends it again.

@@ -16,7 +16,6 @@ from pgstead.agent.backups.timelines import (
     holes,
     known_timelines,
     leads_to,
-    position,
     timeline_at,
 )
 from pgstead.errors import Refused, SpecError
@@ -32,7 +31,6 @@ __all__ = [
     "choose",
     "holes",
     "in_words",
-    "position",
     "shown",
     "timelines_of",
     "window",

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass
 
 from pgstead.agent.upgrades.fallback import PUBLISHED
 from pgstead.clusters.imports.sides import NAME, Database, ServerError
 from pgstead.membership import OWN_SCHEMAS
-
-SHOWN = 5
-"""How many things of one kind a message names."""
 
 _UNDEFINED_FUNCTION = "42883"
 
@@ -190,14 +186,3 @@ def holds(database: Database) -> str | None:
     """One thing that a user has put into it; None if it is empty."""
     found: str | None = database.value(_HOLDS)
     return found
-
-
-def counted(number: int, noun: str) -> str:
-    """So many of them, for a message."""
-    return f"{number} {noun}{'' if number == 1 else 's'}"
-
-
-def some(names: Collection[str]) -> str:
-    """The first of them, for a message."""
-    more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
-    return ", ".join(list(names)[:SHOWN]) + more

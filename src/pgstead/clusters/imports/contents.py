@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from pgstead.agent.common.units import some
 from pgstead.clusters.imports import catalog
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database, literal
@@ -132,7 +133,7 @@ def make_equal(
             unequal = (unequal - written) | _copy_rows(origin, copy, logs, in_haste=in_haste)[0]
         unequal |= {*_copy_large_objects(origin, copy), *_copy_sequences(origin, copy)}
         if unequal:
-            raise Refused(f"{copy.title} differs after copying: {catalog.some(sorted(unequal))}")
+            raise Refused(f"{copy.title} differs after copying: {some(sorted(unequal))}")
 
 
 def _copy_rows(

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.common.units import some
 from pgstead.agent.postgres.subscriptions import OUTAGE_MARK
-from pgstead.clusters.imports import catalog
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
-from pgstead.clusters.postgres.privileges import quoted
 from pgstead.errors import Refused
 from pgstead.waiting import wait
 
@@ -53,8 +53,8 @@ def close(server: Database, name: str, *, keep: Collection[int]) -> None:
     `NotReady` if a session stays, and `Refused` for prepared transactions, which may yet commit.
     """
     server.rows(
-        f"ALTER DATABASE {quoted(name)} ALLOW_CONNECTIONS false;"
-        f"ALTER DATABASE {quoted(name)} SET {READ_ONLY} = on"
+        f"ALTER DATABASE {quote_ident(name)} ALLOW_CONNECTIONS false;"
+        f"ALTER DATABASE {quote_ident(name)} SET {READ_ONLY} = on"
     )
     left: list[str] = []
 
@@ -71,7 +71,7 @@ def close(server: Database, name: str, *, keep: Collection[int]) -> None:
         is_empty,
         deadline=LEAVING_SECONDS,
         what=f"the sessions of database {name} to end",
-        error=lambda: catalog.some(left),
+        error=lambda: some(left),
         successes=2,
     )
     refuse_prepared(server, name)
@@ -84,20 +84,20 @@ def refuse_prepared(server: Database, name: str, *, older: float = 0) -> None:
         asked += f" AND prepared < now() - interval '{older} s'"
     if prepared := server.column(asked):
         raise Refused(
-            f"database {name} has prepared transactions: {catalog.some(prepared)}",
+            f"database {name} has prepared transactions: {some(prepared)}",
             hint="commit them or roll them back, and run the command again",
         )
 
 
 def unlock(server: Database, name: str) -> None:
     """Accept sessions; they are read-only unless they ask otherwise, as pgstead's do."""
-    server.rows(f"ALTER DATABASE {quoted(name)} ALLOW_CONNECTIONS true")
+    server.rows(f"ALTER DATABASE {quote_ident(name)} ALLOW_CONNECTIONS true")
 
 
 def reopen(server: Database, name: str, *, read_only: bool) -> None:
     """Undo `close`; `read_only` is what the database was before."""
     setting = f"SET {READ_ONLY} = on" if read_only else f"RESET {READ_ONLY}"
-    database = f"ALTER DATABASE {quoted(name)}"
+    database = f"ALTER DATABASE {quote_ident(name)}"
     server.rows(f"{database} {setting}; {database} ALLOW_CONNECTIONS true")
 
 

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.clusters.imports.sides import Database, ServerError, literal
-from pgstead.clusters.postgres.privileges import quoted
 
 PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|cloud_admin$")
 """Roles of managed services. They may own objects or hold grants, so they come without a login."""
@@ -102,15 +102,15 @@ def copy_roles(
     there = {one.name: one for one in roles(target)}
     wanted = [one for one in roles(source) if one.name in made]
     for name in (there.keys() & made) - {one.name for one in wanted}:
-        target.rows(f"ALTER ROLE {quoted(name)} NOLOGIN")
+        target.rows(f"ALTER ROLE {quote_ident(name)} NOLOGIN")
     for role in wanted:
         password = f"PASSWORD {literal(role.verifier)}" if role.verifier else ""
         with target.transaction():
             target.rows(QUIET)
             target.rows(
-                f"{'ALTER' if role.name in there else 'CREATE'} ROLE {quoted(role.name)}"
+                f"{'ALTER' if role.name in there else 'CREATE'} ROLE {quote_ident(role.name)}"
                 f" {'LOGIN' if role.login else 'NOLOGIN'} {role.attributes} {password};"
-                f"ALTER ROLE {quoted(role.name)} RESET ALL"
+                f"ALTER ROLE {quote_ident(role.name)} RESET ALL"
             )
     theirs = {one for one in (*made, *listed) if not PROVIDERS.match(one)}
     groups = set(target.column("SELECT rolname FROM pg_roles WHERE NOT rolsuper"))
@@ -119,13 +119,13 @@ def copy_roles(
         one[:2] for one in memberships
     }:
         if member in made or (member in theirs and group in made):
-            target.rows(f"REVOKE {quoted(group)} FROM {quoted(member)} CASCADE")
+            target.rows(f"REVOKE {quote_ident(group)} FROM {quote_ident(member)} CASCADE")
     for group, member, admin, inherit, may_set in memberships:
         if member in theirs and group in groups:
             options = ["ADMIN OPTION"] if admin else []
             options += [] if inherit is None else [f"INHERIT {inherit}", f"SET {may_set}"]
             given = f"WITH {', '.join(options)}" if options else ""
-            target.rows(f"GRANT {quoted(group)} TO {quoted(member)} {given}")
+            target.rows(f"GRANT {quote_ident(group)} TO {quote_ident(member)} {given}")
     settings = [one for one in source.rows(_SETTINGS.format(database=0)) if one[0] in theirs]
     return list(_set(target, settings))
 
@@ -164,17 +164,17 @@ def create_database(server: Database, name: str, like: Properties) -> None:
     """An empty one that only superusers can enter."""
     libc = server.major >= _PROVIDERS_SINCE and "LOCALE_PROVIDER" not in like.options
     server.rows(
-        f"CREATE DATABASE {quoted(name)} TEMPLATE template0 OWNER {quoted(like.owner)}"
+        f"CREATE DATABASE {quote_ident(name)} TEMPLATE template0 OWNER {quote_ident(like.owner)}"
         f" CONNECTION LIMIT 0 {like.options} {'LOCALE_PROVIDER libc' if libc else ''}"
     )
 
 
 def give_properties(server: Database, name: str, like: Properties, superuser: str) -> list[str]:
     """All but its limit of connections; returns the settings that the server refuses."""
-    database = f"DATABASE {quoted(name)}"
+    database = f"DATABASE {quote_ident(name)}"
     server.rows(
-        f"ALTER {database} OWNER TO {quoted(like.owner)}; REVOKE ALL ON {database} FROM PUBLIC;"
-        f"COMMENT ON {database} IS {literal(like.comment)};"
+        f"ALTER {database} OWNER TO {quote_ident(like.owner)};"
+        f"REVOKE ALL ON {database} FROM PUBLIC; COMMENT ON {database} IS {literal(like.comment)};"
         + "".join(f"GRANT {a} ON {database} TO {b} {c};" for a, b, c in like.privileges)
     )
     return list(_set(server, [one for one in like.settings if one[0] != superuser], database))
@@ -185,8 +185,8 @@ def _set(server: Database, settings: list[Any], database: str = "") -> Iterator[
         name, _, value = setting.partition("=")
         whose = database
         if role:
-            whose = f"ROLE {quoted(role)}" + (f" IN {database}" if database else "")
-        statement = f"ALTER {whose} SET {quoted(name)} = {literal(value)}"
+            whose = f"ROLE {quote_ident(role)}" + (f" IN {database}" if database else "")
+        statement = f"ALTER {whose} SET {quote_ident(name)} = {literal(value)}"
         if name == "search_path":  # a list, which is stored with its quotes
             statement = (
                 f"SELECT set_config('search_path', {literal(value)}, true);"

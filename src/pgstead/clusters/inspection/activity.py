@@ -12,9 +12,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from pgstead.agent.common.sql import quote_literal
+from pgstead.agent.common.units import counted, some
 from pgstead.clusters.inspection import texts
 from pgstead.clusters.inspection.servers import Database, Server, Unanswered
-from pgstead.clusters.inspection.texts import counted, duration
+from pgstead.clusters.inspection.texts import duration
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import POOLER
 from pgstead.waiting import wait
@@ -181,8 +183,7 @@ class Prepared:
 
     @property
     def statement(self) -> str:
-        quoted = self.name.replace("'", "''")
-        return f"PREPARE TRANSACTION '{quoted}'"
+        return f"PREPARE TRANSACTION {quote_literal(self.name)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -487,7 +488,7 @@ def tree(seen: ServerActivity) -> list[Branch]:
     found = []
     while stack:
         key, parent, last = stack.pop()
-        if remark := _others([one for one in blockers[key] if one != parent]):
+        if remark := some((repr(one) for one in blockers[key] if one != parent), 3):
             remark = f"also behind {remark}" if last else f"in a cycle with {remark}"
         found.append(Branch(entries[key], last, reach.get(key, 0), remark, bool(children[key])))
         below = enumerate(reversed(children[key]))
@@ -523,11 +524,6 @@ def _forest(
         placed |= reached
         reach[root] = len(reached) - 1
     return reach, children
-
-
-def _others(keys: Sequence[_Key], most: int = 3) -> str:
-    named = ", ".join(repr(one) for one in keys[:most])
-    return f"{named} and {len(keys) - most} more" if keys[most:] else named
 
 
 def advice(branches: Sequence[Branch], file: Path) -> tuple[str, str]:

@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, LiteralString, TypeVar, cast
 
+from pgstead.agent.common.wait import ask_all
 from pgstead.clients.postgres import CONNECT_SECONDS, INVALID_DATABASE, PostgresClient
-from pgstead.clusters.condition import in_time
 from pgstead.clusters.groups import Previous
 from pgstead.clusters.inspection import texts
 from pgstead.clusters.postgres.content import HOME
@@ -136,23 +135,16 @@ def reason(error: ClientError) -> str:
     return texts.printable(redact(text))
 
 
-def ask_all(
+def ask_servers(
     servers: Sequence[Server], ask: Callable[[Server], T], seconds: float
 ) -> tuple[dict[str, T], tuple[Unanswered, ...]]:
     """The answers by machine, and who gave none in time. Raises `ClientError` if nobody did."""
-
-    def guarded(server: Server) -> T | Exception:
-        try:
-            return ask(server)
-        except Exception as error:  # noqa: BLE001 - handed to the caller's thread
-            return error
-
-    said = in_time({one.machine: partial(guarded, one) for one in servers}, seconds)
     answers: dict[str, T] = {}
     missing = []
-    for server in servers:
-        answer = said.get(server.machine, ClientError(f"no answer within {seconds:.0f} s"))
-        if isinstance(answer, ClientError):
+    for server, answer in zip(servers, ask_all(ask, servers, seconds), strict=True):
+        if isinstance(answer, TimeoutError):
+            missing.append(Unanswered(server.machine, str(answer)))
+        elif isinstance(answer, ClientError):
             missing.append(Unanswered(server.machine, reason(answer)))
         elif isinstance(answer, Exception):
             raise answer

@@ -75,11 +75,6 @@ def duration(seconds: float) -> str:
     return f"{value:.{digits}f} {unit}"
 
 
-def counted(number: int, noun: str) -> str:
-    """`1 table`, `1,200 tables`."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def rounded(number: int) -> str:
     """A count in at most five characters: `9,999`, `31k`, `3.4M`."""
     for unit, size in (("G", 10**9), ("M", 10**6)):

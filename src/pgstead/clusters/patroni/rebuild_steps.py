@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import posixpath
-import re
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -15,7 +14,8 @@ from typing import Any
 import yaml
 
 from pgstead import agent
-from pgstead.agent.backups.timelines import position
+from pgstead.agent.common.pgdata import parse_controldata
+from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.rebuild.conditions import (
     COPYING,
     FRESH_DAMAGE,
@@ -205,11 +205,11 @@ class Data:
         """Timeline and position of the last checkpoint, if it is a primary's clean shutdown."""
         program = posixpath.join(self.programs, "pg_controldata")
         done = self.reach.run(["env", "LC_ALL=C", program, self.folder], timeout=3)
-        said = dict(re.findall(r"^([^:\n]+): +(.*)$", done.stdout, re.MULTILINE))
+        said = parse_controldata(done.stdout)
         if "WARNING" in said or said.get("Database cluster state") != "shut down":
             return None
         timeline = int(said["Latest checkpoint's TimeLineID"])
-        return timeline, position(said["Latest checkpoint location"])
+        return timeline, parse_lsn(said["Latest checkpoint location"])
 
     def empty_tablespaces(self) -> None:
         """Delete their files, while Patroni is down: a new copy needs empty folders."""

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from pgstead.agent.alerts.problems import how_to_drop, is_subscribers
+from pgstead.agent.common.units import format_size
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import LogicalSlot, Login, PostgresClient, connect_with_any
@@ -98,8 +99,8 @@ def beyond_limit(
     for slot in there:
         if slot.retained >> 20 > after and not slot.lost and slot.name not in going:
             yield (
-                f"replication slot {slot.name} needs {slot.retained >> 20} MB of WAL, and would be"
-                f" lost with {KEPT_WAL} {wanted}: let its subscriber catch up, or give that"
+                f"replication slot {slot.name} needs {format_size(slot.retained)} of WAL, and would"
+                f" be lost with {KEPT_WAL} {wanted}: let its subscriber catch up, or give that"
                 " parameter a higher value"
             )
 

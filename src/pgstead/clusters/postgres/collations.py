@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from pgstead.agent.common.units import some
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary
@@ -26,9 +27,7 @@ class Outdated:
 
     def __str__(self) -> str:
         """A sentence for `status`."""
-        some = ", ".join(map(".".join, self.indexes[:3]))
-        more = f" and {len(self.indexes) - 3} more" if self.indexes[3:] else ""
-        what = f": {some}{more}" if some else ""
+        what = f": {some(map('.'.join, self.indexes), 3)}" if self.indexes else ""
         return (
             f"database {self.database} sorts by other rules since a system upgrade, so its indexes"
             f" on text may miss rows{what}; `pgstead reindex` rebuilds them"

@@ -17,9 +17,10 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.postgres import privileges
-from pgstead.clusters.postgres.privileges import PUBLIC, Catalog, Entry, Group, quoted, some_of
+from pgstead.clusters.postgres.privileges import PUBLIC, Catalog, Entry, Group, some_of
 from pgstead.engine.resource import Attribute, Unknown, Value
 from pgstead.errors import ClientError
 from pgstead.machine import OnChange
@@ -119,7 +120,7 @@ def _privileges_key(database: str) -> tuple[str, str]:
 
 
 def _grant_key(database: str, role: str) -> tuple[str, str]:
-    key = f"grant:{quoted(database)}:{role}"
+    key = f"grant:{quote_ident(database)}:{role}"
     return key, f"grant to role {role} in database {database}"
 
 
@@ -433,8 +434,8 @@ def _create(held: _Held, name: str, **about: object) -> None:
     if there is None:
         held.server.create_role(name)
     if there is None or there.about != about:
-        comment = json.dumps(about).replace("'", "''")
-        held.server.rows(f"comment on role {quoted(name)} is '{comment}'")
+        comment = quote_literal(json.dumps(about))
+        held.server.rows(f"comment on role {quote_ident(name)} is {comment}")
     if not held.connects(name):
         held.server.grant_connect(held.name, name)
 
@@ -448,7 +449,7 @@ def _close(held: _Held, catalog: Catalog) -> set[str]:
         _revoke_connect(server, held.name, [PUBLIC])
     if "CREATE" in opened:
         heir = "pg_database_owner" if server.version >= _FIRST_WITH_DATABASE_OWNER else owner
-        server.rows(f"grant create on schema public to {quoted(heir)}")
+        server.rows(f"grant create on schema public to {quote_ident(heir)}")
         server.rows("revoke create on schema public from public")
     direct = held.not_inheriting()
     new = {role for role in direct if not held.connects(role)}
@@ -468,7 +469,9 @@ def _reopen(held: _Held, catalog: Catalog) -> None:
 
 def _revoke_connect(server: PostgresClient, database: str, roles: Iterable[str]) -> None:
     for role in roles:
-        server.rows(f"revoke connect on database {quoted(database)} from {quoted(role)} cascade")
+        server.rows(
+            f"revoke connect on database {quote_ident(database)} from {quote_ident(role)} cascade"
+        )
 
 
 def _remove(held: _Held, name: str, *, shared: bool) -> None:
@@ -480,10 +483,10 @@ def _remove(held: _Held, name: str, *, shared: bool) -> None:
             server.rows(_FORGET_INITIAL, name)
         if shared:
             return
-        server.rows(f"comment on role {quoted(name)} is null")
+        server.rows(f"comment on role {quote_ident(name)} is null")
         if not server.rows(_OWNS, name):  # then DROP OWNED only revokes
             with suppress(ClientError), server.transaction():
-                server.rows(f"set local lock_timeout to '1s'; drop owned by {quoted(name)}")
+                server.rows(f"set local lock_timeout to '1s'; drop owned by {quote_ident(name)}")
             with suppress(ClientError), server.transaction():
                 server.drop_role(name)
 

@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Mapping
 from functools import partial
 
+from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.clients import scram
 from pgstead.errors import NotReady, PgsteadError
@@ -73,8 +74,8 @@ def regain(platform: Platform, machines: Mapping[str, Machine], role: Role) -> N
 
     Raises `NotReady` with what the servers said.
     """
-    name, verifier = literal(role.name), str(scram.make(role.password, os.urandom(16)))
-    sql = SQL.format(name=name, role=_quoted(role.name), verifier=literal(verifier))
+    name, verifier = quote_literal(role.name), str(scram.make(role.password, os.urandom(16)))
+    sql = SQL.format(name=name, role=quote_ident(role.name), verifier=quote_literal(verifier))
     failed = together(partial(_ask, platform, role, sql), machines)
     if all(failed.values()):
         said = "; ".join(f"{name}: {words}" for name, words in failed.items())
@@ -100,7 +101,7 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
         "postgres/lost-password.sh.j2",
         word=shlex.quote,
         name=role.name,
-        role=_quoted(role.name),
+        role=quote_ident(role.name),
         sql=sql,
         seconds=SECONDS,
         absent=ABSENT,
@@ -120,12 +121,3 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     except PgsteadError as error:
         return error.message
     return "" if done.code == 0 else done.stderr.strip() or f"exit code {done.code}"
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
-def literal(text: str) -> str:
-    """A string as SQL writes it; a backslash is a plain character (standard_conforming_strings)."""
-    return "'" + text.replace("'", "''") + "'"

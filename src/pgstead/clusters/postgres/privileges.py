@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.common.units import some
 from pgstead.clients.postgres import PostgresClient
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import GRANT_GROUPS, OWN_SCHEMAS
@@ -190,9 +192,9 @@ class Repair:
     def statement(self) -> str:
         names, privileges = ", ".join(self.names), ", ".join(self.privileges)
         verb, whom = ("grant", "to {}") if self.lacks else ("revoke", "from {} cascade")
-        whom = whom.format(quoted(self.group))
+        whom = whom.format(quote_ident(self.group))
         if self.future:
-            where = "" if self.schema is None else f" in schema {quoted(self.schema)}"
+            where = "" if self.schema is None else f" in schema {quote_ident(self.schema)}"
             change = f"{verb} {privileges} on {self.kind}s {whom}"
             return f"alter default privileges for role {names}{where} {change}"
         # GRANT takes no lock, so a concurrent ALTER TABLE or TRUNCATE would fail with "tuple
@@ -200,11 +202,6 @@ class Repair:
         tables = ", ".join(f"only {name}" for name in self.names)
         lock = f"lock table {tables} in access share mode; " if self.lockable else ""
         return f"{lock}{verb} {privileges} on {self.kind} {names} {whom}"
-
-
-def quoted(name: str) -> str:
-    """A name as SQL."""
-    return '"' + name.replace('"', '""') + '"'
 
 
 def read(server: PostgresClient, leaving: Collection[str] = ()) -> Catalog:
@@ -252,7 +249,7 @@ def of_defaults(found: Iterable[Default], *, lacks: bool) -> Iterator[Repair]:
     alike: dict[tuple[str, str, str | None, str], list[str]] = {}
     for one in found:
         key = (one.grantee, one.kind, one.schema, one.privilege)
-        alike.setdefault(key, []).append(quoted(one.creator))
+        alike.setdefault(key, []).append(quote_ident(one.creator))
     for (group, kind, schema, privilege), creators in alike.items():
         yield Repair(lacks, (privilege,), group, kind, sorted(creators), future=True, schema=schema)
 
@@ -292,14 +289,14 @@ def of_others(catalog: Catalog, expected: Collection[str]) -> dict[str, str]:
             privileges.setdefault(grantee, set()).add(privilege)
             places.setdefault(grantee, {}).setdefault(kind, set()).update(names)
 
-    for some in catalog.objects:
-        for grantee, privilege, by_owner in some.entries if some.origin == "user" else ():
-            ours = grantee.startswith(GRANT_GROUPS) and by_owner and some.kind != "column"
-            if not ours and (some.kind, some.schema, grantee) != ("schema", "public", PUBLIC):
-                add(grantee, privilege, some.kind, some.names)
+    for alike in catalog.objects:
+        for grantee, privilege, by_owner in alike.entries if alike.origin == "user" else ():
+            ours = grantee.startswith(GRANT_GROUPS) and by_owner and alike.kind != "column"
+            if not ours and (alike.kind, alike.schema, grantee) != ("schema", "public", PUBLIC):
+                add(grantee, privilege, alike.kind, alike.names)
     for one in catalog.defaults:
         if not one.grantee.startswith(GRANT_GROUPS):
-            add(one.grantee, one.privilege, _FUTURE, [quoted(one.creator)])
+            add(one.grantee, one.privilege, _FUTURE, [quote_ident(one.creator)])
     return {
         role: f"{', '.join(sorted(privileges[role]))} on {_places(places[role])}" for role in places
     }
@@ -310,15 +307,13 @@ _FUTURE = "what is created by"
 
 def _places(names: Mapping[str, Collection[str]]) -> str:
     return "; ".join(
-        f"{kind}{'s' if len(some) > 1 and kind != _FUTURE else ''} {some_of(some)}"
-        for kind, some in sorted(names.items())
+        f"{kind}{'s' if len(objects) > 1 and kind != _FUTURE else ''} {some_of(objects)}"
+        for kind, objects in sorted(names.items())
     )
 
 
 def some_of(names: Collection[str], most: int = 3) -> str:
-    """The first names, and how many more there are."""
-    more = f" and {len(names) - most} more" if len(names) > most else ""
-    return ", ".join(sorted(names)[:most]) + more
+    return some(sorted(names), most)
 
 
 def repair(server: PostgresClient, groups: Collection[Group], leaving: Collection[str]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from pgstead import agent
+from pgstead.agent.common.units import format_size
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine, path
 from pgstead.reach.base import Finished, Reach
@@ -136,8 +137,8 @@ def _of_memory(said: str) -> Iterator[Complaint]:
     there = int(known.get("MemTotal") or 0) * KILOBYTES
     if needed > there > 0:
         yield Complaint(
-            f"PostgreSQL would take {needed >> 20} MB of shared memory, and the machine has"
-            f" {there >> 20} MB",
+            f"PostgreSQL would take {format_size(needed)} of shared memory, and the machine has"
+            f" {format_size(there)}",
             "shared_buffers",
             ours=True,
         )

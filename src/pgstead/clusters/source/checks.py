@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from pgstead.agent.alerts.checks import harmless, shown_name
+from pgstead.agent.common.units import some
 from pgstead.clients.postgres import AccessLine
 from pgstead.clusters.patroni.settings import PRIMARY_FIRST
 from pgstead.clusters.source.server import REWIND, Source
@@ -82,8 +83,7 @@ def findings(source: Source, follower: Follower) -> list[str]:
 
 
 def _listed(names: Iterable[str], most: int = 10) -> str:
-    shown = [harmless(one) for one in names]
-    return ", ".join(shown[:most]) + (f" and {len(shown) - most} more" if shown[most:] else "")
+    return some(map(harmless, names), most)
 
 
 def _as_yaml(values: Mapping[str, str]) -> str:

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pgstead.agent.alerts.problems import rollback_ended, rollback_words
+from pgstead.agent.common.units import format_size, some
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.condition import in_words, some
 from pgstead.errors import PgsteadError
 from pgstead.modules.parts.scripts import call
 from pgstead.modules.upgrades import SERVICE
@@ -61,7 +61,7 @@ class Following:
             return f"{title} is not possible now: {self.blocked}"
         return (
             f"{title} is possible until {shown(self.way.until)}: it follows on {self.way.follower},"
-            f" {in_words(self.behind)} behind"
+            f" {format_size(self.behind)} behind"
         )
 
 

@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from pgstead import agent
+from pgstead.agent.common.wait import in_time
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.backups.full_wal import has_backups
-from pgstead.clusters.condition import in_time
 from pgstead.clusters.groups import status_of
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, binary, path

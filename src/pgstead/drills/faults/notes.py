@@ -7,12 +7,12 @@ file exists only while something may be broken.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.common.files import write_durably
 from pgstead.drills.faults.repair import Undo, from_words, to_words
 from pgstead.errors import PgsteadError, PlatformError, StateError
 from pgstead.platforms.base import Platform
@@ -98,9 +98,4 @@ def bring_back(platform: Platform, path: Path, *, leaving: bool = False) -> tupl
 def _replace(path: Path, text: str) -> None:
     """Write the file completely or not at all; it is on disk when this returns."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    part = path.with_suffix(".part")
-    with part.open("w", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    part.replace(path)
+    write_durably(path, text, only_writer=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import stat
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from pgstead.agent.common.files import sync_folder, write_durably
 from pgstead.engine.secrets.crypto import Cipher, key_text, new_key, parse_key
 from pgstead.errors import StateError
 
@@ -74,7 +74,7 @@ class KeyPlace:
             return
         try:
             self.next_file.replace(self.file)
-            _sync_folder(self.file.parent)
+            sync_folder(self.file.parent)
         except OSError as error:
             raise _unusable(self.file, error) from error
 
@@ -159,25 +159,10 @@ def _store(path: Path, key: bytes, *, replace: bool = False) -> bytes:
     """Write a key completely or not at all, readable only by its owner; never overwrite one."""
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=".key-") as file:
-            file.write(f"{key_text(key)}\n")
-            file.flush()
-            os.fsync(file.fileno())
-            if replace:
-                path.unlink(missing_ok=True)
-            os.link(file.name, path)
-        _sync_folder(path.parent)
+        write_durably(path, f"{key_text(key)}\n", overwrite=replace)
     except OSError as error:
         raise _unusable(path, error) from error
     return key
-
-
-def _sync_folder(folder: Path) -> None:
-    number = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(number)
-    finally:
-        os.close(number)
 
 
 def _unusable(path: Path, error: OSError) -> StateError:

@@ -10,7 +10,6 @@ import base64
 import json
 import os
 import re
-import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
+from pgstead.agent.common.files import write_durably
 from pgstead.engine.secrets.crypto import KEY_BYTES, Cipher
 from pgstead.engine.secrets.keys import KeyPlace, key_place
 from pgstead.engine.secrets.vault import Vault
@@ -265,11 +265,7 @@ def _check_stack(stack: str, exported: str, source: Path) -> None:
 def _write_new(target: Path, text: str) -> None:
     """Write a file whole or not at all, never over another."""
     try:
-        with tempfile.NamedTemporaryFile("w", dir=target.parent, prefix=".export-") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-            os.link(file.name, target)
+        write_durably(target, text, overwrite=False)
     except FileExistsError as error:
         raise StateError(
             f"{target} already exists", hint="use another name, or move that file away"

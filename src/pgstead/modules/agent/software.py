@@ -57,6 +57,8 @@ _ROOM = 26_000
 standalone server, and a member's without the checks. A count, not the compressed size: that differs
 with each certificate, and each change replaces the machine."""
 
+_COMMON = [f"common/{name}.py" for name in ("mounts", "pgdata", "process", "sql")]
+
 
 def left_out(site: Site) -> list[str]:
     """The tasks for which the machine's user data has no room."""
@@ -64,7 +66,10 @@ def left_out(site: Site) -> list[str]:
     in_user_data = getattr(site.stack.platform, "delivery", None) == "user_data"
     if not in_user_data:
         return []
-    if sum(len(one.content) for one in programs) <= _ROOM:
+    # The archive of programs has what they share with the agent only once.
+    shared = set(agent.joined(*_COMMON).splitlines())
+    lines = (line for program in programs for line in program.content.splitlines())
+    if sum(len(line) + 1 for line in lines if line not in shared) <= _ROOM:
         in_cluster = isinstance(site.machine.membership, PatroniMember)
         return [CHECKS_TASK] if in_cluster and checks_task(site) else []
     return [one.name for one in _tasks(site) if one.name not in upkeep.FORMER_SERVICES]

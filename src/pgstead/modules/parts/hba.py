@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import ip_address, ip_network
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.connection import as_network
 from pgstead.membership import POOLER
 from pgstead.modules.base import Facts
@@ -123,4 +124,4 @@ _KEYWORDS = ("all", "replication", "samegroup", "samerole", "sameuser")
 
 def _word(name: str) -> str:
     plain = name.isalnum() and name.islower() and name not in _KEYWORDS
-    return name if plain else '"' + name.replace('"', '""') + '"'
+    return name if plain else quote_ident(name)

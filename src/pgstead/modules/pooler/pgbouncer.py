@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from pgstead import agent
+from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
@@ -137,7 +138,7 @@ def pooler_software(
         pgoptions=pgoptions(statement_timeout="5s"),
         pinned_since=PINNED_SINCE,
     )
-    password = unambiguous(password).replace('"', '""')
+    password = quote_ident(unambiguous(password))
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
     software = Software(
         packages=tuple(packages) if install else (),
@@ -151,7 +152,7 @@ def pooler_software(
         ),
         files=(
             _file(CONFIGURATION, text, user),
-            _file(USERS, f'"{POOLER}" "{password}"\n', user, secret=True),
+            _file(USERS, f'"{POOLER}" {password}\n', user, secret=True),
             *_modes(pooler, user),
             start,
             logins,

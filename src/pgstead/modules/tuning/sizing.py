@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 
+from pgstead.agent.common.units import counted, format_size
 from pgstead.machine import Capacity
 from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS, counts_statements, preloading
 from pgstead.spec.cluster import DEFAULT_CONNECTIONS
@@ -52,8 +53,13 @@ class Share:
     def __str__(self) -> str:
         """In words."""
         kind = "HDD" if self.rotating else "SSD"
-        disk = f"{_spoken(self.disk)} of {kind}" if self.disk else f"an {kind} of unknown size"
-        return f"{_spoken(self.memory)} of memory, {_cores(self.cores)} and {disk}"
+        disk = (
+            f"{format_size(self.disk << 20)} of {kind}"
+            if self.disk
+            else f"an {kind} of unknown size"
+        )
+        memory = format_size(self.memory << 20)
+        return f"{memory} of memory, {counted(self.cores, 'core')} and {disk}"
 
 
 MODEST = Share(memory=512, cores=2, disk=40 * GB)
@@ -275,11 +281,3 @@ def _size(megabytes: int) -> str:
     """Rounded down by less than a sixteenth, to a number that people can read."""
     rounded = megabytes - megabytes % (1 << max(0, megabytes.bit_length() - 5))
     return f"{rounded // GB}GB" if rounded % GB == 0 else f"{rounded}MB"
-
-
-def _spoken(megabytes: int) -> str:
-    return f"{megabytes} MB" if megabytes < GB else f"{round(megabytes / GB, 1):.12g} GB"
-
-
-def _cores(count: int) -> str:
-    return "1 core" if count == 1 else f"{count} cores"

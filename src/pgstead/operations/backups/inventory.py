@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.backups.stack_folder import survey_folders
+from pgstead.agent.common.units import format_size
 from pgstead.clusters.backups.calls import ask
 from pgstead.clusters.backups.catalog import servers
 from pgstead.clusters.backups.timelines import shown
@@ -66,7 +67,7 @@ class StoredCluster:
         """One line that tells it from others."""
         if self.first is None or self.last is None:
             return f"PostgreSQL {self.version or '?'}, no backup"
-        size = "another passphrase" if self.size is None else size_in_words(self.size)
+        size = "another passphrase" if self.size is None else format_size(self.size)
         return (
             f"PostgreSQL {self.version}, {size}, first backup {shown(self.first)},"
             f" last {shown(self.last)}"
@@ -92,11 +93,6 @@ class Found:
     place: Place
     state: Mapping[str, Any] | None = field(default=None, repr=False)
     origin: str = ""
-
-
-def size_in_words(size: int) -> str:
-    """Bytes as MB or GB."""
-    return f"{size / 1024**3:.1f} GB" if size >= 1024**3 else f"{size / 1024**2:.1f} MB"
 
 
 def clusters(

@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.common.sql import quote_literal
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
@@ -28,7 +29,6 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.outside_etcd import as_patroni
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
 from pgstead.clusters.postgres import provider as postgres
-from pgstead.clusters.postgres.lost_password import literal
 from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, Interrupted, NotReady, Refused, SpecError, Unreachable
@@ -388,7 +388,7 @@ def push_passwords(
     """
     roles = postgres_of(session, target).access.roles
     text = "".join(_password(one) for one in roles if one.login and not one.drop)
-    text += "".join(_REVIVE.format(row=literal(row)) for row in dropping)
+    text += "".join(_REVIVE.format(row=quote_literal(row)) for row in dropping)
     text = f"SET default_transaction_read_only = off; SET pg_stat_statements.track = none;\n{text}"
     file = File(f"{NOTES}/passwords.sql", text, mode=0o600, owner="postgres", secret=True)
     session.platform.reach(machine).push(file)
@@ -407,7 +407,7 @@ UPDATE pg_catalog.pg_database SET datconnlimit = -1 WHERE ctid = {row} AND datco
 
 def _password(role: Role) -> str:
     verifier = str(scram.make(role.password, os.urandom(16)))
-    return _ALTER.format(name=literal(role.name), verifier=literal(verifier))
+    return _ALTER.format(name=quote_literal(role.name), verifier=quote_literal(verifier))
 
 
 def postgres_of(session: Session, target: Servers) -> postgres.Target:

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
+from pgstead.agent.common.wal import format_lsn
 from pgstead.clusters.backups.calls import follow
 from pgstead.clusters.backups.catalog import taken_backups
 from pgstead.clusters.backups.timelines import Choice, check_label, choose, shown
@@ -150,7 +151,7 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         wal=choice.wal,
         seconds=choice.seconds,
         point_made=stop.point_made,
-        lsn=None if stop.position is None else _lsn(max(stop.position, backup.position)),
+        lsn=None if stop.position is None else format_lsn(max(stop.position, backup.position)),
         older=tuple(one.label for one in choice.older),
         dropping=stop.dropping,
         slots=slots,
@@ -159,10 +160,6 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         place=read.place,
         continues=read.continues,
     )
-
-
-def _lsn(position: int) -> str:
-    return f"{position >> 32:X}/{position & 0xFFFFFFFF:X}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from pgstead.agent.alerts.problems import in_words
+from pgstead.agent.common.units import counted, format_size, some
 from pgstead.clusters.imports import catalog, fence, roles
-from pgstead.clusters.imports.catalog import OWN, Table, counted, some
+from pgstead.clusters.imports.catalog import OWN, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
 from pgstead.errors import CommandFailed, SpecError
 from pgstead.operations.imports.ends import Ends
@@ -340,6 +340,6 @@ def _of_machine(ends: Ends, server: Database, home: str, checked: Checked) -> It
     needed = sum(one.size for one in checked.databases) * 3 // 2
     if found["free"] < needed:
         yield (
-            f"{ends.leader} has {in_words(found['free'])} free, and the data with its dump needs"
-            f" {in_words(needed)}"
+            f"{ends.leader} has {format_size(found['free'])} free, and the data with its dump needs"
+            f" {format_size(needed)}"
         )

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from pgstead.agent.alerts.problems import Problem, in_words
+from pgstead.agent.alerts.problems import Problem
+from pgstead.agent.common.units import format_size, some
 from pgstead.clusters.imports import catalog, replication, roles
-from pgstead.clusters.imports.catalog import some
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import find_primary
@@ -89,7 +89,7 @@ def _new_tables(ends: Ends, one: Moving) -> list[str]:
 def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
     title, about = f"import of {one.source}", f"import {one.own}"
     slot = replication.slot(source, one.own) if one.follows else None
-    keeps = f"; the source keeps {in_words(slot.kept)} of WAL for it" if slot else ""
+    keeps = f"; the source keeps {format_size(slot.kept)} of WAL for it" if slot else ""
     if not one.copied and ends.session.is_idle:
         ways = "`pgstead import` continues it, and `pgstead import --back` undoes it"
         yield Problem(f"{title} was interrupted{keeps}: {ways}", about)
@@ -118,9 +118,9 @@ def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
             about,
         )
     elif slot.behind > FAR_BEHIND:
-        yield Problem(f"{title} is {in_words(slot.behind)} behind{keeps}: watch its disk", about)
+        yield Problem(f"{title} is {format_size(slot.behind)} behind{keeps}: watch its disk", about)
     else:
-        yield f"{title}: following, {in_words(slot.behind)} behind{keeps}"
+        yield f"{title}: following, {format_size(slot.behind)} behind{keeps}"
 
 
 def _is_read(source: Database, one: Moving) -> bool:
@@ -141,5 +141,5 @@ def _share(ends: Ends, source: Database, one: Moving) -> str:
         if _has_leader(ends):
             whole = source.value(f"SELECT pg_database_size({literal(one.source)})")
             done = ends.here.value(f"SELECT pg_database_size('{one.own}')")
-            return f", {in_words(done)} of about {in_words(whole)}"
+            return f", {format_size(done)} of about {format_size(whole)}"
     return ""

@@ -6,9 +6,9 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.clusters.imports.fence import READ_ONLY
 from pgstead.clusters.imports.sides import NAME
-from pgstead.clusters.postgres.privileges import quoted
 
 if TYPE_CHECKING:
     from pgstead.operations.session import Session
@@ -95,8 +95,8 @@ class Record:
         """How to open the databases by hand that may be closed."""
         return [
             f"{one.source} stays closed in the source. To open it: ALTER DATABASE"
-            f" {quoted(one.source)} ALLOW_CONNECTIONS true; ALTER DATABASE {quoted(one.source)}"
-            f" RESET {READ_ONLY}"
+            f" {quote_ident(one.source)} ALLOW_CONNECTIONS true;"
+            f" ALTER DATABASE {quote_ident(one.source)} RESET {READ_ONLY}"
             for one in self.databases
             if self.stage is not Stage.COPYING
         ]

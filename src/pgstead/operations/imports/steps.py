@@ -14,11 +14,12 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.common.units import counted, some
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
-from pgstead.clusters.imports.catalog import Table, counted, some
+from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
-from pgstead.clusters.postgres.privileges import quoted
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused, SpecError
 from pgstead.operations.imports import checks
@@ -514,7 +515,7 @@ class Import:
                 f"the target's database {name} is not empty any more: it has {thing}",
                 hint="the source serves as before; drop or rename that database",
             )
-        here.rows(f"DROP DATABASE {quoted(name)} WITH (FORCE)")
+        here.rows(f"DROP DATABASE {quote_ident(name)} WITH (FORCE)")
 
     def _complete(self, pair: _Pair) -> None:
         """Bring a copy up to its closed source, and prove that nothing is left out."""
@@ -590,7 +591,7 @@ class Import:
                 for one in databases:
                     fence.reopen(here, one.own, read_only=one.read_only)
                     here.rows(f"ALTER DATABASE {one.own} CONNECTION LIMIT {one.connection_limit}")
-                    here.rows(f"ALTER DATABASE {one.own} RENAME TO {quoted(one.target)}")
+                    here.rows(f"ALTER DATABASE {one.own} RENAME TO {quote_ident(one.target)}")
         except ServerError:
             self.say("the source stays closed, since the copy may have been opened")
             raise
@@ -682,7 +683,7 @@ class Import:
                 f"{one.source} was opened for writes in the source after the cut-over, and a"
                 " return would delete what was written there",
                 hint="this cluster serves as before. Save those rows, run ALTER DATABASE"
-                f" {quoted(one.source)} SET {fence.READ_ONLY} = on there, and try again",
+                f" {quote_ident(one.source)} SET {fence.READ_ONLY} = on there, and try again",
             )
         source = sessions.enter_context(self._inside_source(one))
         pair = _Pair(one, source, sessions.enter_context(self.ends.copy(one.target)))
@@ -746,7 +747,7 @@ class Import:
         ):
             start = one.target.encode()[:36].decode(errors="ignore")
             kept = f"{start}_returned_{datetime.now(UTC):%Y%m%d_%H%M%S}"
-            here.rows(f"ALTER DATABASE {quoted(one.target)} RENAME TO {quoted(kept)}")
+            here.rows(f"ALTER DATABASE {quote_ident(one.target)} RENAME TO {quote_ident(kept)}")
             self.notes.append(f"the closed database {kept} stays here; drop it when you are sure")
 
     def cancel(self, accept: Callable[[str], bool]) -> Imported | None:
@@ -772,7 +773,7 @@ class Import:
         listed = {one.name for one in self.ends.servers.access.roles}
         for name in (one for one in self.record.roles if one not in listed):
             with suppress(ServerError):  # it has got something of its own meanwhile
-                self.ends.here.rows(f"DROP ROLE IF EXISTS {quoted(name)}")
+                self.ends.here.rows(f"DROP ROLE IF EXISTS {quote_ident(name)}")
         return self._end("cancelled")
 
     def finish(self, accept: Callable[[str], bool]) -> Imported | None:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from pgstead.agent.common.units import format_size, some
 from pgstead.clusters.backups.catalog import LONGEST
-from pgstead.clusters.condition import in_words, some
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import WayBack
@@ -152,7 +152,7 @@ class Checks(Members):
         problems, notes = fallback.findings(found)
         span, room = f"{leader.fallback / 3600:.3g} h", rooms[way.follower]
         if room["free"] < room["needed"]:
-            sizes = f"needs {in_words(room['needed'])}, and has {in_words(room['free'])} free"
+            sizes = f"needs {format_size(room['needed'])}, and has {format_size(room['free'])} free"
             problems.append(f"{way.follower} is to hold the data of both versions: it {sizes}")
         return problems, [
             f"PostgreSQL {way.old} follows on {way.follower} for {span}, or until a schema changes",

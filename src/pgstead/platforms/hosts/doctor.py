@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from pgstead import agent, programs
+from pgstead.agent.common.units import format_size
 from pgstead.errors import PgsteadError
+from pgstead.parallel import side_by_side
 from pgstead.platforms import releases
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.hosts import preflight
@@ -52,17 +53,13 @@ def doctor(
     servers = running(settings.hosts, "postgres")
     try:
         seen: dict[str, Host] = {}
-        with ThreadPoolExecutor(len(settings.hosts), thread_name_prefix="doctor") as pool:
-            for host, one in zip(
-                settings.hosts,
-                pool.map(lambda host: _look(deployment, host), settings.hosts),
-                strict=True,
-            ):
-                if isinstance(one, Finding):
-                    found.append(one)
-                else:
-                    seen[host] = one
-                    found += _own(host, one, settings.folder, small=host not in servers)
+        answers = side_by_side(lambda host: _look(deployment, host), settings.hosts)
+        for host, answer in zip(settings.hosts, answers, strict=True):
+            if isinstance(answer, Finding):
+                found.append(answer)
+            else:
+                seen[host] = answer
+                found += _own(host, answer, settings.folder, small=host not in servers)
         found += _alike(seen, servers)
         if len(seen) == len(settings.hosts):
             found += _between(deployment, ports)
@@ -102,8 +99,7 @@ def _own(host: str, seen: Host, folder: str, *, small: bool = False) -> Iterator
         ("free disk", seen.free, LEAST_FREE, f"make room, or choose another folder than {folder}"),
     ):
         enough = size >= (least / SMALL if small else least)
-        words = f"{size / GIB:.1f} GiB"
-        yield Finding(f"{host}: {what}", enough, words, hint=None if enough else hint)
+        yield Finding(f"{host}: {what}", enough, format_size(size), hint=None if enough else hint)
     yield from kernel_findings(host, seen.kernel, seen.memory, postgres=not small)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from pgstead.agent.common.units import format_size
 from pgstead.platforms.finding import Finding
 
 _MIB, _GIB = 1024**2, 1024**3
@@ -52,7 +53,7 @@ def _out_of_memory(settings: Mapping[str, str], memory: int) -> Iterator[_Advice
     usable = (_number(settings, "CommitLimit") + _number(settings, "Hugetlb")) * 1024
     if settings.get(name) == "2" and 0 < usable < 0.75 * memory:
         why = "programs get `out of memory` while much of it is free"
-        found = f"2, with a limit of {usable / _GIB:.1f} GiB"
+        found = f"2, with a limit of {format_size(usable)}"
         yield name, found, _sysctl(settings, why, "vm.overcommit_ratio", 90)
     if settings.get("systemd-oomd") == "kill":
         why = "under memory pressure it kills all of PostgreSQL and Patroni instead of one query"
@@ -69,7 +70,7 @@ def _stalls(settings: Mapping[str, str], memory: int) -> Iterator[_Advice]:
     unwritten = unwritten or memory * _number(settings, "vm.dirty_background_ratio") // 100
     if unwritten > _UNWRITTEN:
         why = "much data is written at once, while commits and etcd wait for the disk"
-        found = f"up to {unwritten / _GIB:.1f} GiB"
+        found = f"up to {format_size(unwritten)}"
         yield "unwritten data", found, _sysctl(settings, why, name, 256 * _MIB)
 
 
@@ -90,7 +91,7 @@ def _for_postgres(settings: Mapping[str, str], memory: int) -> Iterator[_Advice]
         why = "parallel queries fail with `could not resize shared memory segment`"
         entry = "tmpfs /dev/shm tmpfs nosuid,nodev,size=50% 0 0"
         hint = f"{why}. Put `{entry}` into /etc/fstab, and run: mount -o remount /dev/shm"
-        yield "/dev/shm", f"{shared // _MIB} MiB", hint  # noqa: S108 - only named
+        yield "/dev/shm", format_size(shared), hint  # noqa: S108 - only named
     # It is on unless it is set, and spares system users (logind.conf(5)).
     removes = settings.get("RemoveIPC", "").lower() not in ("no", "false", "off", "0")
     if removes and _number(settings, "postgres_uid") > _LAST_SYSTEM_USER:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 
 from pgstead import agent
+from pgstead.agent.common.units import counted
 from pgstead.machine import File, Package
 from pgstead.platforms.guests.installation import SECONDS, as_words
 from pgstead.platforms.guests.packages import await_apt
@@ -65,7 +66,7 @@ def _install(
     if deployment.settings.packages == "push":
         offline_packages.push(deployment, name, host, lacking)
     elif lacking:
-        count = "1 package" if len(lacking) == 1 else f"{len(lacking)} packages"
+        count = counted(len(lacking), "package")
         with waiting_for(f"{count} to be installed", SECONDS):
             host.install(agent.source("packages/install.sh"), "install", *lacking, timeout=SECONDS)
     host.run(agent.command("packages/disable-units.sh", note))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from pgstead import programs
+from pgstead.agent.common.units import format_size
 from pgstead.errors import PgsteadError
 from pgstead.platforms.finding import Finding, program_finding
 from pgstead.platforms.libvirt import networks, volumes
@@ -101,7 +102,7 @@ def _pool(host: Host, settings: Settings) -> Iterator[Finding]:
 
 def _room(name: str, there: Any, folder: str) -> Finding:
     free = int(there.info()[3])
-    words = f"{free / volumes.GIB:.1f} GiB free"
+    words = f"{format_size(free)} free"
     hint = None if free >= LEAST_FREE else "free some space, or name another pool in platform.pool"
     return Finding(name, free >= LEAST_FREE, words, path=folder, hint=hint)
 

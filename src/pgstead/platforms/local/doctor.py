@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pgstead import agent
+from pgstead.agent.common.units import format_size
 from pgstead.caches import cache_folder
 from pgstead.errors import MissingSoftware, PgsteadError, PlatformError
 from pgstead.platforms.finding import Finding, program_finding
@@ -142,7 +143,7 @@ def _interpreter(account: Account) -> Finding:
 def _free_space(root: Path) -> Finding:
     there = next(one for one in (root, *root.parents) if one.exists())
     free = shutil.disk_usage(there).free
-    words = f"{free / 1024**3:.1f} GiB free"
+    words = f"{format_size(free)} free"
     hint = (
         None if free >= LEAST_FREE else "free some space, or name another place in platform.folder"
     )

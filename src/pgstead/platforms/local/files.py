@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import errno
-import os
 import shutil
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from pgstead.agent.common.files import write_durably
 from pgstead.errors import PlatformError
 
 _HINTS = {
@@ -54,23 +54,13 @@ def set_mode(path: Path, mode: int) -> None:
 
 
 def write_file(path: Path, content: str, mode: int = 0o600) -> bool:
-    """Write a file whole or not at all; True if that changed its content.
-
-    The new text is written beside it under a fixed name, so that a crash leaves one file
-    that the next attempt overwrites.
-    """
+    """Write a file whole or not at all; True if that changed its content."""
     with explained(path):
         if read_file(path) == content:
             set_mode(path, mode)
             return False
         _make_with_parents(path.parent)
-        fresh = path.with_name(f".{path.name}.new")
-        fresh.unlink(missing_ok=True)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        with os.fdopen(os.open(fresh, flags, mode), "wb") as file:
-            os.fchmod(file.fileno(), mode)
-            file.write(content.encode())
-        fresh.replace(path)
+        write_durably(path, content, mode, only_writer=True)
         return True
 
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from pgstead.agent.common.units import format_size
 from pgstead.agent.on_call.cards import CARDS, is_on_call
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine
@@ -27,7 +28,6 @@ LIMIT = 65_535
 """The most bytes of user data, in base64, that Nova accepts (its API's schema of servers)."""
 
 _LARGEST = 5
-_KIB = 1024
 
 
 def text(
@@ -101,10 +101,10 @@ def check_fits(machine: Machine, content: str) -> None:
     size = len(packed(content))
     if size <= LIMIT:
         return
-    listed = ", ".join(f"{path} {room / _KIB:.1f} KiB" for path, room in _largest(machine))
+    listed = ", ".join(f"{path} {format_size(room)}" for path, room in _largest(machine))
     raise PlatformError(
-        f"the user data of {machine.name} takes {size / _KIB:.1f} KiB, compressed and"
-        f" in base64, but a cloud accepts at most {LIMIT / _KIB:.0f} KiB; largest"
+        f"the user data of {machine.name} takes {format_size(size)}, compressed and"
+        f" in base64, but a cloud accepts at most {format_size(LIMIT)}; largest"
         f" parts: {listed}",
         hint="use delivery: reach, or an image that holds these files already",
     )

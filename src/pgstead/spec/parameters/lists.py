@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
+from pgstead.agent.common.sql import quote_ident
 from pgstead.spec import scalars
 from pgstead.spec.models import Problems
 from pgstead.spec.parameters.known import kinds_of
@@ -69,7 +70,7 @@ def _item(text: str, *, quoted: bool) -> str:
     written = len(text) > 1 and text[0] == text[-1] == '"'
     if written or _PLAIN.fullmatch(text) or not (quoted or re.search(r'[\s,"]', text)):
         return text
-    return '"' + text.replace('"', '""') + '"'
+    return quote_ident(text)
 
 
 def as_meant(name: str, value: Any) -> Any:

@@ -7,7 +7,6 @@ start with its host without help.
 
 from __future__ import annotations
 
-import os
 import tarfile
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,6 +16,7 @@ from xml.etree import ElementTree as ET
 
 import libvirt
 
+from pgstead.agent.common.files import write_durably
 from pgstead.errors import PlatformError
 from pgstead.machine import Disk, Guest
 from pgstead.platforms.libvirt import domains, folders, volumes
@@ -91,7 +91,7 @@ class Lxc:
         made = make_folder(host, pool, name)
         with folders.writing(made.path):
             for file, text in files.items():
-                _write_private(Path(made.path) / file, text)
+                write_durably(Path(made.path) / file, text)
         return made
 
     def xml(self, domain: Domain) -> str:
@@ -150,11 +150,6 @@ def _seed(tree: ET.Element) -> ET.Element | None:
         if target is not None and target.get("dir") == SEED:
             return each
     return None
-
-
-def _write_private(path: Path, text: str) -> None:
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-        file.write(text)
 
 
 def make_folder(host: Host, pool: str, name: str) -> Volume:

@@ -1,7 +1,5 @@
 """Keeps fluent-bit's configuration current from an etcd prefix or a git repository.
 
-This file is laid on a machine as it is: it needs Python 3.9 and nothing else of pgstead.
-
     fluent-bit-configuration.py SETTINGS [--defaults | --once]
 
 Each version is a folder of its own; `current` is a link to the newest one, changed at once
@@ -16,13 +14,198 @@ import hashlib
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any
+
+"""Reads and writes files. A reader sees the old content or the new one, never a part."""
+
+
+import errno
+import os
+from contextlib import suppress
+
+_PRIVATE = 0o600
+
+
+def read_text(path: str | os.PathLike[str]) -> str | None:
+    """The text of a file; None if it cannot be read."""
+    with suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
+        return file.read()
+    return None
+
+
+def write_durably(
+    path: str | os.PathLike[str],
+    content: str | bytes,
+    mode: int = _PRIVATE,
+    *,
+    owner: tuple[int, int] | None = None,
+    overwrite: bool = True,
+    only_writer: bool = False,
+    sync: bool = True,
+) -> None:
+    """Write a file whole or not at all, so that it survives a loss of power. Raises `OSError`.
+
+    No link is followed, so root may write in a folder of another user. A file's `only_writer` uses
+    one name for its draft, so that kills leave no more than one. Without `sync`, the call does not
+    wait for the disk: that is for progress and caches, which a loss of power may empty.
+    """
+    folder, name = os.path.split(path)
+    draft = os.path.join(folder, f".{name}.new" if only_writer else f".new-{os.urandom(8).hex()}")
+    data = content.encode(errors="surrogateescape") if isinstance(content, str) else content
+    remove_file(draft)
+    try:
+        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE), "wb") as file:
+            file.write(data)
+            file.flush()
+            if owner:
+                os.fchown(file.fileno(), *owner)
+            if mode != _PRIVATE:  # a network share with backups may refuse any chmod
+                os.fchmod(file.fileno(), mode)
+            if sync:
+                os.fsync(file.fileno())
+        (os.replace if overwrite else os.link)(draft, path)
+    finally:
+        with suppress(OSError):
+            os.unlink(draft)
+    if sync:
+        sync_folder(folder or ".")
+
+
+def sync_folder(folder: str | os.PathLike[str]) -> None:
+    """Write the names in a folder to disk, where that is possible (as PostgreSQL's fsync_fname)."""
+    try:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EBADF, errno.EINVAL):
+            raise
+
+
+def remove_file(path: str | os.PathLike[str]) -> None:
+    """Remove a file or a link, if it is there."""
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+"""Starts programs, and ends them."""
+
+
+import os
+import pwd
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+Child = subprocess.Popen[bytes]
+Completed = subprocess.CompletedProcess[str]
+
+TIMED_OUT = 124
+"""The exit code of a program that was ended because its time was over, as with timeout(1)."""
+
+
+def start_program(
+    argv: Sequence[object], environment: Mapping[str, str] | None = None, **options: Any
+) -> Child:
+    """Start a program without input, with pipes for its output. `options` are those of `Popen`."""
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    return subprocess.Popen(list(map(str, argv)), env=environment, **{**streams, **options})
+
+
+def run_program(
+    argv: Sequence[object],
+    environment: Mapping[str, str] | None = None,
+    seconds: float | None = None,
+    stdin: str = "",
+    *,
+    errors: str = "replace",
+    **options: Any,
+) -> Completed:
+    """Run a program to its end. Raises `OSError` if it cannot be started.
+
+    With `seconds`, it leads a session, so that its children end with it when the time is over.
+    Without them it stays in this process group. `errors` is for output that is not UTF-8.
+    """
+    options = {"stdin": subprocess.PIPE, "start_new_session": seconds is not None, **options}
+    process = start_program(argv, environment, **options)
+    try:
+        output = process.communicate(stdin.encode(errors=errors), seconds)
+    except subprocess.TimeoutExpired:
+        late = f"{os.path.basename(str(argv[0]))} did not end within {seconds:g} s"
+        return Completed(process.args, TIMED_OUT, "", late)
+    finally:
+        end_process(process)
+    texts = ((stream or b"").decode(errors=errors) for stream in output)
+    return Completed(process.args, process.returncode, *texts)
+
+
+def run_attached(argv: Sequence[str]) -> int:
+    """Run a program with the input and output of this one, and give its exit code."""
+    return subprocess.call(argv)
+
+
+def output_or_exit(*argv: str) -> str:
+    """What a program prints. If it fails, this one ends with the reason."""
+    done = run_program(argv)
+    if done.returncode != 0:
+        sys.exit(f"{argv[0]} failed: {reason_of(done)}")
+    return done.stdout
+
+
+def time_limited(argv: Sequence[str], seconds: int, grace: int = 5) -> list[str]:
+    """A command line whose time limit holds even if the caller is killed."""
+    return ["timeout", "-k", str(grace), str(seconds), *argv]
+
+
+def has_ended(process: Child, seconds: float = 0) -> bool:
+    """Whether a child has ended, or does within these seconds."""
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+    return process.returncode is not None
+
+
+def end_process(process: Child) -> None:
+    """End a child unless it has ended, with its process group if it leads one."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        if process.poll() is None:
+            with suppress(ProcessLookupError):
+                leads = os.getpgid(process.pid) == process.pid
+                (os.killpg if leads else os.kill)(process.pid, number)
+            has_ended(process, 2)
+    for pipe in filter(None, (process.stdin, process.stdout, process.stderr)):
+        with suppress(OSError):
+            pipe.close()
+
+
+def send_signal(pid: int, number: int) -> None:
+    """Send a signal to a process, unless it has ended."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, number)
+
+
+def reason_of(done: Completed) -> str:
+    """Why a program failed, in one line of its own words."""
+    lines = [line.strip() for line in (done.stderr or done.stdout).splitlines() if line.strip()]
+    # pgBackRest's error may be followed by many hints.
+    errors = [line for line in lines[:-3] if "ERROR: " in line]
+    return "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.returncode}"
+
+
+def become_user(name: str) -> None:
+    """Be that user from now on, if this is root. Raises `KeyError` if there is no such user."""
+    if os.geteuid() == 0 and (user := pwd.getpwnam(name)).pw_uid != 0:
+        os.initgroups(name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+        os.environ.update(HOME=user.pw_dir, USER=name, LOGNAME=name)
 
 INDEX = "index.conf"
 SECONDS = 60
@@ -58,8 +241,8 @@ def look(settings: Mapping[str, Any]) -> bool:
         if install(settings, files):
             run(settings["reload"])
             say("took a newer configuration: " + ", ".join(sorted(files)))
-    except (Refused, OSError, ValueError, subprocess.SubprocessError) as error:
-        say("kept the configuration: " + reason(error))
+    except (Refused, OSError, ValueError) as error:
+        say(f"kept the configuration: {error}")
         return False
     return True
 
@@ -95,8 +278,7 @@ def install(settings: Mapping[str, Any], files: Files) -> bool:
         write(fresh, files)
         fresh.rename(target)
     link = versions / ".current"
-    if link.is_symlink():
-        link.unlink()
+    remove_file(link)
     link.symlink_to(target)
     link.replace(current)
     for old in versions.iterdir():
@@ -110,8 +292,7 @@ def write(folder: Path, files: Files) -> None:
     for name, content in files.items():
         place = folder / name
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        place.write_bytes(content)
-        place.chmod(0o600)
+        write_durably(place, content)
 
 
 def digest(files: Files) -> str:
@@ -188,8 +369,8 @@ def verify(keys: Sequence[str], repository: str, folder: Path) -> None:
         for key in keys:
             run(["gpg", "--batch", "--quiet", "--no-autostart", "--import", key], **gpg)
         run(["git", "--git-dir", repository, "verify-commit", "FETCH_HEAD^{commit}"], **gpg)
-    except subprocess.CalledProcessError as error:
-        raise Refused("no trusted key signed the commit: " + reason(error)) from None
+    except Refused as error:
+        raise Refused(f"no trusted key signed the commit: {error}") from None
 
 
 def ssh_command(git: Mapping[str, Any], folder: Path) -> str:
@@ -242,26 +423,12 @@ def server(repo: str) -> list[str]:
 
 
 def run(words: Sequence[str], **environment: str) -> bytes:
-    """A program's output. Raises `CalledProcessError`; secrets go by the environment only."""
-    done = subprocess.run(
-        list(words),
-        check=True,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        timeout=SECONDS,
-        env={**os.environ, **environment},
-    )
-    return done.stdout
-
-
-def reason(error: BaseException) -> str:
-    """An error in one line, without the command line that it came from."""
-    if isinstance(error, subprocess.CalledProcessError):
-        words = (error.stderr or b"").decode(errors="replace").split()
-        return "{} ended with {}: {}".format(error.cmd[0], error.returncode, " ".join(words))
-    if isinstance(error, subprocess.TimeoutExpired):
-        return f"{error.cmd[0]} took more than {SECONDS} seconds"
-    return str(error)
+    """A program's output. Raises `Refused` if it fails; secrets go by the environment only."""
+    done = run_program(words, {**os.environ, **environment}, SECONDS, errors="surrogateescape")
+    if done.returncode != 0:
+        said = done.stderr.encode(errors="replace").decode().split()
+        raise Refused(f"{words[0]} ended with {done.returncode}: {' '.join(said)}")
+    return done.stdout.encode(errors="surrogateescape")
 
 
 def say(text: str) -> None:

@@ -1,7 +1,5 @@
 """PostgreSQL's numbers, and those of its disks and backups, as text for Prometheus.
 
-On a machine it needs Python 3.9 and psql, and nothing else of pgstead.
-
     exporter.py SETTINGS            print them
     exporter.py SETTINGS --serve    serve them over TLS to clients with a certificate
 
@@ -18,7 +16,6 @@ import re
 import signal
 import socket
 import ssl
-import subprocess
 import sys
 import threading
 import time
@@ -29,6 +26,286 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
+"""Which file systems are mounted, and which are meant to be."""
+
+import os
+import re
+
+"""Reads and writes files. A reader sees the old content or the new one, never a part."""
+
+
+import errno
+import os
+from contextlib import suppress
+
+_PRIVATE = 0o600
+
+
+def read_text(path: str | os.PathLike[str]) -> str | None:
+    """The text of a file; None if it cannot be read."""
+    with suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
+        return file.read()
+    return None
+
+
+def write_durably(
+    path: str | os.PathLike[str],
+    content: str | bytes,
+    mode: int = _PRIVATE,
+    *,
+    owner: tuple[int, int] | None = None,
+    overwrite: bool = True,
+    only_writer: bool = False,
+    sync: bool = True,
+) -> None:
+    """Write a file whole or not at all, so that it survives a loss of power. Raises `OSError`.
+
+    No link is followed, so root may write in a folder of another user. A file's `only_writer` uses
+    one name for its draft, so that kills leave no more than one. Without `sync`, the call does not
+    wait for the disk: that is for progress and caches, which a loss of power may empty.
+    """
+    folder, name = os.path.split(path)
+    draft = os.path.join(folder, f".{name}.new" if only_writer else f".new-{os.urandom(8).hex()}")
+    data = content.encode(errors="surrogateescape") if isinstance(content, str) else content
+    remove_file(draft)
+    try:
+        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE), "wb") as file:
+            file.write(data)
+            file.flush()
+            if owner:
+                os.fchown(file.fileno(), *owner)
+            if mode != _PRIVATE:  # a network share with backups may refuse any chmod
+                os.fchmod(file.fileno(), mode)
+            if sync:
+                os.fsync(file.fileno())
+        (os.replace if overwrite else os.link)(draft, path)
+    finally:
+        with suppress(OSError):
+            os.unlink(draft)
+    if sync:
+        sync_folder(folder or ".")
+
+
+def sync_folder(folder: str | os.PathLike[str]) -> None:
+    """Write the names in a folder to disk, where that is possible (as PostgreSQL's fsync_fname)."""
+    try:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EBADF, errno.EINVAL):
+            raise
+
+
+def remove_file(path: str | os.PathLike[str]) -> None:
+    """Remove a file or a link, if it is there."""
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+
+
+def mount_points(*, automounts: bool = True) -> set[str]:
+    """Unlike `os.path.ismount`, this knows bind mounts. An automount may lack its disk."""
+    with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
+        lines = [line for line in file if automounts or " - autofs " not in line]
+    return {_unescaped(line.split()[4]) for line in lines}
+
+
+def fstab_mounts() -> list[str]:
+    """The mount points of fstab(5) that are meant to be there after each boot."""
+    lines = (read_text("/etc/fstab") or "").splitlines()
+    entries = ([*line.split(), "", "", "", ""] for line in lines if line.lstrip()[:1] != "#")
+    return [
+        _unescaped(point)
+        for _, point, _, options, *_ in entries
+        if point.startswith("/") and "noauto" not in options.split(",")
+    ]
+
+
+def _unescaped(field: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), field)
+
+
+def mount_of(path: str) -> str:
+    """The mount point of the file system that holds a path, or would hold it."""
+    mount = os.path.realpath(path)
+    while not os.path.ismount(mount):
+        mount = os.path.dirname(mount)
+    return mount
+
+
+def is_below(path: str, folder: str) -> bool:
+    """Whether a path is that folder or in it, by their texts."""
+    return f"{path}/".startswith(f"{folder.rstrip('/')}/")
+"""What a data folder of PostgreSQL says about itself."""
+
+
+from typing import NamedTuple
+
+
+
+class Postmaster(NamedTuple):
+    """Lines of postmaster.pid (PostgreSQL's pidfile.h); empty where the file lacks them."""
+
+    pid: str
+    started: str
+    status: str
+
+
+def read_postmaster(data: str) -> Postmaster:
+    """A server that was killed leaves this file behind."""
+    lines = [*(read_text(f"{data}/postmaster.pid") or "").splitlines(), *[""] * 8]
+    return Postmaster(lines[0], lines[2], lines[7].strip())
+
+
+def data_version(data: str) -> int:
+    """The major version of the data; 0 without data."""
+    return int(read_text(f"{data}/PG_VERSION") or 0)
+
+
+def parse_controldata(output: str) -> dict[str, str]:
+    """What pg_controldata prints with LC_ALL=C, by the beginning of each line."""
+    lines = (line.partition(":") for line in output.splitlines())
+    return {name: value.strip() for name, _, value in lines if value}
+"""Starts programs, and ends them."""
+
+
+import os
+import pwd
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+Child = subprocess.Popen[bytes]
+Completed = subprocess.CompletedProcess[str]
+
+TIMED_OUT = 124
+"""The exit code of a program that was ended because its time was over, as with timeout(1)."""
+
+
+def start_program(
+    argv: Sequence[object], environment: Mapping[str, str] | None = None, **options: Any
+) -> Child:
+    """Start a program without input, with pipes for its output. `options` are those of `Popen`."""
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    return subprocess.Popen(list(map(str, argv)), env=environment, **{**streams, **options})
+
+
+def run_program(
+    argv: Sequence[object],
+    environment: Mapping[str, str] | None = None,
+    seconds: float | None = None,
+    stdin: str = "",
+    *,
+    errors: str = "replace",
+    **options: Any,
+) -> Completed:
+    """Run a program to its end. Raises `OSError` if it cannot be started.
+
+    With `seconds`, it leads a session, so that its children end with it when the time is over.
+    Without them it stays in this process group. `errors` is for output that is not UTF-8.
+    """
+    options = {"stdin": subprocess.PIPE, "start_new_session": seconds is not None, **options}
+    process = start_program(argv, environment, **options)
+    try:
+        output = process.communicate(stdin.encode(errors=errors), seconds)
+    except subprocess.TimeoutExpired:
+        late = f"{os.path.basename(str(argv[0]))} did not end within {seconds:g} s"
+        return Completed(process.args, TIMED_OUT, "", late)
+    finally:
+        end_process(process)
+    texts = ((stream or b"").decode(errors=errors) for stream in output)
+    return Completed(process.args, process.returncode, *texts)
+
+
+def run_attached(argv: Sequence[str]) -> int:
+    """Run a program with the input and output of this one, and give its exit code."""
+    return subprocess.call(argv)
+
+
+def output_or_exit(*argv: str) -> str:
+    """What a program prints. If it fails, this one ends with the reason."""
+    done = run_program(argv)
+    if done.returncode != 0:
+        sys.exit(f"{argv[0]} failed: {reason_of(done)}")
+    return done.stdout
+
+
+def time_limited(argv: Sequence[str], seconds: int, grace: int = 5) -> list[str]:
+    """A command line whose time limit holds even if the caller is killed."""
+    return ["timeout", "-k", str(grace), str(seconds), *argv]
+
+
+def has_ended(process: Child, seconds: float = 0) -> bool:
+    """Whether a child has ended, or does within these seconds."""
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+    return process.returncode is not None
+
+
+def end_process(process: Child) -> None:
+    """End a child unless it has ended, with its process group if it leads one."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        if process.poll() is None:
+            with suppress(ProcessLookupError):
+                leads = os.getpgid(process.pid) == process.pid
+                (os.killpg if leads else os.kill)(process.pid, number)
+            has_ended(process, 2)
+    for pipe in filter(None, (process.stdin, process.stdout, process.stderr)):
+        with suppress(OSError):
+            pipe.close()
+
+
+def send_signal(pid: int, number: int) -> None:
+    """Send a signal to a process, unless it has ended."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, number)
+
+
+def reason_of(done: Completed) -> str:
+    """Why a program failed, in one line of its own words."""
+    lines = [line.strip() for line in (done.stderr or done.stdout).splitlines() if line.strip()]
+    # pgBackRest's error may be followed by many hints.
+    errors = [line for line in lines[:-3] if "ERROR: " in line]
+    return "; ".join((*errors[-1:], *lines[-3:])) or f"exit code {done.returncode}"
+
+
+def become_user(name: str) -> None:
+    """Be that user from now on, if this is root. Raises `KeyError` if there is no such user."""
+    if os.geteuid() == 0 and (user := pwd.getpwnam(name)).pw_uid != 0:
+        os.initgroups(name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+        os.environ.update(HOME=user.pw_dir, USER=name, LOGNAME=name)
+"""Quotes names and values for PostgreSQL."""
+
+PSQL_SCRIPT = ("-XqAtw", "-v", "ON_ERROR_STOP=1")
+"""Options with which psql prints bare values, never asks, and stops at the first error."""
+
+
+def quote_ident(name: str) -> str:
+    """A name in SQL, always in quotes."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def quote_literal(text: str) -> str:
+    """A string in SQL. It means the same with and without standard_conforming_strings."""
+    return f"E{quote_setting(text)}" if "\\" in text else "'" + text.replace("'", "''") + "'"
+
+
+def quote_setting(text: str) -> str:
+    """A value in postgresql.conf, or an argument of one of psql's own commands."""
+    return "'" + text.replace("\\", "\\\\").replace("'", "''").replace("\n", "\\n") + "'"
+
+
+def conninfo(**values: str) -> str:
+    """A connection string of libpq."""
+    escapes = str.maketrans({"\\": "\\\\", "'": "\\'"})
+    return " ".join(f"{key}='{value.translate(escapes)}'" for key, value in values.items())
 """The settings of pgstead's own sessions in PostgreSQL.
 
 Options of a connection override ALTER ROLE and ALTER DATABASE ... SET. PgBouncer refuses them.
@@ -254,7 +531,7 @@ def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
 
 def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, Any]]]:
     """Rows of all queries; none if PostgreSQL does not answer. A query that fails has none."""
-    script = [f"\\set {name} {quoted(value)}" for name, value in VARIABLES.items()]
+    script = [f"\\set {name} {quote_setting(value)}" for name, value in VARIABLES.items()]
     script += ["SET ROLE pg_monitor;"]
     for number, family in enumerate(FAMILIES):
         script += [
@@ -267,8 +544,8 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
             "\\endif",
         ]
     major = 0
-    with suppress(OSError, ValueError):
-        major = int(Path(settings["data"], "PG_VERSION").read_text("utf-8"))
+    with suppress(ValueError):
+        major = data_version(settings["data"])
     environment = {
         "PATH": "/usr/bin:/bin",
         "LC_ALL": "C.UTF-8",
@@ -282,17 +559,10 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
             major, statement_timeout=f"{SECONDS // 2}s", default_transaction_read_only="on"
         ),
     }
+    psql = [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"]
     try:
-        done = subprocess.run(
-            [f"{settings['programs']}/psql", "-XqAtw", "-F", "\t"],
-            input="\n".join(script),
-            env=environment,
-            capture_output=True,
-            encoding="utf-8",
-            timeout=SECONDS,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
+        done = run_program(psql, environment, SECONDS, "\n".join(script))
+    except OSError as error:
         say(f"PostgreSQL cannot be asked: {error}")
         return
     if done.stderr:
@@ -301,11 +571,6 @@ def asked(settings: Mapping[str, Any]) -> Iterator[tuple[Family, Mapping[str, An
         position, _, row = line.partition("\t")
         if row:
             yield FAMILIES[int(position)], json.loads(row)
-
-
-def quoted(value: str) -> str:
-    """A word of psql's own commands."""
-    return "'" + value.replace("'", "''") + "'"
 
 
 def of_row(family: Family, row: Mapping[str, Any]) -> Iterator[Sample]:
@@ -325,13 +590,12 @@ def of_disks(data: str) -> Iterator[Sample]:
     seen = set()
     for folder in (data, f"{data}/pg_wal", *map(str, Path(data).glob("pg_tblspc/*"))):
         with suppress(OSError):
-            place = Path(folder).resolve()
-            mount = next(one for one in (place, *place.parents) if one.is_mount())
+            mount = mount_of(folder)
             if mount in seen:
                 continue
             seen.add(mount)
             found = os.statvfs(folder)
-            labels = {"mountpoint": str(mount)}
+            labels = {"mountpoint": mount}
             yield Sample("pgstead_disk_size_bytes", found.f_blocks * found.f_frsize, labels)
             yield Sample("pgstead_disk_free_bytes", found.f_bavail * found.f_frsize, labels)
 

@@ -1,0 +1,60 @@
+"""Nothing does by itself what `agent/common/` has one way for."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+# What is looked for, below which folder, and the files that have a reason for it.
+RULES = {
+    "write_durably": (
+        r"os\.(replace|fsync)\(|mkstemp\(",
+        ".",
+        {"agent/backups/recovery.py": "it changes bytes of a WAL segment in place"},
+    ),
+    "run_program": (
+        r"subprocess\.(run|Popen|call|check_\w+)\(|from subprocess |os\.(system|popen)\(",
+        "agent",
+        {},
+    ),
+    "attempts": (
+        r"time\.sleep\(",
+        "agent",
+        {
+            "agent/backups/storage.py": "the pause before a request is repeated",
+            "agent/backups/take.py": "it waits for as long as another backup takes",
+            "agent/daemon/main.py": "the rounds of a service",
+            "agent/daemon/tasks.py": "the rounds of a service",
+            "agent/drills/local_clients.py": "the pace of a workload",
+            "agent/failover/probes.py": "the rounds of a service",
+            "agent/failover/watch.py": "the rounds of a service",
+        },
+    ),
+    "quote_literal": (
+        r"""replace\(("'", "''"|'"', '""')\)""",
+        ".",
+        {
+            "passwords.py": "it measures a password, and may not import the agent",
+            "redaction.py": "it lists the forms in which a secret may be shown",
+        },
+    ),
+    "parse_lsn": (r"16\) << 32|>> 32:", ".", {}),
+    "format_size": (r"(>> \d0|:\.\df)\} [kKMGT]i?B", ".", {"spec/loader.py": "a fixed limit"}),
+}
+
+
+@pytest.mark.parametrize("helper", RULES)
+def test_the_common_helper_has_no_twin(project: Path, helper: str) -> None:
+    pattern, folder, exceptions = RULES[helper]
+    source = project / "src" / "pgstead"
+    files = set((source / folder).rglob("*.py")) - set(source.glob("agent/common/*.py"))
+    twins = [file for file in files if re.search(pattern, file.read_text())]
+    assert {str(file.relative_to(source)) for file in twins} == exceptions.keys()
+
+
+def test_a_program_that_is_joined_with_them_postpones_annotations(project: Path) -> None:
+    """Only the first file's `__future__` counts, and Python 3.9 cannot evaluate `str | None`."""
+    texts = {file: file.read_text() for file in project.glob("src/pgstead/agent/*/*.py")}
+    joined = {file for file, text in texts.items() if "\nfrom pgstead.agent.common." in text}
+    assert joined
+    assert not [file for file in joined if "from __future__ import annotations" not in texts[file]]
