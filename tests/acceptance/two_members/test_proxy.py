@@ -1,47 +1,46 @@
 """The load balancer: where sessions are led, and when they are cut."""
 
-import copy
 import os
+import re
 import signal
 import socket
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 from typing import Any
 
 import psutil
 import psycopg
 import pytest
+import yaml
 
 from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
 from support.processes import suspended
-from support.stack import UNTUNED, Stack, stack_in
+from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 
 DEADLINE = 60.0
+KEPT = "keeping the sessions of"
 
 
-def write(stack: Stack, cluster: dict[str, Any]) -> None:
-    """The stack has no sentinel, which would end a frozen server before HAProxy cuts sessions."""
-    stack.write(cluster, sentinel={"enabled": False})
+def change(stack: Stack, key: str, settings: dict[str, Any]) -> None:
+    """Add settings below a key of the stack file's `cluster`."""
+    document = yaml.safe_load(stack.file.read_text())
+    document["cluster"].setdefault(key, {}).update(settings)
+    stack.file.write_text(yaml.safe_dump(document))
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-proxy") as made:
-        write(made, UNTUNED)
-        made.up()
-        yield made
+def log_from_now(stack: Stack) -> Callable[[], str]:
+    """A function that gives what HAProxy has logged since this call.
 
-
-@pytest.fixture(autouse=True)
-def healthy(stack: Stack) -> None:
-    """Each test begins with a healthy cluster, whichever test ran before it."""
-    stack.becomes_whole(120)
+    HAProxy repeats its warnings in lines such as `[WARNING] ...`, which are left out.
+    """
+    file = stack.machine("load-balancer-1") / "log/haproxy.log"
+    start = len(file.read_text())
+    return lambda: re.sub(r"(?m)^\[.*\n", "", file.read_text()[start:])
 
 
 def test_each_endpoint_has_its_servers(stack: Stack) -> None:
@@ -86,13 +85,11 @@ def test_statistics_want_a_client_certificate(stack: Stack) -> None:
 
 
 def test_sessions_survive_reloads(stack: Stack) -> None:
-    cluster = copy.deepcopy(UNTUNED)
-    cluster["timings"] = {"idle": "20h"}
     with psycopg.connect(stack.dsn(), autocommit=True) as session:
         session.execute("CREATE TABLE IF NOT EXISTS here (id int)")
         session.execute("BEGIN")
         session.execute("INSERT INTO here VALUES (1)")
-        write(stack, cluster)
+        change(stack, "timings", {"idle": "20h"})
         assert set(stack.plan()) == {"machine.load-balancer-1"}
         stack.up()
         session.execute("COMMIT")
@@ -116,23 +113,59 @@ def test_sessions_from_before_reloads_are_cut_when_their_server_is_frozen(stack:
         for session in sessions:
             session.execute("SELECT 1")
         with frozen(stack, leader):
+            logged = log_from_now(stack)
             assert all(is_cut(session) for session in sessions)
+            assert KEPT not in logged()
     stack.becomes_whole()
     eventually(lambda: len(workers(stack)) == 1, DEADLINE)
+
+
+def test_a_leader_whose_patroni_alone_is_silent_keeps_its_sessions_for_a_while(
+    stack: Stack,
+) -> None:
+    """Three failed checks mark any other server down."""
+    leader = stack.leader()
+    standby = next(name for name in stack.roles() if name != leader)
+    servers, logged = members(stack), log_from_now(stack)
+    failed, down = f"primary_checks/{leader} failed", f"primary_checks/{leader} is DOWN"
+    with psycopg.connect(stack.dsn(), autocommit=True) as session:
+        with frozen(stack, leader, only="patroni"):
+            eventually(lambda: logged().count(failed) >= 4 or down in logged(), DEADLINE)
+        stack.becomes_whole()
+        assert down not in logged(), logged()
+        session.execute("SELECT 1")
+        assert f"{KEPT} {leader}" in logged()
+
+        with frozen(stack, leader, only="patroni"):
+            assert is_cut(session)
+            assert servers.one(standby, "SELECT pg_is_in_recovery()"), "the lease ended first"
+
+
+@pytest.mark.exhaustive
+def test_kept_sessions_are_cut_as_soon_as_another_member_leads(stack: Stack) -> None:
+    leader = stack.leader()
+    servers, logged = members(stack), log_from_now(stack)
+    (scope,) = servers.groups.patroni.values()
+    with (
+        psycopg.connect(stack.dsn(), autocommit=True) as session,
+        frozen(stack, leader, only="patroni"),
+    ):
+        eventually(lambda: KEPT in logged(), DEADLINE)
+        assert servers.etcd.delete_key(f"{scope.prefix}leader")
+        assert is_cut(session)
+    assert f"primary_checks/{leader} is DOWN, changed from Lua script. 1 active" in logged()
 
 
 def test_the_read_only_endpoint_without_standbys(stack: Stack) -> None:
     """Their Patroni hangs, so that no check passes; then sessions go nowhere, or where told."""
     leader = stack.leader()
     standby = next(name for name in stack.roles() if name != leader)
-    falling = copy.deepcopy(UNTUNED)
-    falling["load_balancer"]["read_only"] = {"fallback": "primary"}
     found = members(stack)
     with frozen(stack, standby, only="patroni"):
         eventually(lambda: found.up("read_only") == set(), DEADLINE)
         with pytest.raises(psycopg.OperationalError):
             psycopg.connect(stack.dsn("--role", "replica"), connect_timeout=5)
-        write(stack, falling)
+        change(stack, "load_balancer", {"read_only": {"fallback": "primary"}})
         former = workers(stack)
         stack.up()
         eventually(lambda: not former & workers(stack), DEADLINE)  # until then they may answer
