@@ -124,6 +124,7 @@ class File:
     `service` is the one that reads it, to be reloaded or restarted as `on_change` says.
     A secret file's content never leaves the materials but as a keyed digest.
     `bootstrap` marks a file that has lines which end in `BOOTSTRAP_ONLY`.
+    A `package` is a link to a folder of Python files; `agent.package` makes its content.
     """
 
     path: str
@@ -134,6 +135,7 @@ class File:
     on_change: OnChange = OnChange.RESTART
     service: str | None = None
     bootstrap: bool = False
+    package: bool = False
 
     def bound(self, values: Mapping[str, str]) -> str:
         """Its content with other values for the bootstrap-only lines of the named keys."""

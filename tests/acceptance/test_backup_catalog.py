@@ -19,7 +19,6 @@ import psutil
 import psycopg
 import pytest
 
-from pgstead import agent
 from pgstead.agent.daemon.member import LocalMember, Tls
 from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.timelines import holes
@@ -29,6 +28,7 @@ from pgstead.modules.base import Facts
 from pgstead.modules.parts.scripts import python
 from pgstead.waiting import wait
 from support import lived_in
+from support.agent_package import install_program
 from support.backup_server import USER, BackupServer, backup_server
 from support.namespaces import holding
 
@@ -83,7 +83,7 @@ def schedule(server: BackupServer) -> Iterator[psutil.Process]:
         "folder": str(server.folder("/agent")),
         "tasks": {"backup": {"program": files}},
     }
-    server.push(File("/agent/agent.py", agent.joined("backups/jobs.py", "daemon/main.py")))
+    install_program(server.place("/agent/agent.py"), "backups/jobs.py", "daemon/main.py")
     server.push(File("/agent/settings.json", json.dumps(settings)))
     start = (
         python(Facts("local", {})),

@@ -22,6 +22,7 @@ from pgstead.clusters.upgrades.fallback import WayBack, findings
 from pgstead.modules import upgrades
 from pgstead.waiting import wait
 from support import lived_in
+from support.agent_package import install_program
 from support.backup_server import USER
 
 PROGRAMS = {
@@ -126,8 +127,7 @@ def servers(folder: Path, old: int, new: int, *settings: str) -> Iterator[Pair]:
     pair = Pair(
         folder, WayBack(str(old), str(new), "source", source, "follower", time.time() + 900)
     )
-    for program in upgrades.programs():
-        (folder / Path(program.path).name).write_text(program.content)
+    install_program(folder / Path(upgrades.WAY_BACK).name, "upgrades/fallback.py")
     for machine in ("source", "follower"):
         (folder / machine).mkdir()
         shutil.chown(folder / machine, USER)

@@ -8,10 +8,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.on_call.cards import PROGRAM_FILE
 from pgstead.machine import Guest, Machine, unmarked
-from pgstead.modules.agent.software import PROGRAM as AGENT
-from pgstead.modules.backups.pgbackrest import PROGRAM
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
@@ -37,9 +34,7 @@ def _rendered(case: Path) -> dict[str, str]:
         f"{machine.name}{file.path}": file.content
         for machine in blueprint.machines
         for file in machine.software.files
-        if not file.path.endswith(
-            (PROGRAM, AGENT, PROGRAM_FILE)
-        )  # no templates: files of agent/, joined
+        if not (file.package or file.path.endswith(".py"))  # no templates: the files of agent/
     }
     for machine in blueprint.machines:
         texts[f"{machine.name}/machine.json"] = _described(machine)

@@ -24,6 +24,7 @@ from pgstead.modules.fake import FakeMaterials
 from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup
 from pgstead.waiting import wait
+from support.agent_package import install_package
 
 USER = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
 DATA = "/var/lib/postgresql/data"
@@ -116,6 +117,9 @@ class BackupServer:
 
     def push(self, file: File) -> None:
         place = self.place(file.path)
+        if file.package:
+            install_package(place, file.content)
+            return
         place.write_text(self.resolved(file.content))
         place.chmod(file.mode)
         shutil.chown(place, USER)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import email
+import gzip
 import io
 import json
 import re
@@ -72,6 +73,9 @@ class DummyGuest:
         for part in cloud_configs(files["user-data"]):
             for one in part.get("write_files", ()):
                 self.files[one["path"]] = (int(one["permissions"], 8), one["content"])
+            for *_, link in (words for words in part.get("runcmd", ()) if words[1:2] == ["-c"]):
+                _, packed = self.files.pop(f"{link}.json")
+                self.files[link] = (0o755, gzip.decompress(base64.b64decode(packed)).decode())
             for one in part.get("packages", ()):
                 self._install(*(one if isinstance(one, list) else [one]))
         if SCRIPT in self.files:  # otherwise it holds the access alone, and the rest is pushed

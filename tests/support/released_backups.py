@@ -24,9 +24,9 @@ REPOSITORY = PROJECT / f"tests/acceptance/released/backups-{COMMIT}.tar.xz"
 NAME, PASSPHRASE = "t-released", "only for this test"
 
 
-def released_command(folder: Path) -> tuple[str, ...] | None:
+def released_command(folder: Path, commit: str = COMMIT) -> tuple[str, ...] | None:
     """The command line of that commit; None in a copy of the project without its history."""
-    words = ["git", "-C", str(PROJECT), "archive", COMMIT, "src"]
+    words = ["git", "-C", str(PROJECT), "archive", commit, "src"]
     done = subprocess.run(words, capture_output=True, check=False)
     if done.returncode != 0:
         return None

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from pgstead import agent
 from pgstead.modules.agent import software
 from pgstead.modules.agent.repair import repairs
+from support.agent_package import install_program
 from support.backup_server import USER
 from support.members import eventually, session_of
 from support.stack import Stack
@@ -38,18 +38,15 @@ class RepairAgent:
         shutil.chown(self.folder, USER)
         self.settings["folder"] = str(self.folder)
         self.settings["tasks"]["repair"]["patience"] = PATIENCE
-        files = {
-            self.folder / "agent.py": agent.joined("repair/task.py", "daemon/main.py"),
-            self.folder / "settings.json": json.dumps(self.settings),
-        }
-        for file, text in files.items():
-            file.write_text(text)
-            shutil.chown(file, USER)
+        program = install_program(self.folder / "agent.py", "repair/task.py", "daemon/main.py")
+        settings = self.folder / "settings.json"
+        settings.write_text(json.dumps(self.settings))
+        shutil.chown(settings, USER)
         user = ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
         start = (*self.prefix, *(user if os.geteuid() == 0 else ()), "/usr/bin/python3", "-IS")
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*start, *files], stderr=log, cwd=self.folder, env={"PATH": os.defpath}
+                [*start, program, settings], stderr=log, cwd=self.folder, env={"PATH": os.defpath}
             )
 
     def kill(self) -> None:

@@ -1,13 +1,13 @@
 """All code that runs on the machines, in one folder for each feature.
 
-- `NAME.sh` and `NAME.py` are sent with the command that runs them (`sh -c`, `python3 -c`), and take
-  their values as arguments.
+- The Python files are a package that is installed on the machines (`_package`). Any change to one,
+  even to a comment, shows in users' plans.
+- `command` sends `NAME.sh` or `NAME.py` with the command that runs it (`sh -c`, `python3 -c`), for
+  machines that may not have the package. They take their values as arguments.
 - `NAME.sh.j2` are templates, for `render` and `modules.parts.scripts.script`.
-- Most templates, the exporter, the updater of Fluent Bit, the backup program, and `major.py` and
-  `fallback.py` are installed on the machines. Any change to them, even to a comment, shows in
-  users' plans.
 
-Shell scripts are for dash. Python programs use only the standard library of Python 3.9.
+Shell scripts are for dash. Python programs use only the standard library of Python 3.9. The files
+of this folder itself stay on the operator's computer.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from __future__ import annotations
 import posixpath
 import re
 from functools import cache
-from importlib import resources
 
-__all__ = ["command", "joined", "source"]
+from pgstead.agent._joining import joined
+from pgstead.agent._package import PACKAGES, launcher, package, text_of
+
+__all__ = ["PACKAGES", "command", "joined", "launcher", "package", "source"]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)
-_IMPORT = re.compile(r"^from pgstead\.agent\.(\w+)\.(\w+) import (?:\([^)]*\)|.*)\n", re.MULTILINE)
-_FUTURE = "from __future__ import annotations\n"
 
 
 def command(name: str, *arguments: str) -> list[str]:
@@ -38,36 +38,17 @@ def command(name: str, *arguments: str) -> list[str]:
 
 @cache
 def source(name: str) -> str:
-    """The text of a program, such as `disks/grow.sh`, as a machine gets it.
+    """The text of a program, such as `disks/grow.sh`, that needs no other file on the machine.
 
     A shell script comes without its opening comment, which would fill sudo's log and error
-    messages. A line `. ./other.sh` is replaced by that script, since the machine does not have it.
-    So is a Python program's first `from pgstead.agent.FOLDER.FILE import NAMES`.
+    messages. A line `. ./other.sh` is replaced by that script.
     """
+    if name.endswith(".py"):
+        return joined(name)
     if not name.endswith(".sh"):
-        return _joined(name, set())
-    text = _text(name)
+        return text_of(name)
     folder = posixpath.dirname(name)
     return _INCLUDE.sub(
-        lambda found: source(posixpath.normpath(f"{folder}/{found[1]}")), _HEADER.sub("", text)
-    )
-
-
-@cache
-def joined(*names: str) -> str:
-    """Several Python programs as one, in that order; what they share is there once."""
-    seen: set[str] = set()
-    return _FUTURE + "".join(_joined(one, seen).replace(_FUTURE, "") for one in names)
-
-
-def _text(name: str) -> str:
-    return resources.files(__name__).joinpath(name).read_text(encoding="utf-8")
-
-
-def _joined(name: str, seen: set[str]) -> str:
-    if name in seen:
-        return ""
-    seen.add(name)
-    return _IMPORT.sub(
-        lambda found: _joined(f"{found[1]}/{found[2]}.py", seen).replace(_FUTURE, ""), _text(name)
+        lambda found: source(posixpath.normpath(f"{folder}/{found[1]}")),
+        _HEADER.sub("", text_of(name)),
     )

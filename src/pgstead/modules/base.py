@@ -83,14 +83,10 @@ _FIXED_ADDRESSES = {
 
 @dataclass(frozen=True, slots=True)
 class Backups:
-    """Backups as the stack file wants them; `place` is the stack's own folder of the repository.
-
-    `in_user_data` is whether a machine's files must fit into OpenStack's user data.
-    """
+    """Backups as the stack file wants them; `place` is the stack's own folder of the repository."""
 
     settings: Backup
     place: str
-    in_user_data: bool = False
 
 
 class Materials(Protocol):
@@ -147,6 +143,7 @@ class Context:
     `balancers` is how many load balancers there are, and `balancer_addresses` where.
     `with_internal` are the authorities that have an internal one (`modules.authorities`).
     `unreachable` is whether pgstead has no way into the machines: a changed file replaces one.
+    `in_user_data` is whether a machine's files must fit into OpenStack's user data.
     `own_parameters` are those of Patroni members that are larger than others, by machine.
     `tuned` is whether the stack has servers, and all of them have sized settings.
     `other_site` is that of the stack's cluster; with `starts_following`, a new one copies it.
@@ -171,6 +168,7 @@ class Context:
     with_internal: frozenset[str] = frozenset()
     balancer_addresses: tuple[str, ...] = ()
     unreachable: bool = False
+    in_user_data: bool = False
     own_parameters: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     tuned: bool = False
     other_site: OtherSite | None = None

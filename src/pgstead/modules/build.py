@@ -85,7 +85,11 @@ def build(stack: Stack, context: Context) -> Blueprint:
 
 
 def _blueprint(stack: Stack, context: Context) -> Blueprint:
-    context = replace(context, authorities=_authorities(stack), unreachable=_unreachable(stack))
+    in_user_data = getattr(stack.platform, "delivery", None) == "user_data"
+    unreachable = in_user_data or getattr(stack.platform, "reach", None) == "none"
+    context = replace(
+        context, authorities=_authorities(stack), unreachable=unreachable, in_user_data=in_user_data
+    )
     context = replace(context, with_internal=with_internal(stack, context))
     resolver = Resolver(stack, context)
     modules = tuple(stack.modules.values())
@@ -133,12 +137,6 @@ def _blueprint(stack: Stack, context: Context) -> Blueprint:
         ),
         tunings=tunings,
     )
-
-
-def _unreachable(stack: Stack) -> bool:
-    platform = stack.platform
-    reach, delivery = getattr(platform, "reach", None), getattr(platform, "delivery", None)
-    return reach == "none" or delivery == "user_data"
 
 
 def _authorities(stack: Stack) -> Mapping[str, Authority | int]:

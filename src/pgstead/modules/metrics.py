@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from pgstead import agent
 from pgstead.machine import (
     Directory,
     File,
@@ -24,6 +23,7 @@ from pgstead.machine import (
 from pgstead.membership import NUMBERS_PORT
 from pgstead.modules.backups.pgbackrest import NOTES, Server, passfile
 from pgstead.modules.base import Context
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
 __all__ = ["SERVICE", "monitoring_software"]
@@ -69,9 +69,16 @@ def monitoring_software(
         packages=(Package("python3"),) if install else (),
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),
         files=(
-            _file(SETTINGS, json.dumps(settings, indent=1) + "\n"),
+            File(
+                SETTINGS,
+                json.dumps(settings, indent=1) + "\n",
+                mode=0o644,
+                owner="postgres",
+                on_change=OnChange.RELOAD,
+                service=SERVICE,
+            ),
             passfile(PASSWORDS, server),
-            _file(PROGRAM, agent.source("metrics/exporter.py"), owner="root"),
+            *installed_program(context, PROGRAM, "metrics/exporter.py", service=SERVICE),
             replace(
                 script(
                     "metrics/metrics.sh.j2",
@@ -93,7 +100,3 @@ def monitoring_software(
             ),
         ),
     )
-
-
-def _file(place: str, text: str, *, owner: str = "postgres") -> File:
-    return File(place, text, mode=0o644, owner=owner, on_change=OnChange.RELOAD, service=SERVICE)

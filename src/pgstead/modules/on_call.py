@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
-from pgstead import agent
 from pgstead.agent.on_call.cards import (
     BALANCER,
     CARD_FILE,
@@ -31,6 +30,7 @@ from pgstead.modules.agent import software as agents
 from pgstead.modules.backups import pgbackrest
 from pgstead.modules.base import Context
 from pgstead.modules.etcd_server import machine as etcd
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.patroni_server import machine as patroni
 from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET
 from pgstead.modules.postgres_server import installation as standalone
@@ -74,7 +74,7 @@ def on_call_software(
     files = (
         *secrets,
         File(f"{folder}/{CARD_FILE}", json.dumps(asdict(card), indent=1) + "\n", mode=0o644),
-        File(f"{folder}/{PROGRAM_FILE}", agent.source("on_call/main.py"), mode=0o644),
+        *installed_program(context, f"{folder}/{PROGRAM_FILE}", "on_call/main.py", alone=True),
         File(COMMAND, command, mode=0o755),
     )
     if context.unreachable:  # folders would be compared, and cloud-init makes them

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from pgstead import agent
 from pgstead.machine import File, OnChange, Service, Software, path
 from pgstead.modules.backups.pgbackrest import Server, passfile
 from pgstead.modules.base import Context
+from pgstead.modules.parts.programs import installed_program, sent_program
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
 UPGRADE = f"{FOLDER}/major_on_machine.py"
@@ -19,21 +19,22 @@ LOGICAL = {"wal_level": "logical", "hot_standby_feedback": "on"}
 """Parameters for a fallback. With the feedback, its slots stay valid on a standby."""
 
 
+_PROGRAMS = {UPGRADE: "upgrades/major.py", WAY_BACK: "upgrades/fallback.py"}
+
+
 def programs() -> tuple[File, ...]:
     """The programs that do the work. Root starts them, so nobody else may change them."""
-    fallback = agent.source("upgrades/fallback.py")
-    return (
-        File(UPGRADE, agent.source("upgrades/major.py"), mode=0o644, on_change=OnChange.RELOAD),
-        File(WAY_BACK, fallback, mode=0o644, on_change=OnChange.RELOAD),
-    )
+    files = (file for place, name in _PROGRAMS.items() for file in sent_program(place, name))
+    return tuple(dict.fromkeys(files))
 
 
 def way_back_software(context: Context, server: Server) -> Software:
     """The software of each member of a cluster with `upgrade.fallback`."""
+    programs = (file for each in _PROGRAMS.items() for file in installed_program(context, *each))
     return Software(
         directories=folders(),
         files=(
-            *programs(),
+            *dict.fromkeys(programs),
             passfile(PASSWORDS, server),
             script(
                 "upgrades/fallback.sh.j2",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
+import posixpath
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.agent.files.package_folder import version_of
 from pgstead.errors import SpecError
 from pgstead.machine import replace_tokens
 from pgstead.operations.placeholders import StandIns
@@ -74,8 +77,13 @@ def _warnings(stand_ins: StandIns) -> tuple[str, ...]:
 def _files(session: Session) -> Iterator[Text]:
     for machine in session.machines:
         for file in machine.software.files:
-            content = replace_tokens(file.content, _conventional)
-            yield Text(f"{machine.name}/{file.path.lstrip('/')}", content, file.secret)
+            place = f"{machine.name}/{file.path.lstrip('/')}"
+            if file.package:
+                folder = f"{posixpath.dirname(place)}/{version_of(file.content)}"
+                files = json.loads(file.content).items()
+                yield from (Text(f"{folder}/{name}", text) for name, text in files)
+            else:
+                yield Text(place, replace_tokens(file.content, _conventional), file.secret)
 
 
 def _beginnings(session: Session, *, show_secrets: bool) -> Iterator[Text]:

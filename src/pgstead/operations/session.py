@@ -198,8 +198,7 @@ class Session:
             raise self.stack.source.error(("backup", "repository"), words)
         if repository is None:
             return Backups(settings, str(self.local_platform.backups))
-        in_user_data = getattr(self.stack.platform, "delivery", None) == "user_data"
-        return Backups(settings, f"{repository.path}/{own}", in_user_data)
+        return Backups(settings, f"{repository.path}/{own}")
 
     def read(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""

@@ -20,6 +20,9 @@ from pgstead.waiting import pause
 FOLLOW_SECONDS = 1.0
 """Seconds between two looks for new lines of a log that is followed."""
 
+INSTALL_SECONDS = 300.0
+"""Seconds to unpack and compile the agent's package, which is slow on an emulated machine."""
+
 GRACE = 5
 """Seconds between asking a command to stop and killing it."""
 
@@ -93,17 +96,31 @@ class GuestReach:
 
     def push(self, file: File) -> None:
         """Write the file whole or not at all, with its owner and mode; missing folders are made."""
-        content = self.text(file.content)
-        self.transport.write(file.path, content, owner=file.owner, mode=file.mode)
+        if file.package:
+            self._install(file)
+        else:
+            content = self.text(file.content)
+            self.transport.write(file.path, content, owner=file.owner, mode=file.mode)
 
     def push_all(self, files: Sequence[File]) -> None:
         """Write many files, each atomically, with one request where the transport can do that."""
-        texts = [(one.path, self.text(one.content), one.owner, one.mode) for one in files]
-        if isinstance(self.transport, WritesMany):
-            self.transport.write_all(texts)
+        if not isinstance(self.transport, WritesMany):
+            for file in files:
+                self.push(file)
             return
-        for path, content, owner, mode in texts:
-            self.transport.write(path, content, owner=owner, mode=mode)
+        for package in (file for file in files if file.package):  # before their launchers
+            self._install(package)
+        plain = (file for file in files if not file.package)
+        self.transport.write_all(
+            [(file.path, self.text(file.content), file.owner, file.mode) for file in plain]
+        )
+
+    def _install(self, package: File) -> None:
+        self.transport.write(f"{package.path}.json", package.content, owner="root", mode=0o600)
+        words = agent.command("files/package_folder.py", package.path)
+        done = self.transport.execute(words, timeout=INSTALL_SECONDS)
+        if done.code != 0:
+            raise write_failed(self.transport.machine, package.path, done)
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         """Run a command as root; its words may hold tokens."""

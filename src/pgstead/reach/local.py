@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
 from typing import IO
@@ -48,7 +48,7 @@ class LocalReach:
     place: Callable[[str], Path]
     log: Callable[[str], Path]
     text: Callable[[str], str]
-    write: Callable[[Path, str, int], object]
+    write: Callable[[Path, File], object]
     acting: Callable[[], AbstractContextManager[None]]
     environment: Mapping[str, str]
     user: str | None = None
@@ -57,7 +57,7 @@ class LocalReach:
         """Write the file whole or not at all."""
         place, text = self.place(file.path), self.text(file.content)
         with self.acting():
-            self.write(place, text, file.mode)
+            self.write(place, replace(file, content=text))
 
     def run(
         self, argv: Sequence[str], *, timeout: float = 60.0, stdin: str | None = None
@@ -166,7 +166,7 @@ def on_this_computer(user: str | None) -> LocalReach:
         place=Path,
         log=Path,
         text=str,
-        write=lambda path, text, _mode: path.write_text(text, encoding="utf-8"),
+        write=lambda path, file: path.write_text(file.content, encoding="utf-8"),
         acting=nullcontext,
         environment={"PATH": SYSTEM_PATH, "LANG": "C.UTF-8"},
         user=user,

@@ -19,7 +19,6 @@ from pgstead.agent.on_call.main import USAGE, parse, programs_here
 from pgstead.agent.on_call.probes import EtcdState
 from pgstead.agent.on_call.status import backups_section, balancer_section, members_section
 from pgstead.machine import Machine, OnChange
-from pgstead.modules.backups.resident import bare
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.fake import FakeMaterials
@@ -40,8 +39,7 @@ def stack_of(platform: dict[str, Any], **more: Any) -> Any:
 
 
 def machines(stack: Any) -> dict[str, Machine]:
-    in_user_data = stack.platform.kind == "openstack"
-    backups = Backups(stack.backup, "/backups", in_user_data) if stack.backup else None
+    backups = Backups(stack.backup, "/backups") if stack.backup else None
     context = Context(Facts(stack.platform.kind), FakeMaterials(), backups=backups)
     return {one.name: one for one in build(stack, context).machines}
 
@@ -86,7 +84,7 @@ def test_what_everybody_can_read_has_no_secret_and_restarts_nothing(
     on_hosts: dict[str, Machine],
 ) -> None:
     files = [f for one in on_hosts.values() for f in one.software.files if is_on_call(f.path)]
-    assert len(files) == 3 * len(on_hosts)
+    assert len(files) == 4 * len(on_hosts)
     assert not [one.path for one in files if "<password" in one.content]
     assert {(one.on_change, one.service) for one in files} == {(OnChange.RELOAD, None)}
 
@@ -115,7 +113,7 @@ def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool
 
 def test_the_program_runs_without_its_comments_too(tmp_path: Path) -> None:
     """As it is in user data."""
-    (tmp_path / "main.py").write_text(bare(agent.source("on_call/main.py")))
+    (tmp_path / "main.py").write_text(agent.joined("on_call/main.py"))
     words = [sys.executable, "-IS", str(tmp_path / "main.py"), "--help"]
     assert subprocess.run(words, capture_output=True, text=True, check=True).stdout == USAGE
 

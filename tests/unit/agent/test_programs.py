@@ -31,6 +31,7 @@ from pgstead.modules.fake import FakeMaterials
 from pgstead.platforms.cloud_init.script import first_boot_script
 from pgstead.reach.guest import SAY_LATE
 from pgstead.spec import Stack, from_tree, load, loads
+from support.agent_package import undefined_names
 
 AGENT = Path(str(resources.files(agent)))
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -182,36 +183,22 @@ def test_no_shell_script_is_elsewhere() -> None:
 
 @pytest.mark.parametrize("name", names("[!_]*.py"))
 def test_python_programs_need_only_the_standard_library_of_3_9(name: str) -> None:
-    nodes = list(ast.walk(ast.parse(agent.source(name), feature_version=(3, 9))))
+    """Files of the agent are imported in one way, which `agent.joined` can follow."""
+    tree = ast.parse((AGENT / name).read_text(), feature_version=(3, 9))
+    at_top = (node for node in tree.body if isinstance(node, ast.ImportFrom))
+    own = [node for node in at_top if re.fullmatch(r"pgstead\.agent\.\w+\.\w+", node.module or "")]
+    nodes = [node for node in ast.walk(tree) if node not in own]
     modules = {one.name for node in nodes if isinstance(node, ast.Import) for one in node.names}
     modules |= {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
-    if name == "upgrades/fallback.py":  # major.py is installed beside it
-        modules -= {"major_on_machine", "pgstead.agent.upgrades"}
     assert {one.partition(".")[0] for one in modules} <= sys.stdlib_module_names
 
 
-@pytest.mark.parametrize("name", names("[!_]*.py"))
-def test_the_files_of_a_program_share_no_name_once_they_are_joined(name: str) -> None:
+@pytest.mark.parametrize(
+    "name", [name for name in names("[!_]*.py") if '"__main__"' in (AGENT / name).read_text()]
+)
+def test_a_joined_program_has_every_name_that_it_uses(name: str) -> None:
     tasks = [one for one in names("[!_]*.py") if "\n@task(" in (AGENT / one).read_text()]
-    text = agent.joined(*tasks, name) if name == "daemon/main.py" else agent.source(name)
-    origins: dict[str, set[object]] = {}
-    for node in ast.parse(text).body:
-        found: dict[str, object] = {}
-        if isinstance(node, ast.FunctionDef | ast.ClassDef):
-            found = {node.name: node.lineno}
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            inside = (one for one in ast.walk(node) if isinstance(one, ast.Name))
-            stored = (one for one in inside if isinstance(one.ctx, ast.Store))
-            found = {
-                one.id: node.lineno for one in stored if one.col_offset < node.value.col_offset
-            }
-        elif isinstance(node, ast.Import | ast.ImportFrom):
-            module = getattr(node, "module", "")
-            found = {one.asname or one.name: f"{module}.{one.name}" for one in node.names}
-        for each, origin in found.items():
-            origins.setdefault(each, set()).add(origin)
-    assert not {each: found for each, found in origins.items() if len(found) > 1}
-    assert not re.search(r"^from pgstead.* as ", (AGENT / name).read_text(), re.MULTILINE)
+    assert not undefined_names(agent.joined(*(tasks if name == "daemon/main.py" else ()), name))
 
 
 def test_every_program_that_the_code_names_exists_and_none_is_unused() -> None:

@@ -10,6 +10,7 @@ import pytest
 from pgstead.errors import PlatformError
 from pgstead.machine import File, path, replace_tokens
 from pgstead.platforms.local.files import write_file
+from pgstead.platforms.local.layout import lay_down
 from pgstead.platforms.local.places import MachinePlaces
 from pgstead.reach import local
 from pgstead.reach.local import LocalReach
@@ -24,7 +25,7 @@ def reach(tmp_path: Path) -> LocalReach:
         place=here.of,
         log=here.log,
         text=lambda text: replace_tokens(text, lambda _, name: str(here.of(name))),
-        write=write_file,
+        write=lay_down,
         acting=nullcontext,
         environment={"PATH": "/usr/bin:/bin"},
     )

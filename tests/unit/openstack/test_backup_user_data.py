@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import ast
 import base64
-import builtins
 import json
 import re
 import subprocess
-import symtable
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -20,8 +17,7 @@ from pgstead import agent
 from pgstead.machine import Machine
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
-from pgstead.modules.backups.pgbackrest import program
-from pgstead.modules.backups.resident import VERBS, bare, resident
+from pgstead.modules.backups.pgbackrest import OWN_VERBS, SOURCE
 from pgstead.modules.build import Blueprint
 from pgstead.operations.session import open_session
 from pgstead.platforms.cloud_init import Access, conventional
@@ -29,6 +25,7 @@ from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
 from pgstead.timings.fast_failover import obstacle
+from support.agent_package import joined_files, undefined_names
 from support.dummy_guest import cloud_configs
 
 S3 = {"bucket": "shop", "endpoint": "https://s3.example.org", "key": "a", "secret": "b"}
@@ -106,47 +103,15 @@ def test_the_first_boot_unpacks_every_program_before_it_starts_any(
             there = tmp_path / "root" / file.path.lstrip("/")
             assert not file.secret
             assert there.stat().st_mode & 0o777 == file.mode
-            same = meaning if file.path.endswith(".py") else str
-            assert same(there.read_text()) == same(file.content)
+            assert there.read_text() == file.content
 
 
-def meaning(program: str) -> str:
-    """Its syntax tree without docstrings and the annotations of functions."""
-    tree = ast.parse(program)
-    for node in ast.walk(tree):
-        if isinstance(node, ast.arg):
-            node.annotation = None
-        if isinstance(node, ast.FunctionDef):
-            node.returns = None
-        if isinstance(node, ast.Module | ast.FunctionDef | ast.ClassDef):
-            node.body = [
-                one
-                for one in node.body
-                if not (isinstance(one, ast.Expr) and isinstance(one.value, ast.Constant))
-            ]
-    return ast.dump(tree)
-
-
-def test_the_tight_form_of_each_file_of_the_agent_is_the_same_code() -> None:
-    for file in Path(agent.__file__).parent.glob("*/*.py"):
-        assert meaning(bare(file.read_text())) == meaning(file.read_text()), file
-
-
-def globals_used(table: symtable.SymbolTable) -> Iterator[str]:
-    yield from (one.get_name() for one in table.get_symbols() if one.is_global())
-    for child in table.get_children():
-        yield from globals_used(child)
-
-
-def test_the_resident_program_has_all_that_a_machine_calls_by_itself() -> None:
-    text = resident(program(), also=("relay",))
-    defined: dict[str, object] = {"__name__": __name__, "__file__": "backups.py"}
-    exec(compile(text, "backups.py", "exec"), defined)
-    used = set(globals_used(symtable.symtable(text, "backups.py", "exec")))
-    assert used - set(defined) - set(vars(builtins)) == set()
-
+def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
+    text = agent.joined(SOURCE, verbs=(*OWN_VERBS, "relay"))
+    assert not undefined_names(text)
     script = (Path(agent.__file__).parent / "backups/pgbackrest.sh.j2").read_text()
     code = re.sub(r"(?m)^\s*#.*", "", script)
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}
     called |= {"look", *re.findall(r'verb="(\w+)', text)}
-    assert called - {"verify"} == {*VERBS, "relay"} == set(defined["VERBS"])
+    table = joined_files(text)["pgstead.agent.backups.main"].partition("VERBS")[2].partition("}")[0]
+    assert called - {"verify"} == {*OWN_VERBS, "relay"} == set(re.findall(r'"([\w-]+)":', table))

@@ -10,7 +10,10 @@ RULES = {
     "write_durably": (
         r"os\.(replace|fsync)\(|mkstemp\(",
         ".",
-        {"agent/backups/recovery.py": "it changes bytes of a WAL segment in place"},
+        {
+            "agent/backups/recovery.py": "it changes bytes of a WAL segment in place",
+            "agent/files/package_folder.py": "it replaces a link",
+        },
     ),
     "run_program": (
         r"subprocess\.(run|Popen|call|check_\w+)\(|from subprocess |os\.(system|popen)\(",
@@ -50,11 +53,3 @@ def test_the_common_helper_has_no_twin(project: Path, helper: str) -> None:
     files = set((source / folder).rglob("*.py")) - set(source.glob("agent/common/*.py"))
     twins = [file for file in files if re.search(pattern, file.read_text())]
     assert {str(file.relative_to(source)) for file in twins} == exceptions.keys()
-
-
-def test_a_program_that_is_joined_with_them_postpones_annotations(project: Path) -> None:
-    """Only the first file's `__future__` counts, and Python 3.9 cannot evaluate `str | None`."""
-    texts = {file: file.read_text() for file in project.glob("src/pgstead/agent/*/*.py")}
-    joined = {file for file, text in texts.items() if "\nfrom pgstead.agent.common." in text}
-    assert joined
-    assert not [file for file in joined if "from __future__ import annotations" not in texts[file]]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -152,7 +153,7 @@ def backup_findings(
         return
     target = agent.member.cluster
     try:
-        said = _answer_of(agent.cached(*backups["program"], "state"), 120)
+        said = _answer_of([sys.executable, "-IS", *backups["program"], "state"], 120)
     except (OSError, ValueError) as error:
         said = {"error": str(error)}
     answer = said.get("answer")

@@ -106,7 +106,7 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
     for verb, job in ended.items():
         agent.log(f"{verb} ended with exit code {job['code']}")
     request = json.dumps({"running": jobs.running, "ended": ended})
-    words = agent.cached(*program, "look", request)
+    words = [*python, *program, "look", request]
     look = jobs.start("look", words, {})
     try:
         said, complained = look.communicate(timeout=_LOOK_SECONDS)

@@ -19,16 +19,6 @@ from pgstead.agent.daemon.member import LocalMember
 KEPT_EVENTS = 50
 
 
-_RUN_CACHED = """
-import sys, importlib.machinery as machinery
-_, sys.pycache_prefix, *sys.argv = sys.argv
-__file__ = sys.argv[0]
-code = machinery.SourceFileLoader("main", __file__).get_code("main")
-sys.pycache_prefix = None
-exec(code)"""
-"""Runs a program with its bytecode kept in a folder. To compile it would be most of a run."""
-
-
 class Agent:
     """The agent as one task sees it. All tasks share its events and reports.
 
@@ -107,10 +97,6 @@ class Agent:
         if self.member.etcd is None:
             raise OSError(f"{self.member.name} has no etcd")
         return Etcd(self.member.etcd, self.member.address, timeout)
-
-    def cached(self, *words: str) -> list[str]:
-        """The command line for a Python program that runs every minute, with its arguments."""
-        return [sys.executable, "-IS", "-c", _RUN_CACHED, f"{self.folder}/bytecode", *words]
 
     def note(self, name: str) -> Any:
         """What `keep` stored; None if there is nothing."""

@@ -13,6 +13,7 @@ import stat
 import sys
 
 from pgstead.agent.common.process import run_program
+from pgstead.agent.files.package_folder import installed
 
 
 def output(*argv: str) -> str:
@@ -26,6 +27,8 @@ def describe(path: str, *, with_text: bool) -> dict[str, object] | None:
         if stat.S_ISREG(found.st_mode) and with_text:
             with open(path, "rb") as file:
                 text = base64.b64encode(file.read()).decode()
+        elif stat.S_ISDIR(found.st_mode) and with_text and os.path.islink(path):
+            text = base64.b64encode(installed(path).encode()).decode()
     except (FileNotFoundError, NotADirectoryError):
         return None
     mode, folder = stat.S_IMODE(found.st_mode), stat.S_ISDIR(found.st_mode)

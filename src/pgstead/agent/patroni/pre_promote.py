@@ -1,6 +1,6 @@
 """lost_slots.py DATA URL CA CERTIFICATE KEY: Patroni's `pre_promote`.
 
-It gives up the guarded slots of which this standby has no copy.
+It skips the other site's timelines, and gives up the guarded slots of which it has no copy.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import os
 import sys
 
 from pgstead.agent.patroni.lost_slots import BY_FAILOVER, give_up_slots, guarded
+from pgstead.agent.patroni.skipped_timelines import skip_timelines
 
 
 def before_promotion(data: str, *api: str) -> None:
@@ -24,6 +25,10 @@ def before_promotion(data: str, *api: str) -> None:
 
 if __name__ == "__main__":
     try:
-        before_promotion(*sys.argv[1:])
+        skip_timelines(sys.argv[1])
     except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
+        print(f"cannot skip timelines: {error}", file=sys.stderr)
+    try:
+        before_promotion(*sys.argv[1:])
+    except Exception as error:  # noqa: BLE001 - as above
         print(f"cannot check the replication slots: {error}", file=sys.stderr)

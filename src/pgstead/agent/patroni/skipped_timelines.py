@@ -1,4 +1,4 @@
-"""Part of Patroni's `pre_promote` at a site that has another; its first argument is the data.
+"""Timelines that a promotion must skip, since the other site has used them.
 
 PostgreSQL takes the first timeline that has no history file (`findNewestTimeLine`). A standby that
 finds such a file takes it for the timeline to follow, and cannot start. So only the member that is
@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import sys
 
 from pgstead.agent.common.wal import timeline_of
 
@@ -28,10 +27,3 @@ def skip_timelines(data: str) -> None:
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
             file.write("# skipped\n")
-
-
-if __name__ == "__main__":
-    try:
-        skip_timelines(sys.argv[1])
-    except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
-        print(f"cannot skip timelines: {error}", file=sys.stderr)

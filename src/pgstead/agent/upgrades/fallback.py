@@ -7,7 +7,7 @@ replication carries rows only: whatever else changes ends the way back.
 Patroni is told to ignore the source's slots. It would create a lost one again, and the follower
 would then miss rows without noticing.
 
-This file is run like `major_on_machine.py`, which lies beside it, and knows all of its verbs.
+This file is run like `major.py`, and knows all of its verbs.
 """
 
 from __future__ import annotations
@@ -20,16 +20,12 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pgstead.agent.common.files import sync_folder, write_durably
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.wait import attempts
-
-if TYPE_CHECKING or __package__:
-    from pgstead.agent.upgrades import major
-else:
-    import major_on_machine as major
+from pgstead.agent.upgrades.major import PORT, ROOM, Failed, Upgrade, main, version_of
 
 NAME = "pgstead_way_back"
 """Of the schema and the publication in each database, and the prefix of slots and subscriptions."""
@@ -289,13 +285,13 @@ FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't' \gexec
 """
 
 
-class WayBack(major.Upgrade):
+class WayBack(Upgrade):
     """One member of a cluster that is upgraded with a way back.
 
     Of the options, `way` is a `clusters.way_back.WayBack`, and `machine` this member.
     """
 
-    UNLOCKED = (*major.Upgrade.UNLOCKED, "look")
+    UNLOCKED = (*Upgrade.UNLOCKED, "look")
 
     def __init__(self, options: dict[str, Any]) -> None:
         super().__init__(options)
@@ -310,7 +306,7 @@ class WayBack(major.Upgrade):
             os.environ["PGPASSFILE"] = options["passwords"]
 
     def _version_at(self, port: str = "") -> int:
-        return major.version_of(self.kept if port == FOLLOWER else self.data)
+        return version_of(self.kept if port == FOLLOWER else self.data)
 
     # -- during the upgrade
 
@@ -354,20 +350,20 @@ class WayBack(major.Upgrade):
         size = int(self._ask("SELECT sum(pg_database_size(oid)) FROM pg_database"))
         wal = self.data / "pg_wal"
         return {
-            "needed": size + size // 10 + major.ROOM,
+            "needed": size + size // 10 + ROOM,
             "free": shutil.disk_usage(self.data).free,
             "wal_apart": wal.is_symlink() or wal.is_mount(),
         }
 
     def _before_clients(self) -> dict[str, Any]:
-        if json.loads(self._ask(DATABASES, port=major.PORT)) != self.databases:
-            raise major.Failed("databases were made or removed since the check")
-        tables = self._tables(self.databases.values(), major.PORT)
+        if json.loads(self._ask(DATABASES, port=PORT)) != self.databases:
+            raise Failed("databases were made or removed since the check")
+        tables = self._tables(self.databases.values(), PORT)
         if unfit := [name for kind in UNFOLLOWED for name in tables[kind]]:
-            raise major.Failed(f"tables were changed since the check: {', '.join(unfit)}")
+            raise Failed(f"tables were changed since the check: {', '.join(unfit)}")
         for slot, name in self.databases.items():
-            self._ask(PUBLISH, "-v", f"slot={slot}", database=name, port=major.PORT)
-        return {**super()._before_clients(), "shared": self._ask(SHARED, port=major.PORT)}
+            self._ask(PUBLISH, "-v", f"slot={slot}", database=name, port=PORT)
+        return {**super()._before_clients(), "shared": self._ask(SHARED, port=PORT)}
 
     def swap(self) -> dict[str, Any]:
         """The slots are watched from the first moment on."""
@@ -445,9 +441,9 @@ class WayBack(major.Upgrade):
             if self._ask(f"SELECT count(*) {SLOTS}") == "0":
                 return
             self._ask(f"SELECT pg_terminate_backend(active_pid) {SLOTS}")
-            with suppress(major.Failed):  # the follower may be back already
+            with suppress(Failed):  # the follower may be back already
                 self._ask(f"SELECT pg_drop_replication_slot(slot_name) {SLOTS} AND NOT active")
-        raise major.Failed("the slots of the way back are still in use after 30 s")
+        raise Failed("the slots of the way back are still in use after 30 s")
 
     def _start_follower(self, *, subscribing: bool = True) -> None:
         """With settings of its own: no clients, no archive, no jobs, and little memory.
@@ -516,7 +512,7 @@ class WayBack(major.Upgrade):
             elif self.kept.exists():
                 found["log"] = str(self.log)
                 found["large"] = self._large_objects(FOLLOWER, thorough=False)
-        except major.Failed as error:
+        except Failed as error:
             found["error"] = str(error)
         return found
 
@@ -539,23 +535,23 @@ class WayBack(major.Upgrade):
     def prove(self) -> dict[str, Any]:
         """Ask the stopped source whether the follower has it all; tells how to set sequences."""
         alone = ("--archive_mode=off", "--autovacuum=off", "--shared_preload_libraries=")
-        self._start_on(self.new, self.data, major.PORT, self.work / "start.log", *alone)
+        self._start_on(self.new, self.data, PORT, self.work / "start.log", *alone)
         try:
-            if lacks := self._why_ended(major.PORT) or next(self._lacking(), ""):
-                raise major.Failed(lacks)
+            if lacks := self._why_ended(PORT) or next(self._lacking(), ""):
+                raise Failed(lacks)
             names = self.databases.values()
-            return {one: self._ask(SEQUENCES, database=one, port=major.PORT) for one in names}
+            return {one: self._ask(SEQUENCES, database=one, port=PORT) for one in names}
         finally:
             self.stop_new()
 
     def _lacking(self) -> Iterator[str]:
-        if self._ask("SELECT count(*) FROM pg_prepared_xacts", port=major.PORT) != "0":
+        if self._ask("SELECT count(*) FROM pg_prepared_xacts", port=PORT) != "0":
             yield "prepared transactions are open: commit or roll them back"
-        if self._large_objects(major.PORT, thorough=True) != self.options["large"]:
+        if self._large_objects(PORT, thorough=True) != self.options["large"]:
             yield "large objects were changed"
         for slot, name in self.databases.items():
             given = ("-v", f"slot={slot}", "-v", f"applied={self.options['applied'][slot]}")
-            if (count := self._ask(MISSING, *given, database=name, port=major.PORT)) != "0":
+            if (count := self._ask(MISSING, *given, database=name, port=PORT)) != "0":
                 yield f"the old version lacks {count} transactions of database {name}"
 
     def set_sequences(self) -> dict[str, Any]:
@@ -622,4 +618,4 @@ class WayBack(major.Upgrade):
 
 
 if __name__ == "__main__":
-    raise SystemExit(major.main(WayBack, *sys.argv[1:]))
+    raise SystemExit(main(WayBack, *sys.argv[1:]))

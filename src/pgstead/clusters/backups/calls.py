@@ -12,9 +12,10 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from pgstead.errors import NotReady, PgsteadError
-from pgstead.machine import File, path
-from pgstead.modules.backups.pgbackrest import NOTES, PROGRAM, PROGRAM_SETTINGS, SCRIPT, program
+from pgstead.machine import path
+from pgstead.modules.backups.pgbackrest import NOTES, PROGRAM, PROGRAM_SETTINGS, SCRIPT, SOURCE
 from pgstead.modules.base import Facts
+from pgstead.modules.parts.programs import sent_program
 from pgstead.modules.parts.scripts import python
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import Finished
@@ -27,7 +28,7 @@ SENT = PROGRAM.replace(".py", "-sent.py")
 """Today's program on a machine that has another one installed, since `up` has not run yet."""
 
 _NOT_TODAYS = (2, 78)
-"""Python's exit code for a missing file, and the program's `OUTDATED`."""
+"""The exit code for a missing launcher or package, and the program's `OUTDATED`."""
 
 _PROGRESS_SECONDS = 2.0
 
@@ -63,7 +64,8 @@ def ask(
     """
     platform: Any = getattr(session, "platform", session)
     reach = platform.reach(machine)
-    own = {"_version": zlib.crc32(program().encode()), "_script": path(SCRIPT)}
+    package, launcher = sent_program(SENT, SOURCE)
+    own = {"_version": zlib.crc32(launcher.content.encode()), "_script": path(SCRIPT)}
     text = json.dumps({**request, **own, "_server": dict(server or {})})
 
     def run(file: str) -> Finished:
@@ -73,7 +75,8 @@ def ask(
 
     done = run(PROGRAM)
     if done.code in _NOT_TODAYS and (done := run(SENT)).code in _NOT_TODAYS:
-        reach.push(File(SENT, program(), mode=0o644))
+        reach.push(package)
+        reach.push(launcher)
         done = run(SENT)
     return _answer(machine, done)
 

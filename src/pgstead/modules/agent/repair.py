@@ -19,8 +19,8 @@ _JOURNAL = (
 
 def repair_task(site: Site) -> Task | None:
     """On the platform local, `up` is at hand. OpenStack's user data has no room for the task."""
-    in_user_data = getattr(site.stack.platform, "delivery", None) == "user_data"
-    return None if site.context.facts.shares_kernel or in_user_data else repairs(site)
+    context = site.context
+    return None if context.facts.shares_kernel or context.in_user_data else repairs(site)
 
 
 def repairs(site: Site) -> Task | None:

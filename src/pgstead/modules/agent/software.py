@@ -6,7 +6,6 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 
-from pgstead import agent
 from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
 from pgstead.connection import host_port
 from pgstead.machine import (
@@ -27,6 +26,7 @@ from pgstead.modules.agent.failover import failover_task
 from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import AGENT_NOTES, FOLDER, folders, python
 from pgstead.modules.parts.software import combine
 from pgstead.modules.patroni_server import machine as patroni
@@ -52,24 +52,18 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
 )
 """Each gives a machine's task, or None if it has no need of it."""
 
-_ROOM = 26_000
+_ROOM = 23_000
 """Characters of other programs beside which the tasks fit into OpenStack's user data: all of a
 standalone server, and a member's without the checks. A count, not the compressed size: that differs
 with each certificate, and each change replaces the machine."""
-
-_COMMON = [f"common/{name}.py" for name in ("mounts", "pgdata", "process", "sql")]
 
 
 def left_out(site: Site) -> list[str]:
     """The tasks for which the machine's user data has no room."""
     programs = (one for one in site.machine.software.files if one.path.startswith(f"{FOLDER}/"))
-    in_user_data = getattr(site.stack.platform, "delivery", None) == "user_data"
-    if not in_user_data:
+    if not site.context.in_user_data:
         return []
-    # The archive of programs has what they share with the agent only once.
-    shared = set(agent.joined(*_COMMON).splitlines())
-    lines = (line for program in programs for line in program.content.splitlines())
-    if sum(len(line) + 1 for line in lines if line not in shared) <= _ROOM:
+    if sum(len(program.content) for program in programs) <= _ROOM:
         in_cluster = isinstance(site.machine.membership, PatroniMember)
         return [CHECKS_TASK] if in_cluster and checks_task(site) else []
     return [one.name for one in _tasks(site) if one.name not in upkeep.FORMER_SERVICES]
@@ -99,7 +93,7 @@ def agent_software(site: Site) -> Software:
         "folder": path(NOTES),
         "tasks": {one.name: one.settings for one in tasks},
     }
-    program = agent.joined(*(one.source for one in tasks), "daemon/main.py")
+    sources = dict.fromkeys((*(one.source for one in tasks), "daemon/main.py"))
     command = (python(site.context.facts), "-IS", path(PROGRAM), path(SETTINGS))
     filters = any(one.filters for one in tasks)
     reloaded = OnChange.RELOAD
@@ -111,7 +105,7 @@ def agent_software(site: Site) -> Software:
             Directory(NOTES, mode=0o700, owner="postgres"),
         ),
         files=(
-            File(PROGRAM, program, mode=0o644, on_change=reloaded, service=AGENT),
+            *installed_program(site.context, PROGRAM, *sources, service=AGENT),
             File(
                 SETTINGS,
                 json.dumps(settings, indent=1) + "\n",

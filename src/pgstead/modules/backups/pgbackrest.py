@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from math import ceil
 
-from pgstead import agent
 from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
@@ -23,10 +22,10 @@ from pgstead.machine import (
 )
 from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups import versions
-from pgstead.modules.backups.resident import resident
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.postgresql import PackageSource, from_postgresql
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import (
     AGENT_NOTES,
     DONE,
@@ -52,6 +51,7 @@ __all__ = [
     "PROGRAM_SETTINGS",
     "SCRIPT",
     "SERVICE",
+    "SOURCE",
     "STATE",
     "Server",
     "access",
@@ -60,7 +60,6 @@ __all__ = [
     "check_parameters",
     "copy_command",
     "passfile",
-    "program",
     "restore_command",
 ]
 
@@ -128,9 +127,10 @@ def check_parameters(context: Context, names: Iterable[str], place: TreePath) ->
 _ARCHIVES = frozenset({"archive_mode", "archive_command", "archive_library", "restore_command"})
 
 
-def program() -> str:
-    """The text of the backup program."""
-    return agent.source("backups/main.py")
+SOURCE = "backups/main.py"
+
+OWN_VERBS = ("backup", "closed", "copy", "look", "missed", "ready")
+"""Those that a machine calls by itself. User data has no room for the check of backups."""
 
 
 def archive_command() -> str:
@@ -166,9 +166,7 @@ def backup_software(
     s3 = settings.repository.s3 if settings.repository else None
     sftp = settings.sftp
     packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
-    text = program()
-    if context.backups.in_user_data:
-        text = resident(text, also=("relay",) if server.api else ())
+    verbs = (*OWN_VERBS, "relay") if server.api else OWN_VERBS
     if s3:
         _check_bucket(context, s3)
     software = Software(
@@ -181,8 +179,8 @@ def backup_software(
         files=(
             *_configuration(context, server, settings),
             *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
-            _program_settings(server, context.backups, s3),
-            File(PROGRAM, text, mode=0o644, on_change=OnChange.RELOAD),
+            _program_settings(server, context.backups, s3, checks=not context.in_user_data),
+            *installed_program(context, PROGRAM, SOURCE, verbs=verbs),
             _script(context, server, context.backups, s3),
         ),
     )
@@ -301,7 +299,7 @@ def access(repository: Repository | None) -> dict[str, str]:
     return {}
 
 
-def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
+def _program_settings(server: Server, backups: Backups, s3: S3 | None, *, checks: bool) -> File:
     """The fields of `agent.backups.server.Server`."""
     settings = backups.settings
     values = {
@@ -322,7 +320,7 @@ def _program_settings(server: Server, backups: Backups, s3: S3 | None) -> File:
         "processes": settings.processes or 0,
         "full": seconds(settings.full),
         "incremental": seconds(settings.incremental),
-        "verify": seconds(settings.verify) if settings.verify and not backups.in_user_data else 0,
+        "verify": seconds(settings.verify) if settings.verify and checks else 0,
         **({"api": server.api} if server.api else {}),
     }
     text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"

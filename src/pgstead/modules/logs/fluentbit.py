@@ -156,7 +156,7 @@ def fluentbit_software(
             ),
             files=_files(variables, machine, (logs, exporter), dynamic=dynamic.enabled),
         ),
-        dynamic_software(dynamic, install=install),
+        dynamic_software(context, dynamic, install=install),
         Software(services=(_service(),)),
     )
 

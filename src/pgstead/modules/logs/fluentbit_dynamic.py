@@ -7,9 +7,10 @@ from typing import Literal, Self
 
 from pydantic import Field, model_validator
 
-from pgstead import agent
 from pgstead.machine import Command, Directory, File, OnChange, Package, Service, Software, path
+from pgstead.modules.base import Context
 from pgstead.modules.parts.model import Line, Many, MaybeLine, Model, Secret, problem, reveal
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import folders
 
@@ -170,12 +171,17 @@ class DynamicConfiguration(Model):
         )
 
 
-def dynamic_software(variables: DynamicConfiguration, *, install: bool) -> Software:
+def dynamic_software(
+    context: Context, variables: DynamicConfiguration, *, install: bool
+) -> Software:
     """The service that fetches the configuration, if it is enabled."""
     if not variables.enabled:
         return Software()
     packages = ("etcd-client",) if variables.source == "etcd" else ("git", "gpg", "openssh-client")
-    program = ("/usr/bin/python3", path(f"{SCRIPTS}/{NAME}.py"), path(SETTINGS))
+    place = f"{SCRIPTS}/{NAME}.py"
+    program = ("/usr/bin/python3", path(place), path(SETTINGS))
+    # The signal of a reload ends it, and systemd starts the new version.
+    files = installed_program(context, place, "logs/fluentbit_updater.py", service=NAME)
     return Software(
         packages=tuple(Package(name) for name in packages) if install else (),
         directories=(
@@ -183,20 +189,10 @@ def dynamic_software(variables: DynamicConfiguration, *, install: bool) -> Softw
             Directory(SOURCE, mode=0o700),
             Directory(STATE, mode=0o700),
         ),
-        files=(_program(), *_settings(variables)),
+        files=(*files, *_settings(variables)),
         # Until the first version is there, fluent-bit reads the defaults.
         setup=(Command(NAME, (*program, "--defaults"), creates=f"{CURRENT}/index.conf"),),
         services=(Service(NAME, program, stop_seconds=10, guest_only=True),),
-    )
-
-
-def _program() -> File:
-    return File(
-        f"{SCRIPTS}/{NAME}.py",
-        agent.source("logs/fluentbit_updater.py"),
-        mode=0o755,
-        on_change=OnChange.RESTART,
-        service=NAME,
     )
 
 

@@ -13,7 +13,7 @@ def combine(*parts: Software) -> Software:
         packages=tuple(dict.fromkeys(item for part in parts for item in part.packages)),
         users=tuple(dict.fromkeys(item for part in parts for item in part.users)),
         directories=tuple(dict.fromkeys(item for part in parts for item in part.directories)),
-        files=tuple(item for part in parts for item in part.files),
+        files=tuple(dict.fromkeys(item for part in parts for item in part.files)),
         setup=tuple(item for part in parts for item in part.setup),
         services=tuple(item for part in parts for item in part.services),
     )

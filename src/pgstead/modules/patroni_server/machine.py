@@ -5,7 +5,6 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
-from pgstead import agent
 from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
 from pgstead.machine import (
@@ -52,6 +51,7 @@ from pgstead.modules.parts.locales import (
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.out_of_memory import with_queries_first
 from pgstead.modules.parts.postgresql import Data, Major, installed_major, postgresql_packages
+from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import DONE, folders, python, script, step
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.software import combine, numbers
@@ -267,25 +267,21 @@ def _has_site(context: Context) -> bool:
 
 
 def _pre_promote(variables: PatroniServer, context: Context) -> Software:
-    if _has_site(context):
-        text = agent.joined("patroni/skipped_timelines.py", "patroni/pre_promote.py")
-    elif is_logical(variables.postgres):
-        text = agent.source("patroni/pre_promote.py")
-    else:
+    if not (_has_site(context) or is_logical(variables.postgres)):
         return Software()
-    file = File(SLOT_CHECK, text, mode=0o644, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(file,))
+    files = installed_program(context, SLOT_CHECK, "patroni/pre_promote.py")
+    return Software(directories=folders(), files=files)
 
 
 def _first_copy(context: Context) -> Software:
     if context.other_site is None:
         return Software()
-    text = agent.source("patroni/first_copy.py")
-    file = File(f"{SCRIPTS}/{FIRST_COPY}.py", text, mode=0o644, on_change=OnChange.RELOAD)
+    place = f"{SCRIPTS}/{FIRST_COPY}.py"
+    files = installed_program(context, place, "patroni/first_copy.py")
     program = f"{directory_of('postgresql')}/pg_rewind"
-    words = shlex.join((python(context.facts), "-IS", path(file.path), "rewind", program))
+    words = shlex.join((python(context.facts), "-IS", path(place), "rewind", program))
     rewind = File(REWIND, f'#!/bin/sh\nexec {words} "$@"\n', mode=0o755, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(file, rewind))
+    return Software(directories=folders(), files=(*files, rewind))
 
 
 def _first_copy_command(context: Context) -> str | None:

@@ -104,7 +104,7 @@ def _texts(materials: StoredMaterials) -> Iterator[tuple[Text, str]]:
 
 def _on(reach: Reach, machine: Machine, texts: Mapping[Text, str]) -> dict[Text, str]:
     found: dict[Text, str] = {}
-    for file in machine.software.files:
+    for file in (file for file in machine.software.files if not file.package):
         held = {key: text for key, text in texts.items() if text.strip() in file.content}
         there = reach.read(file.path) if held else None
         if there:

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import base64
+import gzip
 import hashlib
 import io
 import json
 import lzma
 import tarfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from email.mime.multipart import MIMEMultipart
 from email.mime.text import MIMEText
 from types import MappingProxyType
 from typing import Any
 
+from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine, Nic
 from pgstead.platforms.cloud_init.script import (
@@ -110,7 +112,7 @@ def whole_user_data(
             [one for one in machine.software.files if one.path not in paths], bindings
         ),
         "archive.yml": _archive(archived),
-        "services.yml": _services(machine, data_ids),
+        "services.yml": _services(machine, data_ids, paths),
     }
     return _multipart({name: _cloud_config(part) for name, part in parts.items() if part})
 
@@ -225,8 +227,22 @@ def apt_version(version: str) -> str:
 
 def _files(wanted: Sequence[File], bindings: Mapping[str, str]) -> dict[str, Any]:
     """Written after packages are installed (`defer`); the script sets their owners."""
-    files = [_file(one.path, f"{one.mode & 0o7777:04o}", one.bound(bindings)) for one in wanted]
-    return {"write_files": files} if files else {}
+    files = [
+        _packed(file)
+        if file.package
+        else _file(file.path, f"{file.mode:04o}", file.bound(bindings))
+        for file in wanted
+    ]
+    unpack = [
+        agent.command("files/package_folder.py", file.path) for file in wanted if file.package
+    ]
+    return {key: items for key, items in (("write_files", files), ("runcmd", unpack)) if items}
+
+
+def _packed(package: File) -> dict[str, Any]:
+    """Compressed, since cloud-init is slow to read a long text."""
+    text = base64.b64encode(gzip.compress(package.content.encode(), 6, mtime=0)).decode()
+    return {**_file(f"{package.path}.json", "0600", text), "encoding": "gz+b64"}
 
 
 _ARCHIVE = "/run/pgstead-files.tar.xz"
@@ -250,10 +266,12 @@ def _archive(files: Sequence[File]) -> dict[str, Any]:
     }
 
 
-def _services(machine: Machine, data_ids: Sequence[str]) -> dict[str, Any]:
-    files = after_boot(machine, data_ids)
+def _services(
+    machine: Machine, data_ids: Sequence[str], archived: Collection[str]
+) -> dict[str, Any]:
+    files = [file for file in after_boot(machine, data_ids) if file.path not in archived]
     written = [_file(one.path, f"{one.mode:04o}", one.content) for one in files]
-    return {"write_files": written, "runcmd": [[SCRIPT]]}
+    return {**({"write_files": written} if written else {}), "runcmd": [[SCRIPT]]}
 
 
 def after_boot(

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pgstead.agent.common.files import write_durably
+from pgstead.agent.files.package_folder import install
 from pgstead.errors import PlatformError
 
 _HINTS = {
@@ -62,6 +63,13 @@ def write_file(path: Path, content: str, mode: int = 0o600) -> bool:
         _make_with_parents(path.parent)
         write_durably(path, content, mode, only_writer=True)
         return True
+
+
+def write_package(link: Path, content: str, mode: int) -> None:
+    """Install a package (`File.package`), or repair it."""
+    with explained(link):
+        _make_with_parents(link.parent)
+        install(str(link), content, mode)
 
 
 def read_file(path: Path) -> str | None:

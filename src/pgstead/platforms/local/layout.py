@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO
 
@@ -19,6 +19,7 @@ from pgstead.platforms.local.files import (
     own_folder,
     remove_tree,
     write_file,
+    write_package,
 )
 from pgstead.platforms.local.places import MachinePlaces, Places
 from pgstead.platforms.local.resources import local_mode
@@ -124,12 +125,18 @@ class Layout:
             make_folder(path, local_mode(directory.mode))
 
     def _file(self, file: File, bindings: Mapping[str, str]) -> None:
-        write_file(self.here.of(file.path), file.bound(bindings), local_mode(file.mode))
+        lay_down(self.here.of(file.path), replace(file, content=file.bound(bindings)))
 
     def _scripts(self) -> None:
         for service in self.machine.software.services:
             text = script(self.here, self.stack_id, self.machine.name, service)
             write_file(self.here.script(service.name), text)
+
+
+def lay_down(place: Path, file: File) -> None:
+    """Write a machine's file or package at its real place."""
+    write = write_package if file.package else write_file
+    write(place, file.content, local_mode(file.mode))
 
 
 _making_root = threading.Lock()

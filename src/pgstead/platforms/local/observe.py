@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 
+from pgstead.agent.files.package_folder import installed
 from pgstead.engine.resource import Observed, Present, Recorded, Resource, Unknown, Value
 from pgstead.machine import File
 from pgstead.platforms.base import Found
@@ -123,7 +124,8 @@ def _card_keys(card: Card) -> Iterable[str]:
 
 
 def _file(path: Path, secret: Callable[[str], str] | None, wanted: File | None) -> str | None:
-    text = read_file(path)
+    is_package = path.is_symlink() and path.is_dir()
+    text = installed(str(path)) if is_package else read_file(path)
     return None if text is None else content_digest(text, secret, wanted)
 
 

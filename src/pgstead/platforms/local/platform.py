@@ -39,9 +39,10 @@ from pgstead.platforms.local.binaries import Binaries
 from pgstead.platforms.local.boot import BootUnit
 from pgstead.platforms.local.card import Card, card_of_running, read_card
 from pgstead.platforms.local.faults import Cutting, LocalBreaking
-from pgstead.platforms.local.files import explained, remove_tree, write_file
+from pgstead.platforms.local.files import explained, remove_tree
 from pgstead.platforms.local.interpreter import environment as environment_of
 from pgstead.platforms.local.interpreter import interpreter
+from pgstead.platforms.local.layout import lay_down
 from pgstead.platforms.local.observe import Observation, find_machines
 from pgstead.platforms.local.places import SERVICES, Places, stack_places
 from pgstead.platforms.local.script import REACH, environment
@@ -275,7 +276,7 @@ class LocalPlatform:
             place=here.of,
             log=here.log,
             text=resources.translation(here, self.binaries),
-            write=lambda path, text, mode: write_file(path, text, resources.local_mode(mode)),
+            write=lay_down,
             acting=self.account.acting,
             environment=environment(self._stack_id, machine, REACH, here.folder),
             user=self.account.user,

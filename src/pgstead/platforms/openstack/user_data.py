@@ -11,11 +11,9 @@ from dataclasses import replace
 from functools import partial
 
 from pgstead.agent.common.units import format_size
-from pgstead.agent.on_call.cards import CARDS, is_on_call
+from pgstead.agent.on_call.cards import is_on_call
 from pgstead.errors import PlatformError
-from pgstead.machine import File, Machine
-from pgstead.modules.backups.resident import bare
-from pgstead.modules.parts.scripts import FOLDER
+from pgstead.machine import Machine
 from pgstead.platforms.cloud_init import (
     Access,
     access_user_data,
@@ -65,17 +63,13 @@ def whole(
 def _tightest(
     machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
 ) -> str:
-    """If the plain text is too large, pgstead's programs are packed tighter."""
+    """If the plain text is too large, the files without secrets are packed tighter."""
     made = partial(whole_user_data, machine, access, bindings=bindings, data_ids=data_ids)
     plain = made()
     if len(packed(plain)) <= LIMIT:
         return plain
-    own = (one for one in machine.software.files if one.path.startswith((f"{FOLDER}/", CARDS)))
-    return made(archived=[_shortened(one) for one in own if not one.secret])
-
-
-def _shortened(file: File) -> File:
-    return replace(file, content=bare(file.content)) if file.path.endswith(".py") else file
+    files = (*machine.software.files, *after_boot(machine, data_ids))
+    return made(archived=[file for file in files if not (file.secret or file.bootstrap)])
 
 
 def mark(content: str, bindings: Mapping[str, str]) -> str:

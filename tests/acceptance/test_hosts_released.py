@@ -1,0 +1,83 @@
+"""A stack that release 0.3.0 runs on three hosts moves to today's agent while it serves."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from pgstead import agent
+from pgstead.agent.files.package_folder import version_of
+from support.agent_steps.alerts import alerts_to
+from support.agent_steps.commands import await_ready
+from support.hosts.fixtures import hosts
+from support.hosts.lab import GATEWAY, THREE, Host
+from support.hosts.stacks import leader_and_host, own_sockets, platform
+from support.killed import killed_at_every_step
+from support.ledger import writing
+from support.released_backups import released_command
+from support.s3 import WEED, s3
+from support.stack import LONG_STALL, Stack
+from support.webhook import webhook
+
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(3000)]
+
+RELEASE = "cdf3c39a"
+CLUSTER = {
+    "postgres": {"slots": {"changes": {"database": "app"}}},
+    "load_balancer": {"metrics": {}},
+    "timings": LONG_STALL,
+}
+"""With these, backups and alerts, a member has five programs."""
+
+VERSION = version_of(agent.package())
+PROGRAMS = "/var/lib/pgstead/shop/postgres-*/usr/local/lib/pgstead"
+
+
+def shell(host: Host, script: str) -> str:
+    return host.run("sh", "-ec", script).stdout
+
+
+def postmaster(host: Host) -> str:
+    """The process id and the start time of a host's PostgreSQL."""
+    file = "/var/lib/pgstead/shop/postgres-*/var/lib/postgresql/data/postmaster.pid"
+    return shell(host, f"head -3 {file}")
+
+
+def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: Path) -> None:
+    old = released_command(own_folder, RELEASE)
+    if old is None or WEED is None:
+        pytest.skip("this needs the project's history, and weed (SeaweedFS)")
+    with (
+        hosts(dict.fromkeys(THREE, "bookworm"), with_packages=THREE) as lab,
+        lab.inside(),
+        s3(own_folder / "s3", GATEWAY) as bucket,
+        webhook(GATEWAY) as hook,
+    ):
+        (own_folder / "home").mkdir()
+        stack = Stack(own_folder, "shop", environment=own_sockets(lab), deadline=1800)
+        backup = {"repository": {"s3": bucket.settings}, "verify": False}
+        stack.write(CLUSTER, platform=platform(lab, *THREE), backup=backup, alerts=alerts_to(hook))
+        stack.run("up", "--yes", command=old)
+        servers = {name: postmaster(host) for name, host in lab.hosts.items()}
+
+        with writing(stack.dsn("--for", "libpq", "--with-password")) as ledger:
+            stack.run("backups")  # by a program that is sent, beside the installed one
+            assert any("reload" in point for point in killed_at_every_step(stack, "up"))
+            assert stack.plan() == {}
+            assert {name: postmaster(host) for name, host in lab.hosts.items()} == servers
+            ledger.goes_on()
+            assert ledger.errors == []
+
+            for host in lab.hosts.values():
+                launchers = shell(host, f"cd {PROGRAMS}; grep -l agent/{VERSION} *.py").split()
+                assert {"agent.py", "backups.py", "exporter.py", "lost_slots.py"} <= set(launchers)
+                reloaded = shell(host, "systemctl show -p ExecReload '*_agent.service'")
+                assert re.search(r"pid=[1-9]", reloaded), reloaded
+                assert "postgres-" in shell(host, "pgstead-host status")
+            stack.run("backup")
+            await_ready(stack)
+            leader_and_host(lab, stack)[1].power_off()
+            ledger.goes_on(rows=10)
+            assert ledger.lost() == ()
