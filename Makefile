@@ -10,7 +10,7 @@ BIN := $(VENV)/bin
 WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
 ROUNDS ?= 10
 # Each worker would otherwise compile all tests again.
-PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml
+PYTEST = env -u PYTHONDONTWRITEBYTECODE $(BIN)/pytest --durations=20 --junitxml=build/$@.xml $(TEST_OPTIONS)
 PARALLEL = -n $(WORKERS)
 SHELL_FILES := .ci/run $(wildcard scripts/*.sh)
 

@@ -224,6 +224,7 @@ def test_the_load_balancer_follows_its_primary(up: Lab) -> None:
     assert found == [(up.address("postgres-1"), False)]
 
 
+@pytest.mark.exhaustive
 def test_what_is_changed_in_a_guest_is_seen_and_put_back(up: Lab) -> None:
     path = "/etc/haproxy/haproxy.cfg"
     before = up.says("load-balancer-1", "cat", path)

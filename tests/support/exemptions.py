@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 
-SKIPS: dict[str, str] = {}
+SKIPS: dict[str, str] = {
+    r"contract/.*\[memory\]": "everything can be seen there",
+    r"contract/.*\[openstack\]": "its guests are stand-ins",
+    r"contract/.*\[hosts\]": "a machine has the address of its host",
+}
 """A pattern for the test's id, and one for the reason that it gives."""
 
 FLAKY: dict[str, str] = {}
