@@ -6,6 +6,7 @@ import posixpath
 
 from pgstead import agent
 from pgstead.machine import File, OnChange
+from pgstead.membership import AGENT
 from pgstead.modules.base import Context
 
 __all__ = ["installed_program", "sent_program"]
@@ -29,7 +30,7 @@ def installed_program(
         return (_program(place, agent.joined(*names, verbs=verbs), service),)
     content = agent.package(names[-1] if alone else None)
     launcher = _program(place, agent.launcher(content, *names), service)
-    return _package(place, "current", content), launcher
+    return _package(place, "current", content, None if alone else AGENT), launcher
 
 
 def sent_program(place: str, name: str) -> tuple[File, File]:
@@ -38,9 +39,11 @@ def sent_program(place: str, name: str) -> tuple[File, File]:
     return _package(place, "sent", content), _program(place, agent.launcher(content, name), None)
 
 
-def _package(launcher: str, link: str, content: str) -> File:
+def _package(launcher: str, link: str, content: str, service: str | None = None) -> File:
     place = f"{posixpath.dirname(launcher)}/{agent.PACKAGES}/{link}"
-    return File(place, content, mode=0o755, on_change=OnChange.RELOAD, package=True)
+    return File(
+        place, content, mode=0o755, on_change=OnChange.RELOAD, service=service, package=True
+    )
 
 
 def _program(place: str, text: str, service: str | None) -> File:
