@@ -148,7 +148,10 @@ def test_the_rows_of_a_stack(url: str) -> None:
         number = state.begin_apply("up")
         state.step_ended(state.step_started(number, "machine.a", "create"), "no")
         state.end_apply(number, "failed", "no")
+        state.note_all({"restore": {"point": "größe"}, "upgrade": {"old": "15"}})
+        state.note("upgrade", None)
         with opened(url, create=False) as again:
+            assert again.journal() == {"restore": {"point": "größe"}}
             assert again.stack_id == state.stack_id
             assert again.recorded() == {"machine.a": RECORDED}
             assert again.history()[0].outcome == "failed"

@@ -1,4 +1,4 @@
-"""The commands under `state`: export, import, passphrase, rekey, unlock, moved, new."""
+"""The commands under `state`: export, import, passphrase, rekey, unlock, discard, moved, new."""
 
 from __future__ import annotations
 
@@ -75,6 +75,22 @@ def unlock(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
         return confirm(f"Remove the lock held by {holder}?", yes=yes)
 
     out().print("Unlocked." if run(file, accept=accept) else "Nothing was unlocked.")
+
+
+@commands.command()
+def discard(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
+    """Show and remove records of unfinished work that this pgstead cannot read.
+
+    The work is neither finished nor undone. Try the release that wrote the record first.
+    """
+    from pgstead.operations.state.transfer import discard as run  # noqa: PLC0415 - start-up time
+
+    def accept(problem: str, content: str) -> bool:
+        typer.echo(f"{problem}\n{content}")
+        return confirm("Remove this record, and leave its work as it is now?", yes=yes)
+
+    removed = run(file, accept=accept)
+    typer.echo(f"Discarded: {', '.join(removed)}." if removed else "Nothing was discarded.")
 
 
 @commands.command()

@@ -87,16 +87,13 @@ def destroy(
 
 
 def _of_import(session: Session) -> tuple[str, ...]:
-    if not session.importing.exists():
+    if (record := session.importing.load()) is None:
         return ()
-    from pgstead.operations.imports.record import Record  # noqa: PLC0415 - start-up time
-
-    record = Record.read(session)
     first = (
         "an import is not finished: `pgstead import --back` first leaves its source open, with all"
         " rows and nothing of pgstead's"
     )
-    left = (*record.left_in_source(), *record.closed_in_source()) if record else ()
+    left = (*record.left_in_source(), *record.closed_in_source())
     return (first, *(f"otherwise: {one}" for one in left))
 
 

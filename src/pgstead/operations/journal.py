@@ -1,18 +1,104 @@
-"""Unfinished work, recorded in the state: whoever shares the state sees it, and can finish it."""
+"""Unfinished work, recorded in the state: whoever shares the state sees it, and can finish it.
+
+A record is two entries of the journal: its fields, and a header with their format and the release
+that wrote them. The header is apart because pgstead 0.3.0 takes a record with a field that it does
+not know for none, but keeps entries that it does not know. A record without a header has format 1.
+"""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from pydantic_core import to_jsonable_python
+
+from pgstead.engine.state.records import decode
+from pgstead.errors import Refused
 
 if TYPE_CHECKING:
     from pgstead.engine.state.store import State
 
+T = TypeVar("T")
+
 NAMES = ("restore", "filling", "etcd-restore", "upgrade", "restore-points")
 """The entries that pgstead 0.2 kept in the stack's folder, each as NAME.json."""
+
+FORMAT = 1
+"""Of all records. It rises when a field gets another meaning."""
+
+_HEADER = ".header"
+_NO_HEADER = {"format": 1, "release": "0.3.0 or earlier"}
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """A kind of unfinished work. Its `model` is imported only when there is such a record.
+
+    It blocks every command but those that it is `ended_by`; without these, only those in `blocks`.
+    `message` and `hint` say so. With `defaults`, earlier releases wrote fewer fields.
+    """
+
+    what: str
+    model: str
+    ended_by: tuple[str, ...] = ()
+    blocks: tuple[str, ...] = ()
+    message: str = ""
+    hint: str = ""
+    defaults: bool = False
+
+    def refusal(self, stack: str, file: Path) -> Refused:
+        """The error of a command that has to wait."""
+        return Refused(self.message.format(stack=stack), hint=self.hint.format(file=file))
+
+
+KINDS = {
+    "etcd-restore": Kind(
+        "a restore of etcd",
+        "pgstead.operations.backups.etcd_restore:Restoring",
+        ended_by=("etcd restore",),
+        message="a restore of etcd in {stack} was interrupted",
+        hint="`pgstead etcd restore {file}` finishes it",
+    ),
+    "restore": Kind(
+        "a restore",
+        "pgstead.operations.backups.restore_plan:Restoring",
+        ended_by=("restore",),
+        message="a restore of {stack} was interrupted, and its PostgreSQL is unavailable",
+        hint="`pgstead restore {file}` finishes it, or give it another target",
+        defaults=True,
+    ),
+    "upgrade": Kind(
+        "a major upgrade",
+        "pgstead.operations.upgrades.members:Upgrading",
+        ended_by=("upgrade", "upgrade --back"),
+        message="an upgrade of PostgreSQL in {stack} was interrupted",
+        hint="`pgstead upgrade {file}` finishes it, and `--back` rolls it back",
+    ),
+    "import": Kind(
+        "an import",
+        "pgstead.operations.imports.record:Record",
+        blocks=("upgrade", "upgrade --check"),
+        message="an import into {stack} is not finished",
+        hint="end it first, with `pgstead import --finish` after the cut-over or with `--back`",
+    ),
+    "filling": Kind(
+        "a restore into new machines",
+        "pgstead.operations.backups.restore_plan:Restores",
+        defaults=True,
+    ),
+    "spared": Kind("what a restore brought back", "pgstead.clusters.postgres.spared:ByServer"),
+    "damage": Kind("what a drill broke", "pgstead.drills.faults.repair:Repairs"),
+}
+"""By the name of the entry. A record of any kind blocks every command if it cannot be read."""
+
+
+class Unreadable(Refused):
+    """A record of unfinished work that this release cannot read; it is left as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,12 +117,8 @@ class Entry:
         return self.read() is not None
 
     def read(self) -> Any:
-        """What was written last, or None. A damaged file gives an empty dictionary."""
-        if not self._file.exists():
-            return self.state.journal().get(self.name)
-        with suppress(OSError, ValueError):
-            return json.loads(self._file.read_text(encoding="utf-8"))
-        return {}
+        """What was written last, or None. A damaged entry or file gives a text."""
+        return self._within(self.state.journal())
 
     def write(self, content: object) -> None:
         """Replace what it holds."""
@@ -47,14 +129,90 @@ class Entry:
         """Record that the work is done."""
         self.write(None)
 
+    def _within(self, journal: Mapping[str, Any]) -> Any:
+        if not self._file.exists():
+            return journal.get(self.name)
+        text = "the file cannot be opened"
+        with suppress(OSError, ValueError):
+            text = self._file.read_text(encoding="utf-8", errors="replace")
+            if (content := json.loads(text)) is not None:
+                return content
+        return text
+
     @property
     def _file(self) -> Path:
         return self.folder / f"{self.name}.json"
 
 
+class Work(Entry, Generic[T]):
+    """The record of one of the `KINDS`. `load`, `write` and `clear` raise `Unreadable`."""
+
+    def load(self) -> T | None:
+        """The record; None only if there is no such work."""
+        journal = self.state.journal()
+        content, header = self._within(journal), journal.get(self.name + _HEADER, _NO_HEADER)
+        if content is None:
+            return None
+        header = header if isinstance(header, dict) else {}
+        kind = KINDS.get(self.name)
+        if kind is None:
+            problem = "this kind of work is unknown"
+        elif header.get("format") != FORMAT:
+            problem = f"it has format {header.get('format', 'unknown')}, not {FORMAT}"
+        else:
+            try:
+                record: T = decode(resolve_name(kind.model), content, defaults=kind.defaults)
+            except ValueError as error:
+                problem = str(error)
+            else:
+                return record
+        writer, reader = header.get("release", "of an unknown version"), _release()
+        hint = "`pgstead state discard` shows the record, and removes it if you agree"
+        if writer != reader:
+            hint = f"finish the work with pgstead {writer}. If that cannot read it either, {hint}"
+        raise Unreadable(
+            f"the record of {kind.what if kind else repr(self.name)} in {self.state.stack} was"
+            f" written by pgstead {writer}, and pgstead {reader} cannot read it: {problem}",
+            hint=hint,
+        )
+
+    def write(self, content: object) -> None:
+        """Replace the record by a value of its model, or by the JSON values of one."""
+        self.load()
+        self._replace(to_jsonable_python(content))
+
+    def discard(self) -> None:
+        """Remove the record, also one that cannot be read."""
+        self._replace(None)
+
+    def _replace(self, content: object) -> None:
+        header = None if content is None else {"format": FORMAT, "release": _release()}
+        self.state.note_all({self.name: content, self.name + _HEADER: header})
+        self._file.unlink(missing_ok=True)
+
+
+def unreadable(state: State, folder: Path) -> Iterator[tuple[str, Unreadable]]:
+    """The name and the error of each record that cannot be read, also of kinds that are unknown."""
+    journal = state.journal()
+    headed = (name for name in journal if name + _HEADER in journal)
+    for name in dict.fromkeys((*KINDS, *headed)):
+        work: Work[Any] = Work(state, folder, name)
+        try:
+            if name in journal or work._file.exists():  # noqa: SLF001 - saves a query for each kind
+                work.load()
+        except Unreadable as error:
+            yield name, error
+
+
 def take_over(state: State, folder: Path) -> None:
-    """Move the files of an earlier pgstead into the state."""
-    for name in NAMES:
-        if (folder / f"{name}.json").exists():
+    """Move the files of an earlier pgstead into the state. One that cannot be read stays."""
+    if files := {name for name in NAMES if (folder / f"{name}.json").exists()}:
+        for name in files - dict(unreadable(state, folder)).keys():
             entry = Entry(state, folder, name)
             entry.write(entry.read())
+
+
+def _release() -> str:
+    from importlib.metadata import version  # noqa: PLC0415 - start-up time
+
+    return version("pgstead")

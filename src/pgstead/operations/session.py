@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pgstead import redaction, spec
 from pgstead.agent.daemon.keys import ALERTS_TASK, HOLD_KEY
@@ -38,7 +38,7 @@ from pgstead.errors import (
 )
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.operations import former_names, platforms
-from pgstead.operations.journal import Entry, take_over
+from pgstead.operations.journal import KINDS, Entry, Unreadable, Work, take_over, unreadable
 from pgstead.operations.state import applied_files
 from pgstead.operations.state.location import Machines, open_stack_state
 from pgstead.platforms.base import HasHosts, IsRemote, SharesAddresses
@@ -48,6 +48,7 @@ from pgstead.waiting import waiting_for
 
 if TYPE_CHECKING:
     from pgstead.clusters.groups import EtcdCluster
+    from pgstead.drills.faults.repair import Repairs
     from pgstead.engine.addresses import Allocate
     from pgstead.engine.resource import Observed, Provider, Recorded, Resource
     from pgstead.engine.secrets.keys import KeyPlace
@@ -56,7 +57,10 @@ if TYPE_CHECKING:
     from pgstead.machine import Machine
     from pgstead.membership import EtcdMember, TlsClient
     from pgstead.modules.build import Blueprint
+    from pgstead.operations.backups import etcd_restore, restore_plan
+    from pgstead.operations.imports import record
     from pgstead.operations.placeholders import StandIns
+    from pgstead.operations.upgrades import members
     from pgstead.platforms.base import Platform
     from pgstead.platforms.local import LocalPlatform
 
@@ -244,11 +248,14 @@ class Session:
     @property
     def spared(self) -> Mapping[str, Spared]:
         """What a restore has brought back and the stack file must not remove, by its server."""
-        return spared.read(self.journal(spared.ENTRY).read())
+        with suppress(Unreadable):  # `warnings` names it, and no command changes the stack then
+            return self._work(spared.ENTRY).load() or {}
+        return {}
 
     def spare(self, noted: Mapping[str, Spared]) -> None:
         """Record what is `spared` from now on."""
-        self.journal(spared.ENTRY).write(spared.as_json(noted))
+        left = {name: kept for name, kept in noted.items() if kept != Spared()}
+        self._work(spared.ENTRY).write(left or None)
 
     @property
     def lost_slots(self) -> tuple[str, ...]:
@@ -470,66 +477,64 @@ class Session:
         return self.client_folder / BROKEN
 
     @property
-    def shared_damage(self) -> Entry:
+    def shared_damage(self) -> Work[Repairs]:
         """What `broken` holds on the computer of a drill, if the state is kept with the cluster."""
-        return self.journal("damage")
+        return self._work("damage")
 
     def journal(self, name: str) -> Entry:
         """An entry of the stack's journal."""
         return Entry(self.state, self.client_folder, name)
 
+    def _work(self, name: str) -> Work[Any]:
+        return Work(self.state, self.client_folder, name)
+
     @property
-    def restoring(self) -> Entry:
+    def restoring(self) -> Work[restore_plan.Restoring]:
         """What a restore is about to do, until it is done."""
-        return self.journal("restore")
+        return self._work("restore")
 
     @property
-    def filling(self) -> Entry:
+    def filling(self) -> Work[restore_plan.Restores]:
         """Which data still has to be restored into new machines."""
-        return self.journal("filling")
+        return self._work("filling")
 
     @property
-    def restoring_etcd(self) -> Entry:
+    def restoring_etcd(self) -> Work[etcd_restore.Restoring]:
         """The goal of a restore of etcd, until it is done."""
-        return self.journal("etcd-restore")
+        return self._work("etcd-restore")
 
     @property
-    def upgrading(self) -> Entry:
+    def upgrading(self) -> Work[members.Upgrading]:
         """The progress of a major upgrade, until it is done."""
-        return self.journal("upgrade")
+        return self._work("upgrade")
 
     @property
-    def importing(self) -> Entry:
+    def importing(self) -> Work[record.Record]:
         """An import, until it is finished or undone (`operations.imports`)."""
-        return self.journal("import")
+        return self._work("import")
 
     @property
     def unfinished(self) -> Mapping[str, Refused]:
-        """Why other commands have to wait, by the command that finishes what was interrupted."""
-        found: dict[str, Refused] = {}
-        if self.restoring_etcd.exists():
-            found[ETCD_RESTORE] = Refused(
-                f"a restore of etcd in {self.stack.name} was interrupted",
-                hint=f"`pgstead etcd restore {self.file}` finishes it",
-            )
-        if self.restoring.exists():
-            found[RESTORE] = Refused(
-                f"a restore of {self.stack.name} was interrupted, and its PostgreSQL is"
-                " unavailable",
-                hint=f"`pgstead restore {self.file}` finishes it, or give it another target",
-            )
-        if self.upgrading.exists():
-            found[UPGRADE] = Refused(
-                f"an upgrade of PostgreSQL in {self.stack.name} was interrupted",
-                hint=f"`pgstead upgrade {self.file}` finishes it, and `--back` rolls it back",
-            )
-        return found
+        """Why other commands have to wait, by the command that finishes what was interrupted.
+
+        A record that cannot be read is there by its name if no command finishes it.
+        """
+        errors: dict[str, Refused] = dict(unreadable(self.state, self.client_folder))
+        interrupted = {
+            kind.ended_by[0]: errors.pop(name, kind.refusal(self.stack.name, self.file))
+            for name, kind in KINDS.items()
+            if kind.ended_by and self._work(name).exists()
+        }
+        return interrupted | errors
 
     def must_be_finished(self, command: str) -> None:
-        """Raise `Refused` while work is unfinished that the command does not finish."""
-        for finishes, refused in self.unfinished.items():
-            if command != finishes:
-                raise refused
+        """Raise `Refused` while unfinished work blocks the command (`journal.KINDS`)."""
+        for _, error in unreadable(self.state, self.client_folder):
+            raise error
+        for name, kind in KINDS.items():
+            waits = command not in kind.ended_by if kind.ended_by else command in kind.blocks
+            if waits and command != DESTROY and self._work(name).exists():
+                raise kind.refusal(self.stack.name, self.file)
 
     @property
     def is_idle(self) -> bool:
@@ -773,7 +778,7 @@ def open_session(
     user's passphrase or those `passphrases`. What a killed drill left broken is repaired first.
 
     Raises `SpecError` for a wrong file, `StateError` if the state cannot be used, is a copy, or is
-    locked, `Refused` while a restore is unfinished (except for the commands that end it), and
+    locked, `Refused` while unfinished work blocks the command or its record cannot be read, and
     `PlatformError` if something broken cannot be repaired.
     """
     stack = spec.load(file)
@@ -795,7 +800,7 @@ def open_session(
             take_over(state, session.client_folder)
         if command and command != DRILL:
             closing.enter_context(session.sentinels_held(command))
-        if command and command != DESTROY and not command.startswith(STATE):
+        if command and not command.startswith(STATE):
             session.must_be_finished(command)
         if command in WHOLE and (hosts := state.maintenance()):
             raise in_maintenance(file, next(iter(hosts)))
@@ -815,7 +820,7 @@ def _bring_back(session: Session, *, leaving: bool) -> tuple[str, ...]:
     """
     from pgstead.drills.faults.notes import Notes, bring_back  # noqa: PLC0415 - hardly ever
 
-    if shared := session.shared_damage.read():
+    if shared := session.shared_damage.load():
         Notes(session.broken).take_over(shared)
         session.shared_damage.clear()
     return bring_back(session.platform, session.broken, leaving=leaving)

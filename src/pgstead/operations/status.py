@@ -51,6 +51,7 @@ from pgstead.membership import (
 )
 from pgstead.operations import agents, sentinel_events
 from pgstead.operations.disks import disk_problems, missing_disk
+from pgstead.operations.journal import Unreadable
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import Session
 from pgstead.operations.switchover import NEVER, view_of
@@ -246,7 +247,9 @@ def _import(session: Session) -> tuple[str, ...]:
         return ()
     from pgstead.operations.imports.progress import progress  # noqa: PLC0415 - start-up time
 
-    return progress(session)
+    with suppress(Unreadable):  # `_own` names it
+        return progress(session)
+    return ()
 
 
 def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
@@ -389,12 +392,12 @@ def _own(session: Session) -> Iterable[str]:
     yield from session.of_another
     if session.left_broken:
         yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
-    restores = session.unfinished.values()
-    if (restores or session.filling.exists()) and session.is_idle:
-        yield from (f"{one.message}; {one.hint}" for one in restores)
-        if session.filling.exists():
-            words = f"{session.stack.name} does not have all of its data from the backups yet"
-            yield f"{words}; `pgstead restore {session.file}` brings it"
+    for refused in session.unfinished.values():
+        if isinstance(refused, Unreadable) or session.is_idle:
+            yield f"{refused.message}; {refused.hint}"
+    if session.filling.exists() and session.is_idle:
+        words = f"{session.stack.name} does not have all of its data from the backups yet"
+        yield f"{words}; `pgstead restore {session.file}` brings it"
 
 
 def status_once_whole(session: Session, seconds: float) -> Status:

@@ -12,6 +12,7 @@ from pgstead.operations.session import open_session
 from pgstead.operations.state import transfer
 from pgstead.operations.up import up
 from support.asking import ASKING
+from support.records import released_record
 
 STACK = """
 name: shop
@@ -51,7 +52,7 @@ def test_a_colleague_is_refused_until_the_work_is_done(file: Path, name: str, co
     other.parent.mkdir()
     with open_session(file) as session:
         other.write_text(f"{STACK}state: {{url: 'sqlite:///{session.state.path}'}}")
-        session.journal(name).write({})
+        session.journal(name).write(released_record(name))
     with open_session(other) as session:
         with pytest.raises(Refused, match="was interrupted"):
             session.must_be_finished("up")
@@ -68,9 +69,9 @@ def test_the_files_of_an_earlier_release_are_taken_over(file: Path) -> None:
         (folder / "restore-points.json").write_text('{"shop/release": 1797598900.5}')
         (folder / "upgrade.json").write_text("{cut sho")
         planned = restore.unfinished(session)
-    with pytest.raises(Refused):
+    with pytest.raises(Refused, match="not valid JSON"):
         up(file, ASKING)
-    assert not list(folder.glob("*.json"))
+    assert [left.read_text() for left in folder.glob("*.json")] == ["{cut sho"]
     with open_session(file) as session:
         assert planned is not None
         assert restore.unfinished(session) == planned

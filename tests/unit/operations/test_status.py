@@ -19,6 +19,7 @@ from pgstead.operations.up import up
 from pgstead.platforms.base import Power
 from pgstead.platforms.memory import MemoryPlatform
 from support.asking import ASKING
+from support.records import released_record
 
 STACK = """
 name: told
@@ -141,8 +142,8 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
     )
     with open_session(file) as session:
         assert module.status(session).whole
-        for note in (session.restoring_etcd, session.restoring, session.filling):
-            note.write({})
+        for work in (session.restoring_etcd, session.restoring, session.filling):
+            work.write(released_record(work.name))
         with lock(session.state, "restore"):  # which is still at work
             assert module.status(session).whole
         etcd, postgres, data = module.status(session).problems

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Self
 
+from pgstead.engine.state.records import decode
 from pgstead.membership import PatroniMember, PostgresAccess, Role, StandaloneServer
 
 if TYPE_CHECKING:
@@ -13,7 +14,6 @@ if TYPE_CHECKING:
     from pgstead.machine import Machine
 
 ENTRY = "spared"
-"""The journal's entry: a `Spared` for each cluster or server, by its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,9 +30,8 @@ class Spared:
 
     @classmethod
     def from_json(cls, noted: Mapping[str, Any]) -> Self:
-        memberships = tuple((role, group) for role, group in noted["memberships"])
-        names = {key: tuple(noted[key]) for key in ("databases", "roles", "slots")}
-        return cls(memberships=memberships, **names)
+        spared: Self = decode(cls, noted)
+        return spared
 
     @classmethod
     def of(
@@ -95,14 +94,8 @@ class Spared:
             )
 
 
-def read(noted: Mapping[str, Any] | None) -> dict[str, Spared]:
-    """The content of the journal's entry."""
-    return {name: Spared.from_json(one) for name, one in (noted or {}).items()}
-
-
-def as_json(spared: Mapping[str, Spared]) -> dict[str, Any] | None:
-    """What the journal's entry should hold."""
-    return {name: asdict(one) for name, one in spared.items() if one != Spared()} or None
+ByServer = dict[str, Spared]
+"""What the journal keeps: one for each cluster or server, by its name."""
 
 
 def accesses(machines: Iterable[Machine]) -> dict[str, PostgresAccess]:

@@ -8,8 +8,11 @@ from __future__ import annotations
 import signal
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, ClassVar, Protocol, cast
+from typing import Annotated, Any, ClassVar, Protocol, cast
 
+from pydantic import AfterValidator
+
+from pgstead.engine.state.records import decode
 from pgstead.errors import PgsteadError, PlatformError
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Platform
@@ -172,13 +175,20 @@ def to_words(undo: Undo) -> dict[str, Any]:
 
 
 def from_words(words: Mapping[str, Any]) -> Undo:
-    """The inverse of `to_words`. Raises `KeyError` or `TypeError` for anything else."""
-    given = {key: _frozen(value) for key, value in words.items() if key != "kind"}
-    return KINDS[words["kind"]](**given)
+    """The inverse of `to_words`. Raises `ValueError` for anything else."""
+    fields = dict(words)
+    if (kind := KINDS.get(str(fields.pop("kind", None)))) is None:
+        raise ValueError("this kind of repair is unknown")
+    undo: Undo = decode(kind, fields)
+    return undo
 
 
-def _frozen(value: Any) -> Any:
-    return tuple(map(_frozen, value)) if isinstance(value, list) else value
+def _checked(words: dict[str, Any]) -> dict[str, Any]:
+    return to_words(from_words(words))
+
+
+Repairs = list[Annotated[dict[str, Any], AfterValidator(_checked)]]
+"""What the journal keeps of a drill, as `to_words` gives it."""
 
 
 def _started(platform: Platform, machines: tuple[str, ...]) -> list[PgsteadError]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
@@ -145,17 +147,23 @@ class State(History):
         return target
 
     def journal(self) -> dict[str, Any]:
-        """The entries of `operations.journal`, by name."""
+        """The entries of `operations.journal`, by name; a damaged one is the text of its row."""
         rows = self.database.read(_JOURNAL, of=journal_of(self.stack))
-        return {row.address: row.attributes["content"] for row in rows}
+        return {row.address: _content(row.attributes) for row in rows}
 
     def note(self, name: str, content: object) -> None:
         """Replace an entry of the journal; None deletes it."""
+        self.note_all({name: content})
+
+    def note_all(self, entries: Mapping[str, object]) -> None:
+        """As `note`, for several entries: all or nothing."""
         self.check_writable()
-        if content is None:
-            self.database.write(_FORGET, of=journal_of(self.stack), at=name)
-        else:
-            self.database.write(self._upsert, **journal_row(self.stack, name, content))
+        with self.database.transaction() as connection:
+            for name, content in entries.items():
+                if content is None:
+                    connection.execute(_FORGET, {"of": journal_of(self.stack), "at": name})
+                else:
+                    connection.execute(self._upsert, journal_row(self.stack, name, content))
         self.written(at_once=True)
 
     def recorded(self) -> dict[str, Recorded]:
@@ -266,6 +274,14 @@ def journal_row(stack: str, name: str, content: object) -> dict[str, Any]:
     return row | {"attributes": {"content": content}}
 
 
+def _content(attributes: str) -> Any:
+    """The inverse of `journal_row`."""
+    with suppress(ValueError, LookupError, TypeError):
+        if (content := json.loads(attributes)["content"]) is not None:
+            return content
+    return str(attributes)
+
+
 def _sharing_of(stack: str) -> str:
     """As `journal_of`, for the one row of `State.shared`."""
     return f"{stack}/sharing"
@@ -279,7 +295,7 @@ def shared_row(stack: str, version: str) -> dict[str, Any]:
 def shared_in(connection: sa.Connection, stack: str) -> str | None:
     """`State.shared`, within the caller's transaction."""
     row = connection.execute(_JOURNAL, {"of": _sharing_of(stack)}).one_or_none()
-    return None if row is None else str(row.attributes["content"])
+    return None if row is None else str(_content(row.attributes))
 
 
 def update_materials(
@@ -304,9 +320,9 @@ _SHARED = "version"
 _FORGET = sa.delete(resources).where(
     resources.c.stack == sa.bindparam("of"), resources.c.address == sa.bindparam("at")
 )
-_JOURNAL = sa.select(resources.c.address, resources.c.attributes).where(
-    resources.c.stack == sa.bindparam("of")
-)
+_JOURNAL = sa.select(
+    resources.c.address, sa.cast(resources.c.attributes, sa.Text).label("attributes")
+).where(resources.c.stack == sa.bindparam("of"))
 _MATERIALS = sa.select(materials.c.name, materials.c.ciphertext).where(
     materials.c.stack == sa.bindparam("of")
 )

@@ -10,7 +10,7 @@ import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -107,7 +107,7 @@ def restore(
         session.must_exist()
         refuse_missing(missing_disks(session))
         began = time.monotonic()
-        planned = _unfinished(session)
+        planned = session.restoring_etcd.load()
         if planned is None:
             if wanted is None:
                 raise SpecError("a restore target is required", hint="--to TIME or --latest")
@@ -137,16 +137,6 @@ def restore(
             time.monotonic() - began,
             places,
         )
-
-
-def _unfinished(session: Session) -> Restoring | None:
-    with suppress(TypeError):
-        return Restoring(**session.restoring_etcd.read())
-    return None
-
-
-def _write(session: Session, planned: Restoring) -> None:
-    session.restoring_etcd.write(asdict(planned))
 
 
 # -- what to restore ---------------------------------------------------------------------------
@@ -253,11 +243,11 @@ def _changes_since(session: Session, cluster: EtcdCluster, chosen: Snapshot) -> 
 
 def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterator[Step]:
     if not planned.prepared:
-        yield Step("note what is about to be done", partial(_write, session, planned))
+        yield Step("note what is about to be done", partial(session.restoring_etcd.write, planned))
         title = f"unpack the snapshot of {shown(planned.taken)} on every member"
         yield Step(title, partial(_prepare, session, cluster, planned))
         ready = replace(planned, prepared=True)
-        yield Step("note that it is there", partial(_write, session, ready))
+        yield Step("note that it is there", partial(session.restoring_etcd.write, ready))
     yield Step(
         f"restart etcd cluster {cluster.name} with it", partial(_swap, session, cluster, planned)
     )

@@ -174,14 +174,12 @@ def carry_out(
 
 def unfinished(session: Session) -> Restoring | None:
     """What an interrupted restore was about to do."""
-    with suppress(TypeError):
-        return Restoring(**session.restoring.read())
-    return None
+    return session.restoring.load()
 
 
 def note(session: Session, planned: Restoring) -> None:
     """Note what is about to be done, for the next run to finish."""
-    session.restoring.write(asdict(planned))
+    session.restoring.write(planned)
 
 
 def _steps(run: _Run) -> Iterator[Step]:

@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import copyfileobj
 from typing import Any
@@ -81,7 +81,7 @@ def copy(
         with open_session(new, command=RESTORE) as session:
             if session.state.recorded():  # a colleague's, whose state has come from its machines
                 raise SpecError(f"there is a stack called {name} already: see {new}")
-            _write(session, plans)
+            session.filling.write(plans)
     return finish(new, talk)
 
 
@@ -134,7 +134,7 @@ def of_cluster(
 def is_up(file: Path) -> bool:
     """Whether the stack has machines, other than those that still wait for their data."""
     with open_session(file) as session:
-        waits = session.filling.exists() and not session.restoring.exists()
+        waits = session.filling.load() is not None and session.restoring.load() is None
         return bool(session.state.recorded()) and not waits
 
 
@@ -161,7 +161,8 @@ def bring_back(
             with open_session(file, command=RESTORE) as session:
                 goal: dict[str, Any] = {"moment": wanted.moment, "point": wanted.point}
                 goal["backup"] = wanted.backup or ""
-                _write(session, [replace(one, **goal) for one in _read(session)])
+                plans = session.filling.load() or ()
+                session.filling.write([replace(planned, **goal) for planned in plans])
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
@@ -188,7 +189,7 @@ def bring_back(
             _lost(session, name, one, wanted, named=bool(chosen)) for name, one in picked.items()
         )
         session.materials.save()
-        _write(session, lost)
+        session.filling.write(lost)
     return finish(file, talk)
 
 
@@ -344,17 +345,7 @@ def is_filling(file: Path) -> bool:
     if not file.exists():
         return False
     with open_session(file) as session:
-        return session.filling.exists()
-
-
-def _read(session: Session) -> tuple[Restoring, ...]:
-    with suppress(TypeError):
-        return tuple(Restoring(**one) for one in session.filling.read())
-    return ()
-
-
-def _write(session: Session, plans: Sequence[Restoring]) -> None:
-    session.filling.write([asdict(one) for one in plans])
+        return session.filling.load() is not None
 
 
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
@@ -362,25 +353,25 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
     began = time.monotonic()
     done: list[Restored] = []
     with open_session(file) as session:
-        needs_machines = _read(session) and not session.restoring.exists()
+        needs_machines = session.filling.load() and not session.restoring.exists()
     if needs_machines:
         up(file, talk.asking)
     while True:
         with open_session(file, command=RESTORE) as session:
-            planned, plans = unfinished(session), _read(session)
+            planned, plans = unfinished(session), session.filling.load() or ()
             if planned is None and not plans:
                 break
             if planned is None:
                 planned = _planned(session, plans[0])
                 note(session, planned)  # from here on, an ordinary restore finishes it
-                _write(session, plans[1:])
+                session.filling.write(plans[1:])
             else:
                 plans = (replace(planned, backup=planned.backup if planned.origin else ""), *plans)
             try:
                 done.append(carry_out(session, planned, say=talk.say, tell=talk.tell, began=began))
             except NotReady:
                 if not session.restoring.exists():  # the new machines are as empty as before
-                    _write(session, plans)
+                    session.filling.write(plans)
                 raise
     with open_session(file, command=RESTORE) as session:
         session.filling.clear()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
@@ -90,12 +90,6 @@ class Restoring:
     place: int | None = None
     continues: bool = False
 
-    def __post_init__(self) -> None:
-        """Turn the lists of a plan that was read from JSON into tuples."""
-        for one in fields(self):
-            if isinstance(value := getattr(self, one.name), list):
-                object.__setattr__(self, one.name, tuple(value))
-
     def is_for(self, wanted: Wanted) -> bool:
         """Whether it goes where that is wanted."""
         same = wanted.target in (None, self.target) and wanted.system in (None, self.system)
@@ -112,6 +106,10 @@ class Restoring:
         if self.point is not None:
             return f"the restore point {self.point}"
         return "the end of the archive" if self.moment is None else shown(self.moment)
+
+
+Restores = tuple[Restoring, ...]
+"""Those that new machines still wait for."""
 
 
 def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None) -> Restoring:

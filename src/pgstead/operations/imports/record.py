@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
@@ -71,16 +71,12 @@ class Record:
     @classmethod
     def read(cls, session: Session) -> Record | None:
         """That of the stack's import; None if there is none."""
-        found = session.importing.read()
-        if found is None:
-            return None
-        databases = [Moving(**one) for one in found["databases"]]
-        return cls(**{**found, "databases": databases, "stage": Stage(found["stage"])})
+        return session.importing.load()
 
     def write(self, session: Session, stage: Stage | None = None) -> None:
         """Store it, before the step that it describes."""
         self.stage = stage or self.stage
-        session.importing.write(asdict(self))
+        session.importing.write(self)
 
     def left_in_source(self) -> list[str]:
         """How to undo by hand what following needs, while that is still there."""

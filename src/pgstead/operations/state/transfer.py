@@ -1,7 +1,8 @@
-"""Back up, restore, move and unlock a stack's state, and change its encryption key."""
+"""Back up, restore, move and unlock a stack's state, change its key, and discard its records."""
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +20,7 @@ from pgstead.engine.state.export import (
 from pgstead.engine.state.lock import force_unlock, holder_of, is_free
 from pgstead.engine.state.sharing import passphrase_in_content
 from pgstead.errors import StateError
+from pgstead.operations.journal import Work, unreadable
 from pgstead.operations.session import open_session
 from pgstead.operations.state.location import Machines, open_stack_state
 
@@ -79,6 +81,22 @@ def begin_anew(file: Path) -> Path | None:
         if session.client_folder.is_dir():
             shutil.rmtree(session.client_folder)
         return kept
+
+
+def discard(file: Path, *, accept: Callable[[str, str], bool]) -> tuple[str, ...]:
+    """Remove the records of unfinished work that cannot be read; gives the names of those removed.
+
+    For each, `accept` gets why it cannot be read, and its content. No machine is changed.
+    """
+    with open_session(file, command="state discard") as session:
+        removed = []
+        for name, error in unreadable(session.state, session.client_folder):
+            work: Work[object] = Work(session.state, session.client_folder, name)
+            content = work.read()
+            if accept(error.message, content if isinstance(content, str) else json.dumps(content)):
+                work.discard()
+                removed.append(name)
+        return tuple(removed)
 
 
 def unlock(file: Path, *, accept: Callable[[str], bool]) -> bool:

@@ -55,7 +55,7 @@ def back(
 
     Raises `Refused` before anything stops, and `NotReady` where the new version serves again.
     """
-    with open_session(file, command=UPGRADE) as session:
+    with open_session(file, command=f"{UPGRADE} --back") as session:
         session.must_exist()
         left = unfinished(session)
         if left is not None and not left.returning:
@@ -84,9 +84,8 @@ def back(
 
 def finish(file: Path, *, accept: Accept, say: Callable[[str], None]) -> Upgraded | None:
     """Give up the rollback, and remove the old version's data; None if declined."""
-    with open_session(file, command=UPGRADE) as session:
+    with open_session(file, command=f"{UPGRADE} --finish") as session:
         session.must_exist()
-        session.must_be_finished("upgrade --finish")
         work, seen = _found(session, say)
         work.find_leader("finish its upgrade")
         if not accept(work.target.name, seen):

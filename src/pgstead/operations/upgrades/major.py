@@ -11,7 +11,7 @@ import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import leading
 from pgstead.clusters.upgrades import fallback
-from pgstead.clusters.upgrades.fallback import Following, WayBack
+from pgstead.clusters.upgrades.fallback import Following
 from pgstead.clusters.upgrades.standbys import Layout
 from pgstead.engine.apply import refresh
 from pgstead.engine.resource import Resource, Step
@@ -110,11 +110,6 @@ def _refuse_other_servers(session: Session) -> None:
     hint = f"destroy {session.stack.name}, upgrade the site that leads, and bring this one up again"
     refuse_following(session, "it has that site's major version", hint)
     refuse_followed(session, "a major upgrade")
-    if session.importing.exists():
-        raise Refused(
-            f"an import into {session.stack.name} is not finished",
-            hint="end it first, with `pgstead import --finish` after the cut-over or with `--back`",
-        )
 
 
 def upgrade(
@@ -173,11 +168,7 @@ def too_late(session: Session, left: Upgrading) -> Refused:
 
 def unfinished(session: Session) -> Upgrading | None:
     """The note that an interrupted upgrade left."""
-    with suppress(KeyError, TypeError):
-        found = session.upgrading.read()
-        way = found["way"] and WayBack(**found["way"])
-        return Upgrading(**{**found, "standbys": tuple(found["standbys"]), "way": way})
-    return None
+    return session.upgrading.load()
 
 
 def _wanted(session: Session) -> Iterator[Upgrading]:
@@ -292,7 +283,7 @@ class Upgrade(Checks):
     def _write(self, **changes: Any) -> None:
         """Note where the upgrade is."""
         self.note = replace(self.note, **changes)
-        self.session.upgrading.write(asdict(self.note))
+        self.session.upgrading.write(self.note)
 
     def _etcd(self) -> EtcdClient:
         client = etcd_of(self.session, self.scope)

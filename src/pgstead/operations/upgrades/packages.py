@@ -67,9 +67,8 @@ def upgrade_packages(
     Nothing is changed if a source of packages does not answer (`PlatformError`). If a server does
     not come back, `NotReady` says what to do, and no other one is touched.
     """
-    with open_session(file, command=UPGRADE) as session:
+    with open_session(file, command=f"{UPGRADE} --packages") as session:
         session.must_exist()
-        session.must_be_finished("upgrade --packages")
         work = _Upgrade(session)
         stopping = {
             "message": "interrupted: some servers may run newer versions than others",
