@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pgstead.modules.patroni_server.release import TESTED, requirement
+
 SYSTEM = (
     "linux-image-amd64",  # the cloud flavour lacks the i6300esb watchdog
     "initramfs-tools",
@@ -54,7 +56,7 @@ SERVERS = (
 
 CONTAINERS = ("podman", "crun", "netavark", "aardvark-dns")
 
-PATRONI = "patroni[etcd3,psycopg3]>=4.0.4"
+PATRONI = requirement(TESTED)
 PATRONI_FOLDER = "/opt/patroni"
 """A venv of its own: the distribution's Patroni is older than what is supported."""
 

@@ -147,6 +147,7 @@ class Context:
     `own_parameters` are those of Patroni members that are larger than others, by machine.
     `tuned` is whether the stack has servers, and all of them have sized settings.
     `other_site` is that of the stack's cluster; with `starts_following`, a new one copies it.
+    `recorded_values` are those that the state has of a resource; none for a new one.
     """
 
     facts: Facts
@@ -173,3 +174,4 @@ class Context:
     tuned: bool = False
     other_site: OtherSite | None = None
     starts_following: bool = False
+    recorded_values: Callable[[str], Mapping[str, object]] = lambda _address: {}

@@ -258,8 +258,9 @@ def _end(session: Session, data: Data, *, keeps_backups: bool) -> tuple[Path, ..
 
 
 def _free_versions(session: Session) -> None:
-    """Without data, the next `up` or restore may take any major version of PostgreSQL."""
+    """Without data, the next `up` or restore may take any version of PostgreSQL and Patroni."""
     from pgstead.modules.parts import postgresql  # noqa: PLC0415 - start-up time
+    from pgstead.modules.patroni_server import release  # noqa: PLC0415
 
     with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
         if session.state.materials():
@@ -267,6 +268,9 @@ def _free_versions(session: Session) -> None:
             for owner, major in materials.remembered(postgresql.materials_key("")).items():
                 materials.forget(postgresql.materials_key(owner))
                 materials.remember(postgresql.backups_key(owner), major)
+            for key in (release.version_key, release.folder_key):
+                for owner in materials.remembered(key("")):
+                    materials.forget(key(owner))
             materials.save()
 
 

@@ -20,6 +20,7 @@ from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.operations import agents, preflight, sites, source, tuning
+from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
@@ -48,6 +49,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     sites.read_other(session)
     tuning.measure(session)
     sites.inherit(session)
+    remember_patroni(session)
     desired = session.desired  # first: it settles the machines' addresses
     check_written(session)
     source.check(session)

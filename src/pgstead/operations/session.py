@@ -181,6 +181,7 @@ class Session:
             backups=self.backups,
             look=self.read,
             recorded=self._status,
+            recorded_values=self._values,
             etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
             etcd_release=partial(self._told_by_etcd, EtcdClient.version),
         )
@@ -214,6 +215,10 @@ class Session:
         """The recorded status of a resource, if there is one."""
         found = self.state.recorded().get(address)
         return None if found is None else found.status
+
+    def _values(self, address: str) -> Mapping[str, object]:
+        record = self.state.recorded().get(address)
+        return {} if record is None else record.values
 
     def _told_by_etcd(
         self, ask: Callable[[EtcdClient], str | None], member: EtcdMember

@@ -255,7 +255,11 @@ class Postgres(Model):
     )
     agent: Agent = Field(default_factory=Agent, description="The agent beside each server.")
     patroni_version: Annotated[Text, Field(pattern=r"^\d+(\.\d+)*$")] | None = Field(
-        None, description="Version of Patroni to install on virtual machines, 4.0 or newer."
+        None,
+        description=(
+            "Version of Patroni to install on hosts and virtual machines, 4.0 or newer. Without"
+            " it, PyPI's is the one that the cluster runs, and for a new cluster the tested one."
+        ),
     )
     patroni_install: PatroniInstall = Field(
         "venv",

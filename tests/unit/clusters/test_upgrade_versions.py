@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
+from pgstead.clusters.upgrades import versions
 from pgstead.clusters.upgrades.versions import Program, is_newer, sentences
+from pgstead.machine import path
+from pgstead.modules.patroni_server.release import TESTED, UNNAMED
 from pgstead.platforms.guests.packages import PackageVersions, parse
 
 
@@ -55,3 +60,18 @@ def test_machines_with_the_same_version_share_a_sentence() -> None:
     assert installed.is_behind
     assert not held.is_behind
     assert not current.is_behind
+
+
+@pytest.mark.parametrize(
+    ("installed", "available"), [("4.0.7", TESTED), (TESTED, None), ("9.0.0", None), ("*", None)]
+)
+def test_of_a_patroni_from_pypi_only_the_tested_version_is_available(
+    monkeypatch: pytest.MonkeyPatch, installed: str, available: str | None
+) -> None:
+    monkeypatch.setattr(versions, "_programs", lambda _machine: {versions.PATRONI: ()})
+    monkeypatch.setattr(versions, "_running", lambda *_: {})
+    platform, machine = Mock(kind="hosts"), Mock(release=None)
+    platform.reach().run().stdout = f"venv {installed}"
+    machine.software.services = [Mock(command=(path(f"{UNNAMED}/bin/patroni"),))]
+    ((patroni,),) = versions.look(platform, [machine], {}).values()
+    assert (patroni.available, patroni.venv) == (available, UNNAMED)

@@ -18,6 +18,7 @@ from pgstead.image.overlay import Entry, after, before, write_tar
 from pgstead.image.recipe import Recipe, Source, recipe
 from pgstead.image.root import Work, arguments, environment, hooks, installed
 from pgstead.image.wheels import built_here, downloaded, requirements
+from pgstead.modules.patroni_server.release import TESTED
 from pgstead.operations.image import build_image
 
 RECIPE = recipe("bookworm", (Source("http://deb.debian.org/debian", "bookworm", "main"),))
@@ -106,7 +107,7 @@ def test_a_lock_pins_the_wheels() -> None:
     locked = replace(RECIPE, lock=LOCK)
     assert requirements(locked) == ["patroni==4.1.5", "ydiff==1"]
     assert built_here(locked)[-2:] == ["python-etcd", "ydiff==1"]
-    assert requirements(RECIPE) == ["patroni[etcd3,psycopg3]>=4.0.4"]
+    assert requirements(RECIPE) == [f"patroni[etcd3,psycopg3]=={TESTED}"]
 
 
 def test_what_is_installed_is_read_from_the_image(work: Work) -> None:

@@ -1,7 +1,8 @@
 """The versions of the servers' programs: running, installed and available.
 
 What runs is what the server itself says. What is installed, and what can be had, comes from the
-machine's own lists of packages; nothing is asked of the network.
+machine's own lists of packages; nothing is asked of the network. Of a Patroni from PyPI, the
+tested version can be had.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from pgstead.clusters.groups import status_of
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, binary, path
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.modules.patroni_server.release import TESTED, UNNAMED
 from pgstead.modules.pooler import pgbouncer
 from pgstead.platforms.base import Platform
 from pgstead.platforms.guests.packages import PackageVersions, parse
@@ -34,7 +36,6 @@ _FACTS = {PATRONI: "patroni", ETCD: "etcd", HAPROXY: "haproxy", PGBACKREST: "pgb
 """The programs' names in the facts of the local platform."""
 
 _HAPROXY_SOCKET = path("/run/haproxy/admin.sock")
-_VENV = "/opt/patroni/newest"
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +186,9 @@ def _look(
         elif of_it and of_it[0] in packages:
             yield _from_package(name, runs.get(name), packages[of_it[0]], of_it)
         elif name == PATRONI and venv is not None:
-            yield Program(name, runs.get(name), told_of.get("venv"), venv=venv)
+            installed = told_of.get("venv")
+            tested = TESTED if _numbers(installed or "") and is_newer(TESTED, installed) else None
+            yield Program(name, runs.get(name), installed, tested, venv=venv)
         else:
             yield Program(name, runs.get(name))
 
@@ -193,7 +196,7 @@ def _look(
 def _venv(machine: Machine) -> str | None:
     """The folder of a Python environment whose Patroni may be of any version."""
     programs = (one.command[0] for one in machine.software.services)
-    return _VENV if path(f"{_VENV}/bin/patroni") in programs else None
+    return UNNAMED if path(f"{UNNAMED}/bin/patroni") in programs else None
 
 
 def _from_package(

@@ -58,6 +58,13 @@ from pgstead.modules.parts.software import combine, numbers
 from pgstead.modules.patroni_server import own_settings
 from pgstead.modules.patroni_server.credentials import FOLDER as TLS
 from pgstead.modules.patroni_server.credentials import Credentials, credentials
+from pgstead.modules.patroni_server.release import (
+    VENVS,
+    Venv,
+    chosen_venv,
+    requirement,
+    venv_cautions,
+)
 from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
@@ -112,8 +119,11 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         context, variables.postgres.locale, data, major.runs, LOCALE, variable=place
     )
     fallback, peer = variables.postgres.upgrade.seconds, context.facts.peer_address(address)
+    venv = None
+    if _has_venv(variables, context):
+        venv = chosen_venv(context, variables.patroni_version, owner, variables.name)
     software = combine(
-        _packages(variables, context, major),
+        _packages(variables, context, major, venv),
         locale_software(context, locale, LOCALE, install=variables.install_dependencies),
         locales_of_databases(
             context,
@@ -127,7 +137,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             users=(User("postgres"),),
             directories=_directories(context),
             files=(*_files(variables, context, address, tls, locale), *tls.files),
-            services=(_service(variables, context),),
+            services=(_service(variables, venv),),
         ),
         _watchdog(variables, context),
         _first_copy(context),
@@ -167,7 +177,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         address=address,
         software=software,
         membership=_membership(variables, context, address, tls),
-        warnings=cautions(variables, context),
+        warnings=(*cautions(variables, context), *venv_cautions(venv, variables.patroni_version)),
         guest=guest(
             variables,
             context,
@@ -179,7 +189,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         next_postgresql=major.next,
         fallback=fallback,
         locale=locale.name,
-        release=_release(variables, context),
+        release=venv.version if venv and venv.named else _release(variables, context),
         refused=major.refused or locale.refused,
         private_address=context.facts.private_address(address),
     )
@@ -206,9 +216,10 @@ def _release(variables: PatroniServer, context: Context) -> str | None:
     return variables.patroni_version if variables.install_dependencies else None
 
 
-def _packages(variables: PatroniServer, context: Context, major: Major) -> Software:
+def _packages(
+    variables: PatroniServer, context: Context, major: Major, venv: Venv | None
+) -> Software:
     patroni = Package("patroni", version=variables.patroni_version, service="patroni")
-    alone = _has_venv(variables, context)
     postgres = variables.postgres
     extensions = extension_packages(
         context,
@@ -219,11 +230,11 @@ def _packages(variables: PatroniServer, context: Context, major: Major) -> Softw
         postgresql_packages(
             context,
             variables.package_source,
-            *((major.package,) if alone else (major.package, patroni)),
+            *((major.package,) if venv else (major.package, patroni)),
             *extensions,
             install=variables.install_dependencies,
         ),
-        _venv(variables.patroni_version) if alone else Software(),
+        _venv(venv) if venv else Software(),
     )
 
 
@@ -233,14 +244,14 @@ def _has_venv(variables: PatroniServer, context: Context) -> bool:
     return installed and variables.patroni_install == "venv"
 
 
-def _venv(version: str | None) -> Software:
-    """Patroni from PyPI; another version is another folder."""
-    folder = _venv_folder(version)
+def _venv(venv: Venv) -> Software:
+    """Patroni from PyPI."""
+    folder = venv.folder
     pip = (path(f"{folder}/bin/pip"), "install", "--no-input", "--disable-pip-version-check")
-    wanted = f"patroni[etcd3,psycopg3]{f'=={version}' if version else '>=4.0.4'}"
+    wanted = requirement(venv.version)
     return Software(
         packages=(Package("python3-venv"),),
-        directories=(Directory("/opt/patroni", mode=0o755),),
+        directories=(Directory(VENVS, mode=0o755),),
         setup=(
             Command(
                 "patroni-venv",
@@ -250,16 +261,6 @@ def _venv(version: str | None) -> Software:
             Command("patroni", (*pip, wanted), creates=f"{folder}/bin/patroni"),
         ),
     )
-
-
-def _venv_folder(version: str | None) -> str:
-    return f"/opt/patroni/{version or 'newest'}"
-
-
-def _program(variables: PatroniServer, context: Context) -> str:
-    if _has_venv(variables, context):
-        return path(f"{_venv_folder(variables.patroni_version)}/bin/patroni")
-    return binary("patroni")
 
 
 def _has_site(context: Context) -> bool:
@@ -463,10 +464,11 @@ def _users(variables: PatroniServer) -> list[tuple[str, str, str]]:
     return [(kinds[role.name], role.name, unambiguous(role.password)) for role in roles]
 
 
-def _service(variables: PatroniServer, context: Context) -> Service:
+def _service(variables: PatroniServer, venv: Venv | None) -> Service:
+    program = path(f"{venv.folder}/bin/patroni") if venv else binary("patroni")
     service = Service(
         name="patroni",
-        command=(_program(variables, context), path(FOLDER)),
+        command=(program, path(FOLDER)),
         user="postgres",
         environment={"LANG": "C.UTF-8", "PYTHONUNBUFFERED": "1"},
         reload_signal="HUP",

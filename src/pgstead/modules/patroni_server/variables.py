@@ -434,7 +434,10 @@ class PatroniServer(DataMachineVariables):
     patroni_version: MaybeLine = Field(
         default=None,
         pattern=r"^\d+(\.\d+)*$",
-        description="Version of Patroni to install, 4.0 or newer.",
+        description=(
+            "Version of Patroni to install, 4.0 or newer. Without it, PyPI's is the one that the"
+            " cluster runs, and for a new cluster the tested one."
+        ),
     )
     patroni_install: PatroniInstall = Field(
         default="venv",

@@ -33,6 +33,7 @@ from pgstead.engine.state.snapshot import take_snapshot
 from pgstead.engine.state.store import draft, open_state, url_of
 from pgstead.errors import NeedsPassphrase, PgsteadError, Refused, StateError
 from pgstead.operations.backups import inventory
+from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.platforms import spare
 from pgstead.operations.session import Session
 from pgstead.operations.state.location import sharing_of
@@ -315,6 +316,7 @@ def _as_found(one: Found, known: Recorded | None) -> Recorded:
 def _fill(session: Session, found: Chosen, *, exported: bool) -> Adoption:
     """Complete the draft with what is seen on the machines, and with all keys and passwords."""
     measure(session)
+    remember_patroni(session)
     desired = {resource.address: resource for resource in session.desired}
     made = session.materials.made()
     others = frozenset[str]() if exported else renewable(session)

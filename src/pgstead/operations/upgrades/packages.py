@@ -16,11 +16,12 @@ from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
-from pgstead.clusters.upgrades.versions import HAPROXY, PATRONI, PGBACKREST, PGBOUNCER, Program
+from pgstead.clusters.upgrades.versions import HAPROXY, PGBACKREST, PGBOUNCER, Program
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
+from pgstead.modules.patroni_server.release import TESTED
 from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -89,10 +90,9 @@ def upgrade_packages(
 
 @dataclass
 class _Upgrade:
-    """One run; `patroni` is what pip can install, by machine, and `done` the upgraded machines."""
+    """One run; `done` are the upgraded machines."""
 
     session: Session
-    patroni: dict[str, str] = field(default_factory=dict)
     done: list[str] = field(default_factory=list)
 
     @cached_property
@@ -117,7 +117,7 @@ class _Upgrade:
         return settings.http_proxy if isinstance(settings, HostsPlatform) else None
 
     def ask_sources(self, say: Callable[[str], None]) -> None:
-        """Have each system get new lists of packages, and pip look for a newer Patroni."""
+        """Have each system get new lists of packages, and pip look for the tested Patroni."""
         platform = self.session.platform
         if platform.kind in ("local", "memory"):
             return
@@ -130,21 +130,22 @@ class _Upgrade:
             except PgsteadError as error:
                 errors[error.message] = None
 
-        def newest(machine: str, venv: str) -> None:
+        def patroni(machine: str, venv: str) -> None:
             try:
-                reach = platform.reach(machine)
-                if found := packages.newest_patroni(reach, machine, venv, self.proxy):
-                    self.patroni[machine] = found
+                packages.find_patroni(platform.reach(machine), machine, venv, TESTED, self.proxy)
             except PgsteadError as error:
                 errors[error.message] = None
 
         systems = {one.address: name for name, one in self.machines.items()}
         venvs = {
-            name: one.venv for name, found in self.programs().items() for one in found if one.venv
+            name: one.venv
+            for name, found in self.programs().items()
+            for one in found
+            if one.venv and one.can_be_had
         }
         with ThreadPoolExecutor(len(systems) + len(venvs)) as pool:
             list(pool.map(lists, systems.values()))
-            list(pool.map(newest, venvs, venvs.values()))
+            list(pool.map(patroni, venvs, venvs.values()))
         if errors:
             raise PlatformError(
                 "not all sources of packages answer, so nothing was changed:\n  "
@@ -168,16 +169,7 @@ class _Upgrade:
                 f"no versions of packages could be read on: {', '.join(missing)}",
                 hint="`pgstead status` shows whether these machines answer",
             )
-        return {name: tuple(self._with_patroni(name, found)) for name, found in seen.items()}
-
-    def _with_patroni(self, machine: str, found: tuple[Program, ...]) -> list[Program]:
-        newest = self.patroni.get(machine)
-        return [
-            replace(one, available=newest)
-            if one.name == PATRONI and one.venv and versions.is_newer(newest, one.installed)
-            else one
-            for one in found
-        ]
+        return seen
 
     def steps(self) -> Steps:
         """Steps until no server is behind."""

@@ -5,13 +5,13 @@ What can be had is read from the machine's own lists of packages; `update_lists`
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from pgstead import agent
 from pgstead.errors import PlatformError
 from pgstead.machine import path
+from pgstead.modules.patroni_server.release import requirement
 from pgstead.reach.base import Reach
 from pgstead.run import tail
 from pgstead.waiting import wait
@@ -107,23 +107,17 @@ def _errors(said: str) -> str:
     return "; ".join(lines) or tail(said) or "apt-get failed"
 
 
-def newest_patroni(reach: Reach, machine: str, venv: str, proxy: str | None) -> str | None:
-    """The version that pip would install; None if the environment has the newest one.
-
-    Raises `PlatformError` if pip's package index does not answer.
-    """
-    options = ["--dry-run", "--quiet", "--report=-", "--no-deps", "--upgrade"]
-    done = reach.run([*through(proxy), *_pip(venv), *options, "patroni"], timeout=LIST_SECONDS)
+def find_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str | None) -> None:
+    """Raise `PlatformError` unless pip's package index answers, and has that version."""
+    options = ["--dry-run", "--quiet", "--no-deps", requirement(version)]
+    done = reach.run([*through(proxy), *_pip(venv), *options], timeout=LIST_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")
-    planned = json.loads(done.stdout)["install"]
-    return str(planned[0]["metadata"]["version"]) if planned else None
 
 
 def upgrade_patroni(reach: Reach, machine: str, venv: str, version: str, proxy: str | None) -> None:
     """Install that version of Patroni; what runs has all of its modules in memory."""
-    wanted = f"patroni[etcd3,psycopg3]=={version}"
-    words = [*through(proxy), *_pip(venv), "--quiet", "--upgrade", wanted]
+    words = [*through(proxy), *_pip(venv), "--quiet", "--upgrade", requirement(version)]
     done = reach.run(words, timeout=INSTALL_SECONDS)
     if done.code != 0:
         raise PlatformError(f"{machine}: pip: {tail(done.stderr, 2)}")
