@@ -36,7 +36,7 @@ LONGEST_FIRST = (
     "acceptance/test_crash",
     "acceptance/test_hosts_offline",
     "contract/test_platforms",
-    "acceptance/test_scale",
+    "acceptance/scaling",
     "acceptance/test_restore_elsewhere",
     "acceptance/test_lifecycle",
 )

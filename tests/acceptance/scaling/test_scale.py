@@ -23,14 +23,6 @@ ALONE: dict[str, Any] = {
 }
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-scale") as made:
-        made.write(QUICKSTART)
-        made.up()
-        yield made
-
-
 def sized(count: int) -> dict[str, Any]:
     cluster = copy.deepcopy(QUICKSTART)
     cluster["postgres"]["members"] = cluster["etcd"]["members"] = count
@@ -158,8 +150,7 @@ def an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
     alone.run("stop", str(alone.file), "postgres-1", "--yes")
     alone.run("start", str(alone.file), "postgres-1")  # its login now names a late index
     lose(alone, "etcd-1")
-    refused = alone.run("up", str(alone.file), "--yes", code=None)
-    assert refused.returncode not in (0, 70)
+    refused = alone.run("up", str(alone.file), "--yes", code=1)
     assert "machine.etcd-1 is gone, and with it the only copy" in refused.stderr
     assert "--recreate machine.etcd-1" in refused.stderr
     alone.up("--recreate", "machine.etcd-1")
@@ -172,6 +163,5 @@ def an_only_etcd_member_is_made_anew_only_when_told(alone: Stack) -> None:
 def the_loss_of_an_only_postgresql_is_refused(alone: Stack) -> None:
     lose(alone, "postgres-1")
     assert alone.plan()["machine.postgres-1"]["action"] == "refuse"
-    refused = alone.run("up", str(alone.file), "--yes", code=None)
-    assert refused.returncode != 0
+    refused = alone.run("up", str(alone.file), "--yes", code=1)
     assert "machine.postgres-1 is gone, and with it the only copy" in refused.stderr

@@ -1,0 +1,15 @@
+"""The quickstart, for tests that add and remove its members."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from support.shared_cluster import shared_cluster
+from support.stack import QUICKSTART, Stack, stack_in
+
+
+@shared_cluster()
+def stack(folder: Path) -> Iterator[Stack]:
+    with stack_in(folder, "t-scale") as made:
+        made.write(QUICKSTART)
+        made.up()
+        yield made
