@@ -50,6 +50,7 @@ pytestmark = [
 NAMES = {"lb-1": "10.88.1.11", "lb-2": "10.88.1.12", "lb-3": "10.88.1.13"}
 VIRTUAL, PORT = "10.88.1.100", 5000
 CLIENT, PRIMARY = "10.88.1.1", "10.88.1.21"
+STATE = "/run/keepalived/state"
 SIGNER = make_authority("test", "test")
 PROMISED = 4.0
 """Seconds within which the address follows, by keepalived's settings."""
@@ -64,8 +65,8 @@ def machines() -> tuple[Machine, ...]:
             "port": PORT,
             "members": [{"name": "postgres-1", "ip": PRIMARY}],
             "allow_from": [f"{CLIENT}/32"],
-            "timeouts": {"connect": "300ms", "check": "5s"},
-            "checks": {"fall": 3, "shutdown_sessions_on_marked_down": True},
+            "timeouts": {"connect": "300ms", "check": "2s"},
+            "checks": {"downinter": "300ms", "fall": 3, "shutdown_sessions_on_marked_down": True},
         },
         "install_dependencies": False,
         "node_exporter": {"enabled": False},
@@ -101,9 +102,26 @@ class Balancer:
         return self.place.run("cat", VERDICT, code=None).stdout == "1\n"
 
     @property
+    def listens(self) -> bool:
+        """Whether the primary's port is open, as it is until HAProxy's checks mark that down."""
+        return bool(self.place.run("ss", "-Hltn", "src", f"{self.machine.address}:{PORT}").stdout)
+
+    @property
+    def state(self) -> str:
+        """The last state that keepalived has noted, which it does a moment after each change."""
+        return self.place.run("cat", STATE, code=None).stdout.strip()
+
+    @property
+    def is_candidate(self) -> bool:
+        """Whether HAProxy would have it hold the address, and keepalived has started."""
+        if self.place.run("cat", VERDICT, code=None).stdout != "0\n":
+            return False
+        return self.state == "MASTER" if self.holds else bool(self.state)
+
+    @property
     def changed(self) -> str:
         """When keepalived last changed its state."""
-        return self.place.run("stat", "-c", "%y", "/run/keepalived/state").stdout
+        return self.place.run("stat", "-c", "%y", STATE).stdout
 
     @contextmanager
     def cut_from(self, *addresses: str) -> Iterator[None]:
@@ -225,8 +243,12 @@ class Network:
 
     def settled(self) -> Balancer:
         """The holder, once all could hold the address."""
-        wait(lambda: not any(one.leaves for one in self.balancers), deadline=60, what="all three")
-        return self.holder()
+
+        def candidates() -> Balancer | None:
+            holder = self.holder()
+            return holder if all(each.is_candidate for each in self.balancers) else None
+
+        return wait(candidates, deadline=60, what="all three")
 
     def holder(self, among: Sequence[Balancer] = ()) -> Balancer:
         """The one that has the address, once clients reach the primary through it."""
@@ -317,18 +339,22 @@ def a_reload_and_a_failover_move_nothing(network: Network) -> None:
 
 
 def one_that_is_cut_off_does_not_take_it(network: Network) -> None:
+    """It hears the holder until it stands back: on a busy machine that may take over a second."""
     holder = network.settled()
     one, third = network.others(holder)
+    before_the_checks = []
     with network.session() as session:
         for lost in ([holder], [holder, third]):
             with ExitStack() as cuts:
                 cuts.enter_context(one.cut_from(PRIMARY, *(each.machine.address for each in lost)))
+                wait(lambda: one.leaves, deadline=60, what="it to stand back")
+                before_the_checks.append(one.listens)
                 for each in lost:
                     cuts.enter_context(each.cut_from(one.machine.address))
-                wait(lambda: one.leaves, deadline=60, what="it to stand back")
                 session.execute("SELECT pg_sleep(2)")
                 assert not one.holds
             assert network.settled() is holder
+    assert any(before_the_checks), "keepalived would not have waited for HAProxy's checks"
 
 
 def it_leaves_one_that_has_lost_the_primary(network: Network) -> None:
@@ -353,7 +379,8 @@ def a_frozen_one_loses_it_and_its_clients(network: Network) -> None:
         with pytest.raises(psycopg.OperationalError):
             session.execute("SELECT 1")
         assert network.holder() is not first
-    time.sleep(PROMISED)  # when it wakes up, the address may move once more
+    # When it wakes up, the address may move once more.
+    wait(lambda: first.holds or first.state != "MASTER", deadline=60, what="it to wake up")
 
 
 def it_follows_when_haproxy_or_its_machine_dies(network: Network) -> None:
