@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from pgstead.modules.backups.pgbackrest import CONFIGURATION, HOME
 from pgstead.waiting import wait
 from support.backup_server import BackupServer, backup_server, held_archiver
 
@@ -57,6 +60,31 @@ def test_a_backlog_beyond_the_queue_is_archived_in_parallel_and_whole(server: Ba
     assert not (server.notes / "hole").exists()
     (log,) = server.place("/var/lib/pgbackrest/logs").glob("*archive-push-async.log")
     assert "push 12 WAL file(s) to archive" in log.read_text()
+
+
+def test_a_configuration_that_changes_during_a_backup_stops_no_archiving(
+    server: BackupServer,
+) -> None:
+    with server.place(f"{HOME}/locks/{server.ask('stanza')}-backup.lock").open("w") as lock:
+        os.fchmod(lock.fileno(), 0o666)
+        fcntl.flock(lock, fcntl.LOCK_EX)  # as pgBackRest does for the whole of a backup
+        server.place(CONFIGURATION).touch()
+        names = write(server, 1)
+        wait(lambda: set(names) <= archived(server), deadline=30, what="the archive")
+    assert server.sql("SELECT failed_count FROM pg_stat_archiver") == 0
+
+
+def test_the_archiver_and_backups_may_prepare_a_new_repository_at_once(
+    server: BackupServer,
+) -> None:
+    (cluster,) = server.repository.iterdir()
+    shutil.rmtree(cluster)
+    server.place(CONFIGURATION).touch()
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(server.ask, ["ready"] * 4))
+    names = write(server, 1)
+    assert server.ask("flush") is True
+    assert set(names) <= archived(server)
 
 
 def test_wal_is_dropped_only_once_the_repository_stays_unavailable(server: BackupServer) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 from contextlib import suppress
@@ -51,17 +52,23 @@ def archive_ids(server: Server, seconds: float = 20) -> list[str]:
 
 
 def prepare_stanza(server: Server) -> None:
-    """Make the cluster's place in the repository: once, and again for another configuration."""
-    stanza, made = server.stanza(), server.age("ready")
-    noted = (read_text(server.note("ready")) or "").strip()
-    if made is None or noted != stanza or _is_newer(server.conf, server.note("ready")):
-        check_answers(server)
-        server.backrest("--no-online", "stanza-create")
-        server.touch("owed")
-        write_durably(server.note("ready"), f"{stanza}\n")
-    if server.age("owed") is not None:
-        _archive_histories(server)
-        server.forget("owed")
+    """Make the cluster's place in the repository: once, and again for another configuration.
+
+    The archiver and a backup may both call this at once, so they take turns.
+    """
+    with open(server.note("preparing"), "a", encoding="utf-8") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        stanza, made = server.stanza(), server.age("ready")
+        noted = (read_text(server.note("ready")) or "").strip()
+        if made is None or noted != stanza or _is_newer(server.conf, server.note("ready")):
+            check_answers(server)
+            # A running backup holds pgBackRest's usual lock, and needs the archiver to end.
+            server.backrest(f"--lock-path={server.note('locks')}", "--no-online", "stanza-create")
+            server.touch("owed")
+            write_durably(server.note("ready"), f"{stanza}\n")
+        if server.age("owed") is not None:
+            _archive_histories(server)
+            server.forget("owed")
 
 
 def _is_newer(one: str, other: str) -> bool:
