@@ -6,7 +6,6 @@ import json
 import os
 import secrets
 import shutil
-import signal
 import socket
 import ssl
 import subprocess
@@ -91,6 +90,7 @@ def s3(folder: Path, address: str = ADDRESS, bucket: str = "backups") -> Iterato
         "s3.port": port,
         "s3.port.iceberg": 0,  # else a fixed one, and a second server does not start
         "master.telemetry": "false",
+        "master.electionTimeout": "1s",  # even a single master waits that long before it leads
         "master.volumeSizeLimitMB": 64,
         "volume.max": 50,
         "filer": "true",
@@ -113,8 +113,7 @@ def s3(folder: Path, address: str = ADDRESS, bucket: str = "backups") -> Iterato
         }
         yield Bucket(settings, server)
     finally:
-        server.send_signal(signal.SIGCONT)
-        server.terminate()
+        server.kill()  # a clean stop takes more than 20 s
         server.wait(30)
 
 
