@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -21,19 +22,25 @@ def _all_have_it_open(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "_open_files", lambda _: {str(LOCK)})
 
 
-def test_the_one_that_waits_for_the_lock_does_not_hold_it() -> None:
+def running(monkeypatch: pytest.MonkeyPatch, *living: Process) -> None:
+    monkeypatch.setattr(processes, "find", {process.pid: process for process in living}.get)
+
+
+@pytest.mark.parametrize("listed_as", ["sh", "env", "flock"])
+def test_the_one_that_waits_for_the_lock_does_not_hold_it(
+    monkeypatch: pytest.MonkeyPatch, listed_as: str
+) -> None:
     orphan, waiting = Process(20, 1, 5, "haproxy"), Process(30, SUPERVISOR, 9, "flock")
-    assert holders(LOCK, [orphan, waiting]) == [orphan]
+    running(monkeypatch, orphan, waiting)
+    assert holders(LOCK, [orphan, replace(waiting, name=listed_as)]) == [orphan]
 
 
-def test_a_worker_is_no_main_process() -> None:
+@pytest.mark.parametrize("listed_as", ["flock", "haproxy"])
+def test_a_worker_is_no_main_process(monkeypatch: pytest.MonkeyPatch, listed_as: str) -> None:
     master, worker = Process(20, SUPERVISOR, 5, "haproxy"), Process(21, 20, 6, "haproxy")
-    assert holders(LOCK, [master, worker]) == [master]
-
-
-def test_a_worker_of_one_that_was_seen_before_it_got_the_lock_is_none_either() -> None:
-    starting, worker = Process(20, SUPERVISOR, 5, "flock"), Process(21, 20, 6, "haproxy")
-    assert holders(LOCK, [starting, worker]) == []
+    running(monkeypatch, master, worker)
+    listed = replace(master, name=listed_as)
+    assert holders(LOCK, [listed, worker]) == [listed]
 
 
 @pytest.mark.parametrize(

@@ -136,15 +136,18 @@ def send(process: Process, number: int) -> None:
 def holders(lock: Path, among: Iterable[Process]) -> list[Process]:
     """The processes that hold the lock, without children of one another.
 
-    A process that waits for the lock has the file open too, and does not hold it. It may get
-    the lock, become the server and start a child while the processes are being listed. So a
-    child is recognized by any parent in the list, whatever the parent's name was.
+    A process that waits for the lock has the file open too, and does not hold it. Since it was
+    listed, a starting script may have begun to wait, and one that waited may have become the
+    server. So a process's name is read again, after its open files.
     """
     everyone = list(among)
-    pids = {one.pid for one in everyone}
-    mains = (one for one in everyone if one.name != WAITING_FOR_LOCK and one.parent not in pids)
-    target = str(lock)
-    return [one for one in mains if target in _open_files(one.pid)]
+    pids = {process.pid for process in everyone}
+    return [main for main in everyone if main.parent not in pids and _holds(main.pid, lock)]
+
+
+def _holds(pid: int, lock: Path) -> bool:
+    now = find(pid) if str(lock) in _open_files(pid) else None
+    return now is not None and now.name != WAITING_FOR_LOCK
 
 
 def holds_socket(processes: Iterable[Process], inodes: frozenset[int]) -> bool:
