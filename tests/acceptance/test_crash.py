@@ -1,22 +1,16 @@
 """pgstead killed with SIGKILL before and after every step: a rerun ends in the same place."""
 
 import shutil
-import sqlite3
-from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import psutil
 import psycopg
 import pytest
 
 from pgstead.clusters.etcd.membership import promotion_refused
 from pgstead.modules.parts.etcd_versions import release_of
-from pgstead.platforms.local.supervisor import SCRIPT
 from pgstead.run import run
-from pgstead.waiting import wait
-from support.killed import killed_at_every_step
+from support.killed import assert_whole, killed_at_every_step, rows
 from support.ledger import writing
 from support.stack import UNTUNED, Stack, stack_in
 
@@ -25,7 +19,6 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)
 DEADLINE = 600.0
 """Seconds for a command that is begun some dozens of times, where others get four minutes."""
 
-QUERY = "SELECT address, status FROM pgstead_resources"
 MACHINES = {"etcd-1", "postgres-1", "postgres-2", "load-balancer-1"}
 GROWN: dict[str, Any] = {
     "postgres": {"members": 3, "parameters": {"max_connections": 120, "work_mem": "8MB"}},
@@ -37,25 +30,8 @@ NONE = {"enabled": False}
 """No sentinel: its machine's steps are as any other's."""
 
 
-@dataclass(frozen=True)
-class Family:
-    """The homes of the supervisor's children, and who does not descend from it."""
-
-    postmasters: list[str]
-    services: list[str]
-    orphans: set[int] = field(default_factory=set)
-
-
 def both(steps: set[str]) -> set[str]:
     return {f"{when} {step}" for when in ("before", "after") for step in steps}
-
-
-def rows(stack: Stack) -> dict[str, str]:
-    """Everything that the state knows of, and its status."""
-    with sqlite3.connect(stack.folder / f".pgstead/{stack.name}.db") as database:
-        found = dict(database.execute(QUERY).fetchall())
-    database.close()
-    return found
 
 
 def replace_authority(stack: Stack) -> set[str]:
@@ -66,52 +42,6 @@ def replace_authority(stack: Stack) -> set[str]:
     for _ in range(2):
         stack.up()
     return killed
-
-
-def assert_whole(stack: Stack, machines: set[str]) -> None:
-    """The same end as if nothing had happened."""
-    assert stack.plan() == {}
-    stack.becomes_whole()  # the last run may have found nothing to do, and waited for nothing
-    clusters = {f"{kind}.{stack.name}" for kind in ("etcd", "patroni", "postgres")}
-    wanted = {*(f"machine.{name}" for name in machines), *clusters}
-    assert rows(stack) == dict.fromkeys(wanted, "ready")
-    assert {each.name for each in (stack.root / "machines").iterdir()} == machines
-    assert_no_orphan(stack, machines)
-
-
-def assert_no_orphan(stack: Stack, machines: set[str]) -> None:
-    """Every process descends from the one supervisor, which has one child per machine.
-
-    And PostgreSQL, which Patroni lets go of and the supervisor takes: one per machine of its own.
-    """
-    wanted = Family(sorted(m for m in machines if m.startswith("postgres-")), sorted(machines))
-    seen: list[Family] = []
-
-    def none() -> bool:
-        with suppress(psutil.NoSuchProcess):  # some live for milliseconds: then another look
-            seen[:] = [family(stack)]
-        return seen == [wanted]
-
-    wait(none, deadline=60, what=f"{wanted}", error=lambda: f"{seen}")
-
-
-def family(stack: Stack) -> Family:
-    processes = stack.processes()
-    (supervisor,) = [one for one in processes if SCRIPT in " ".join(one.cmdline())]
-    descendants = {supervisor.pid, *(child.pid for child in supervisor.children(recursive=True))}
-    children = supervisor.children()
-    postmasters = [one for one in children if one.name() == "postgres"]
-    services = [one for one in children if one not in postmasters]
-    orphans = {one.pid for one in processes} - descendants
-    return Family(homes(stack, postmasters), homes(stack, services), orphans)
-
-
-def homes(stack: Stack, processes: list[psutil.Process]) -> list[str]:
-    """The machines in whose folders the processes work."""
-    places = [Path(one.cwd()) for one in processes]
-    root = stack.root / "machines"
-    inside = [place.relative_to(root).parts for place in places if place.is_relative_to(root)]
-    return sorted(parts[0] for parts in inside if parts)
 
 
 def test_up_and_destroy(own_folder: Path) -> None:

@@ -94,7 +94,8 @@ FEATURES = {
     "plans": Feature(
         "plan, up and destroy: drift, interruptions, and what every platform must do",
         "drift",
-        "^contract/|unit/engine/|test_(?:crash|interrupt|change|saved_plan|destroy|lifecycle)$",
+        "^contract/|unit/engine/|test_(?:crash|interrupt|change|saved_plan|destroy|lifecycle)$"
+        "|test_killed_up",
     ),
     "pooler": Feature("the connection pooler", "pooler|pgbouncer"),
     "project": Feature("docs, examples, set-up and the rules of the code", "project"),

@@ -38,10 +38,14 @@ NO_POINT_LEFT = "no end in sight"
 
 
 class Killer:
-    """`points` is a file with a line for each point at which a run died."""
+    """`points` is a file with a line for each point at which a run died.
 
-    def __init__(self, points: Path) -> None:
+    It dies only at points whose names begin with `only`.
+    """
+
+    def __init__(self, points: Path, only: str = "") -> None:
         self._points = points
+        self._only = only
         self._known = set(points.read_text().splitlines()) if points.exists() else set()
         self._lock = threading.Lock()
 
@@ -85,7 +89,7 @@ class Killer:
         setattr(owner, method, watched)
 
     def _point(self, name: str) -> None:
-        if name in self._known:
+        if name in self._known or not name.startswith(self._only):
             return
         with self._lock:  # never let go: whoever comes second dies with the first
             with self._points.open("a") as file:
@@ -137,6 +141,12 @@ def run_to_the_end(points: Path) -> tuple[int, list[float]]:
         if code != -signal.SIGKILL:
             return code, seconds
     raise AssertionError(NO_POINT_LEFT)
+
+
+def once() -> None:
+    """Run the command of `sys.argv` up to the first point that begins with `KILLED_AT`."""
+    apply._step = Killer(Path(os.devnull), only=os.environ["KILLED_AT"]).step
+    cli.main()
 
 
 def main() -> None:

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
-from pathlib import Path
 
 import pytest
 
@@ -16,19 +15,12 @@ from pgstead.clients.etcd import THROUGH_GATEWAY
 from pgstead.clients.tls import client_context
 from support.ledger import writing
 from support.members import mains, members
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit
 
 pytestmark = pytest.mark.real
 
 THREE = ("etcd-1", "etcd-2", "etcd-3")
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-etcd-stopping") as made:
-        made.write({**SMALL, "etcd": {"members": 3}})
-        made.up()
-        yield made
 
 
 @contextmanager
@@ -63,6 +55,7 @@ def renewing(stack: Stack) -> Iterator[None]:
 
 @pytest.mark.timeout(600)
 def test_etcd_members_restart_stop_and_leave_and_no_write_fails(stack: Stack) -> None:
+    """The folder's other tests do as well with the one member that stays."""
     up_restarts_all_members(stack)
     a_leader_that_is_stopped_hands_over(stack)
     members_leave(stack)
@@ -71,7 +64,7 @@ def test_etcd_members_restart_stop_and_leave_and_no_write_fails(stack: Stack) ->
 def up_restarts_all_members(stack: Stack) -> None:
     before = {name: mains(stack, name, "etcd") for name in THREE}
     with writing(stack.dsn()) as ledger, renewing(stack):
-        stack.write({**SMALL, "etcd": {"members": 3, "space_quota": 1 << 30}})
+        edit(stack, etcd={"space_quota": 1 << 30})
         stack.up()
     assert ledger.errors == []
     assert all(mains(stack, name, "etcd") != before[name] for name in THREE)
@@ -93,6 +86,6 @@ def a_leader_that_is_stopped_hands_over(stack: Stack) -> None:
 
 def members_leave(stack: Stack) -> None:
     with writing(stack.dsn()) as ledger, renewing(stack):
-        stack.write(SMALL)
+        edit(stack, etcd={"members": 1})
         stack.up()
     assert ledger.errors == []
