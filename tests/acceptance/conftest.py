@@ -6,6 +6,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from support.memory import folder_in_memory
 from support.stack import QUICKSTART, Stack, stack_in
 
 
@@ -20,6 +21,12 @@ def folder() -> Iterator[Path]:
 def own_folder() -> Iterator[Path]:
     with TemporaryDirectory(prefix="pgstead-") as name:
         yield Path(name)
+
+
+@pytest.fixture
+def memory_folder() -> Iterator[Path]:
+    with folder_in_memory() as made:
+        yield made
 
 
 @pytest.fixture(scope="module")

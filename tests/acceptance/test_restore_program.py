@@ -102,10 +102,10 @@ def disk(folder: Path, megabytes: int) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
-def test_a_lived_in_database_is_checked_and_restored(open_folder: Path) -> None:
+def test_a_lived_in_database_is_checked_and_restored(memory_folder: Path) -> None:
     libraries = "pg_stat_statements" + (", pgaudit" if PGAUDIT else "")
     parameters = {**lived_in.PARAMETERS, "shared_preload_libraries": libraries}
-    with backup_server(open_folder, parameters=parameters) as server:
+    with backup_server(memory_folder, parameters=parameters) as server:
         early, late, gone = (server.folder(f"/disks/{name}") for name in ("a", "b c", "gone"))
         wal = server.place("/disks/wal")
         server.stop()
@@ -183,9 +183,9 @@ def what_is_written_until_the_stop_is_restored(server: BackupServer, label: str)
 
 
 @pytest.fixture
-def server(open_folder: Path) -> Iterator[BackupServer]:
+def server(memory_folder: Path) -> Iterator[BackupServer]:
     """A small server with a table in a tablespace."""
-    with backup_server(open_folder, parameters={"max_prepared_transactions": 0}) as one:
+    with backup_server(memory_folder, parameters={"max_prepared_transactions": 0}) as one:
         one.sql(f"CREATE TABLESPACE fast LOCATION '{one.folder('/disks/fast')}'")
         one.sql("CREATE TABLE precious TABLESPACE fast AS SELECT generate_series(1, 1000) AS id")
         yield one
@@ -251,7 +251,7 @@ def test_a_page_that_was_damaged_before_the_backup_is_a_finding(server: BackupSe
 
 
 def test_a_second_stack_uses_nothing_of_the_originals(
-    server: BackupServer, open_folder: Path
+    server: BackupServer, memory_folder: Path
 ) -> None:
     server.sql(f"ALTER SYSTEM SET log_directory = '{server.root}/disks'")
     server.sql("ALTER SYSTEM SET work_mem = '7MB'")
@@ -263,7 +263,7 @@ def test_a_second_stack_uses_nothing_of_the_originals(
     server.stop()
     before = files(server.place("/disks"))
     for name, apart in (("copy", True), ("lost", False)):
-        with backup_server(open_folder, name) as other:
+        with backup_server(memory_folder, name) as other:
             own = (other.data / "postgresql.conf").read_bytes()
             (other.notes / "source").write_text(system)
             wanted = request(label, apart=apart, keep="")
@@ -366,11 +366,11 @@ def test_killed_while_it_replaces_the_data_it_is_undone(server: BackupServer, st
     assert server.sql("SELECT count(*) FROM precious") == 1000
 
 
-def test_disks_of_their_own_stay_so_and_room_is_checked_on_each(open_folder: Path) -> None:
+def test_disks_of_their_own_stay_so_and_room_is_checked_on_each(memory_folder: Path) -> None:
     with (
-        disk(open_folder / "mounts/wal", 400) as wal,
-        disk(open_folder / "mounts/fast", 200) as fast,
-        backup_server(open_folder) as server,
+        disk(memory_folder / "mounts/wal", 400) as wal,
+        disk(memory_folder / "mounts/fast", 200) as fast,
+        backup_server(memory_folder) as server,
     ):
         server.stop()
         aside = server.data.rename(server.place("/aside"))

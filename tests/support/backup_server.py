@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import pwd
 import shutil
@@ -10,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import psutil
@@ -156,6 +158,21 @@ def _own(folder: Path) -> Path:
     return folder
 
 
+_NEW_DATA: dict[tuple[Path, str], Path] = {}
+"""What initdb has made, by programs and server name: each name has a system identifier."""
+
+
+def _initialize(server: BackupServer) -> None:
+    key = (server.programs, server.root.name)
+    if key not in _NEW_DATA:
+        folder = Path(mkdtemp(prefix="pgstead-"))
+        atexit.register(shutil.rmtree, folder)
+        shutil.chown(folder, USER)
+        server.pg("initdb", "-D", folder, "-U", "postgres", "-kN", "-Atrust", "-EUTF8")
+        _NEW_DATA[key] = folder
+    subprocess.run(["cp", "-a", f"{_NEW_DATA[key]}/.", server.folder(DATA)], check=True)
+
+
 @contextmanager
 def backup_server(
     folder: Path,
@@ -174,7 +191,7 @@ def backup_server(
     )
     server.install(**backup)
     server.folder("/run")
-    server.pg("initdb", "-D", server.folder(DATA), "-U", "postgres", "-kN", "-Atrust", "-EUTF8")
+    _initialize(server)
     settings = {
         **pgbackrest.ARCHIVING,
         "archive_command": server.resolved(pgbackrest.archive_command()),
