@@ -29,7 +29,7 @@ from pgstead.modules.parts.scripts import python
 from pgstead.waiting import wait
 from support import lived_in
 from support.agent_package import install_program
-from support.backup_server import USER, BackupServer, backup_server
+from support.backup_server import USER, BackupServer, backup_server, held_archiver
 from support.namespaces import holding
 
 T = TypeVar("T")
@@ -41,8 +41,8 @@ pytestmark = [
 
 
 @pytest.fixture
-def server(open_folder: Path) -> Iterator[BackupServer]:
-    with backup_server(open_folder, verify=False) as one:
+def server(memory_folder: Path) -> Iterator[BackupServer]:
+    with backup_server(memory_folder, verify=False) as one:
         yield one
 
 
@@ -62,7 +62,7 @@ def seen(server: BackupServer, *, thorough: bool = False) -> catalog.Backups:
 
 
 def soon(condition: Callable[[], T], what: str) -> T:
-    return wait(lambda: condition() or None, deadline=120, what=what, interval=(0.2, 1.0))
+    return wait(lambda: condition() or None, deadline=120, what=what, interval=(0.1, 0.3))
 
 
 def configure(server: BackupServer, **settings: Any) -> None:
@@ -99,13 +99,20 @@ def schedule(server: BackupServer) -> Iterator[psutil.Process]:
             process.terminate()
 
 
-def idle_looks(server: BackupServer, service: psutil.Process) -> None:
-    """Wait until the schedule has looked twice more, and runs no backup."""
+def idle_look(server: BackupServer, service: psutil.Process) -> None:
+    """Wait for a whole look of the schedule after the running backup, and for any it starts."""
     note = server.notes / "looked"
-    for _ in range(3):
+    soon(lambda: not jobs(service, "backup"), "the backup to end")
+    for _ in range(2):
         last = note.stat().st_mtime
         soon(lambda last=last: note.stat().st_mtime > last, "the next look")
     soon(lambda: not jobs(service, "backup"), "the backup to end")
+
+
+def await_backups(server: BackupServer, count: int) -> None:
+    """By the repository's files, since asking the program again and again slows a backup down."""
+    manifests = "*/backup/*/[0-9]*/backup.manifest"
+    soon(lambda: len(list(server.repository.glob(manifests))) >= count, f"backup {count}")
 
 
 def jobs(service: psutil.Process, verb: str) -> list[psutil.Process]:
@@ -148,10 +155,11 @@ def test_a_gap_begins_with_the_last_commit_and_one_full_backup_ends_it(
     as_another_member(server)
     (server.notes / "hole").touch()
     with schedule(server) as service:
-        soon(lambda: seen(server).holes[0].end, "a backup after the gap")
-        idle_looks(server, service)
+        await_backups(server, 2)
+        idle_look(server, service)
     found = seen(server)
     assert [one.kind for one in found.taken] == ["full", "full"]
+    assert found.holes[0].end
     assert not found.hole
 
 
@@ -174,6 +182,26 @@ def test_a_long_archive_is_listed_once_and_then_only_at_its_end(server: BackupSe
     last.rename(f"{last}.pgbackrest.tmp")
     assert rows() == [(256, 21 * 256 - 1)]
     assert rows(thorough=True) == [(256, 5 * 256 + 7), (5 * 256 + 8, 21 * 256 - 1)]
+
+
+def test_a_backlog_of_two_timelines_that_is_archived_side_by_side_is_no_gap(
+    server: BackupServer,
+) -> None:
+    """A new leader has one after a failover while the repository was unavailable."""
+    folder = archive(server).parent.with_name("0000000200000000")
+    folder.mkdir()
+    first = f"{folder.name}00000009"
+    (folder / f"{first}-{'0' * 40}.zst").touch()
+    waits = server.data / f"pg_wal/archive_status/{first}.ready"
+
+    def is_listed() -> bool:
+        return bool(server.ask("state")["listing"]["timelines"][-1]["archived"])
+
+    with held_archiver(server):
+        server.sql("SELECT txid_current(), pg_switch_wal()")
+        assert is_listed()
+        waits.touch()
+        assert not is_listed()
 
 
 def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> None:
@@ -204,8 +232,8 @@ def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> N
         (odd, "public.items", "TOAST data"),
     }
     with schedule(server) as service:
-        soon(lambda: seen(server).taken, "the first backup")
-        idle_looks(server, service)
+        await_backups(server, 1)
+        idle_look(server, service)
         assert [one.damaged for one in seen(server).taken] == [True]
         server.ask("backup", kind="incr")
         as_another_member(server)
@@ -213,8 +241,9 @@ def test_a_damaged_page_is_named_until_it_is_repaired(server: BackupServer) -> N
         assert {(one.database, one.table, one.part) for one in found.damaged} == named
         assert f'table "Shop".orders of database {odd}' in catalog.warnings(found)["damaged"]
         server.sql('DROP TABLE "Shop".orders; TRUNCATE items', odd)
-        soon(lambda: not catalog.warnings(seen(server)), "a backup without the damage")
-        idle_looks(server, service)
+        await_backups(server, 3)
+        idle_look(server, service)
+        assert not catalog.warnings(seen(server))
     assert [one.damaged for one in seen(server).taken] == [True, True, False]
 
 
@@ -229,7 +258,7 @@ def test_what_a_new_leader_must_know_is_in_the_repository(server: BackupServer) 
     assert seen(server).failed == "ERROR: no space"
     with schedule(server) as service:
         soon(lambda: not old.exists(), "the old note to be taken over")
-        idle_looks(server, service)
+        idle_look(server, service)
     assert not (server.notes / "failed").exists()
     unreadable = server.folder("/var/lib/postgresql/data/closed")
     unreadable.chmod(0)
@@ -265,10 +294,10 @@ def test_backups_go_on_beside_a_check_that_hangs(server: BackupServer) -> None:
             service.send_signal(signal.SIGHUP)
             soon(lambda: threads.isdisjoint(one.id for one in service.threads()), "the reload")
             program = server.place(PROGRAM)
-            program.write_text(program.read_text().replace('"looked"', '"looked-again"'))
+            program.write_text(f"open('{server.notes}/looked-again', 'w')\n{program.read_text()}")
             soon((server.notes / "looked-again").exists, "the new program to run")
             configure(server, incremental=1)
-            soon(lambda: len(seen(server).taken) > 1, "another backup")
+            await_backups(server, 2)
             configure(server, incremental=3600)
             assert jobs(service, "verify") == [check]
         finally:
@@ -317,7 +346,7 @@ def test_a_killed_backup_has_failed_and_one_that_the_agents_stop_ends_has_not(
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the member needs a mount namespace of its own")
 def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
-    server: BackupServer, open_folder: Path
+    server: BackupServer, memory_folder: Path
 ) -> None:
     disks = server.folder("/disks")
     server.stop()
@@ -328,7 +357,7 @@ def test_a_new_member_gets_the_tablespaces_and_keeps_wal_on_its_disk(
     lived_in.after_backup(server.uri(), tablespace=server.folder("/disks/late"))
     archive(server)
 
-    member = BackupServer(open_folder / "member", server.repository, server.programs)
+    member = BackupServer(memory_folder / "member", server.repository, server.programs)
     member.install(verify=False)
     leader = f"host='{server.place('/run')}' user=postgres"
     copy = ("/bin/sh", str(member.place(SCRIPT)), "copy", "--scope=a", f"--connstring={leader}")
@@ -367,12 +396,12 @@ def test_an_idle_leader_writes_a_record_for_a_standby_that_has_just_come(
 ) -> None:
     """One that was rewound to the start of a segment takes no connections before that."""
     with schedule(server) as service:
-        soon(lambda: seen(server).taken, "the first backup")
+        await_backups(server, 1)
 
         def commits_after_a_switch() -> bool:
             last = server.sql("SELECT txid_current()")
             server.sql("SELECT pg_switch_wal()")
-            idle_looks(server, service)
+            idle_look(server, service)
             return bool(server.sql("SELECT txid_current()") > last + 1)
 
         with psycopg.connect(server.uri(), replication="true", autocommit=True):

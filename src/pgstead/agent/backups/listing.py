@@ -157,6 +157,8 @@ def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
     if not stanza.archive:
         return Listing()
     pending = _first_pending(server)
+    # After a failover, a segment of the new timeline may get there before those of the former one.
+    backlog = [pending, *waiting_files(server)] if pending else []
     root = f"archive/{stanza.name}/{stanza.archive}"
     entries = json.loads(server.backrest("--output=json", "repo-ls", root, seconds=20))
     noted = {} if server.stanza_of else read_note(server, "archive.json")
@@ -167,7 +169,7 @@ def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
     try:
         _list_folders(server, noted, names, pending, effort)
         lines = _read_histories(server, noted, entries)
-        timelines = _with_rows(lines, noted["folders"], names, stanza.segment_size, pending)
+        timelines = _with_rows(lines, noted["folders"], names, stanza.segment_size, backlog)
         if holes(stanza.taken, timelines):
             timelines = _with_last_commits(server, noted, timelines, stanza.segment_size)
     finally:
@@ -249,8 +251,10 @@ def _with_rows(
     folders: dict[str, Any],
     names: Sequence[str],
     size: int,
-    pending: str,
+    backlog: Sequence[str],
 ) -> list[Timeline]:
+    """On the timelines of the `backlog`, rows that begin after its first segment are left out."""
+    unfinished = set(map(timeline_of, backlog))
     pieces: dict[int, list[tuple[int, int]]] = {}
     for name in names:
         base = segment_begin(f"{name}00000000", size)
@@ -260,8 +264,8 @@ def _with_rows(
     found = dict(lines)
     for number, own in pieces.items():
         rows = joined_rows(own)
-        if pending and number == timeline_of(pending):
-            rows = tuple(row for row in rows if row.begin <= segment_begin(pending, size))
+        if number in unfinished:
+            rows = tuple(row for row in rows if row.begin <= segment_begin(backlog[0], size))
         found[number] = replace(lines.get(number, Timeline(number, 0.0)), archived=rows)
     return [found[number] for number in sorted(found)]
 
