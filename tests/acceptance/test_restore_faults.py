@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from support import killed_restore
-from support.backups import backed_up
+from support.backups import backed_up, refusal
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
@@ -29,13 +29,6 @@ def stack(folder: Path) -> Iterator[Stack]:
         made.up()
         backed_up(made)
         yield made
-
-
-def refusal(stack: Stack, *goal: str) -> str:
-    with psycopg.connect(stack.dsn()) as session:
-        said = stack.run("restore", str(stack.file), *goal, "--yes", code=1).stderr
-        assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
-    return said
 
 
 def test_killed_after_every_step_it_goes_on(stack: Stack) -> None:

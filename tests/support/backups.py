@@ -1,8 +1,12 @@
-"""A stack's backups, as `pgstead backups` lists them."""
+"""A stack's backups, as `pgstead backups` lists them, and the moments and rows to restore."""
 
 from __future__ import annotations
 
+import time
+from datetime import UTC, datetime
 from typing import Any
+
+import psycopg
 
 from pgstead.waiting import wait
 from support.stack import Stack
@@ -25,3 +29,27 @@ def backed_up(stack: Stack) -> None:
         what="the first backup",
         interval=SLOWLY,
     )
+
+
+def now() -> str:
+    """A moment between what was written before and what is written after."""
+    time.sleep(0.01)  # commits have times, of which no two may be equal
+    moment = datetime.now(UTC).isoformat()
+    time.sleep(0.01)
+    return moment
+
+
+def execute(uri: str, *statements: str) -> list[Any]:
+    """Commit each statement; gives the first column of the last one's result."""
+    with psycopg.connect(uri, autocommit=True) as session:
+        for statement in statements:
+            cursor = session.execute(statement.encode())
+        return [row[0] for row in cursor] if cursor.description else []
+
+
+def refusal(stack: Stack, *goal: str, code: int = 1) -> str:
+    """Why a restore is refused. The server must not have stopped for it."""
+    with psycopg.connect(stack.dsn()) as session:
+        message = stack.run("restore", str(stack.file), *goal, "--yes", code=code).stderr
+        assert session.execute("SELECT 1").fetchone() == (1,)
+    return message

@@ -25,11 +25,12 @@ QUICK = "(not real or quick) and not exhaustive"
 LONGEST_FIRST = (
     "acceptance/test_hosts",
     "acceptance/test_hosts_backup",
-    "acceptance/test_backup",
+    "acceptance/backups",
     "openstack",
     "acceptance/test_sentinel",
     "acceptance/test_slow_standby",
     "acceptance/test_containers",
+    "acceptance/repositories",
     "acceptance/test_backup_away",
     "acceptance/test_hosts_operations",
     "acceptance/test_major_upgrade",
@@ -37,7 +38,8 @@ LONGEST_FIRST = (
     "acceptance/test_hosts_offline",
     "contract/test_platforms",
     "acceptance/scaling",
-    "acceptance/test_restore_elsewhere",
+    "acceptance/restores",
+    "acceptance/test_restore_program",
     "acceptance/test_lifecycle",
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""
