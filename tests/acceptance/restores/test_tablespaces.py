@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -13,23 +12,17 @@ import psycopg
 import pytest
 
 from support import lived_in
-from support.backups import backed_up
 from support.members import eventually
-from support.stack import COMMAND, SMALL, Stack, stack_in
+from support.restores import PARAMETERS, write_member
+from support.stack import COMMAND, Stack
 
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.timeout(1500),
-    pytest.mark.skipif(shutil.which("pgbackrest") is None, reason="pgbackrest is not installed"),
-]
-
-PARAMETERS = {**lived_in.PARAMETERS, "shared_preload_libraries": "pg_stat_statements"}
+pytestmark = [pytest.mark.real, pytest.mark.timeout(1500)]
 
 
-def write(stack: Stack, members: int, parameters: dict[str, Any]) -> None:
-    postgres = {"members": members, "synchronous": False, "parameters": PARAMETERS | parameters}
-    cluster = {**SMALL, "load_balancer": {"members": 0}, "postgres": postgres}
-    stack.write(cluster, backup={"verify": False})
+def write(stack: Stack, members: int) -> None:
+    """With raised limits, and without the subscriber's slot, which each restore would lose."""
+    parameters = PARAMETERS | lived_in.RAISED_LIMITS
+    write_member(stack, members=members, parameters=parameters, slots={"cdc": {"drop": True}})
 
 
 def data_of(stack: Stack, machine: str = "postgres-1") -> Path:
@@ -50,26 +43,26 @@ def differences(before: lived_in.Contents, uri: str) -> list[str]:
     return lived_in.differences(before, lived_in.contents(uri), unlogged=False, slots=False)
 
 
-@pytest.fixture
-def stack(own_folder: Path, open_folder: Path) -> Iterator[Stack]:
-    """One member, with one tablespace from before its backup and one from after; limits raised."""
-    with stack_in(own_folder, "t-restore-disks") as made:
-        write(made, 1, {})
-        made.up()
-        data = data_of(made)
-        disks = lived_in.tablespace_folder(open_folder / "disks", like=data)
-        early, late = (lived_in.tablespace_folder(disks / one, like=data) for one in "ab")
-        made.run("stop", str(made.file), "postgres-1", "--yes")
+@pytest.fixture(autouse=True)
+def lived_in_cluster(stack: Stack, memory_folder: Path) -> Iterator[None]:
+    """One tablespace is from before the backup, one from after it. No later test can use them."""
+    try:
+        data, admin = data_of(stack), stack.dsn("--admin")
+        disks = lived_in.tablespace_folder(memory_folder / "disks", like=data)
+        early, late = (lived_in.tablespace_folder(disks / name, like=data) for name in "ab")
+        stack.run("stop", str(stack.file), "postgres-1", "--yes")
         lived_in.move_wal(data, disks / "wal")
-        made.run("start", str(made.file), "postgres-1")
-        backed_up(made)
-        lived_in.before_backup(made.dsn("--admin"), tablespace=early, slot=False)
-        made.run("backup", str(made.file))
-        write(made, 1, dict(lived_in.RAISED_LIMITS))
-        made.up()
-        lived_in.after_backup(made.dsn("--admin"), tablespace=late)
-        made.run("restore-point", str(made.file), "then")
-        yield made
+        stack.run("start", str(stack.file), "postgres-1")
+        lived_in.before_backup(admin, tablespace=early, slot=False)
+        stack.run("backup", str(stack.file))
+        write(stack, 1)
+        stack.up()
+        lived_in.after_backup(admin, tablespace=late)
+        stack.run("restore-point", str(stack.file), "then")
+        yield
+    finally:
+        stack.destroy()
+        stack.file.unlink()
 
 
 def test_a_lived_in_cluster_is_previewed_and_restored(stack: Stack) -> None:
@@ -81,8 +74,9 @@ def test_a_lived_in_cluster_is_previewed_and_restored(stack: Stack) -> None:
     file = data_of(stack) / run(admin, "SELECT pg_relation_filepath('late')")
     live = file.read_bytes()
     with psycopg.connect(admin) as session:
-        assert the_preview_differs_by(stack, then) == []
+        a_preview_is_read_only_and_gone_afterwards(stack, then)
         assert file.read_bytes() == live
+        assert run(admin, "SELECT count(*) FROM late") == 4000
         ctrl_c_stops_nothing_and_leaves_nothing(stack)
         assert session.execute("SELECT 1").fetchone() == (1,)
 
@@ -94,7 +88,7 @@ def test_a_lived_in_cluster_is_previewed_and_restored(stack: Stack) -> None:
     assert stack.plan() == {}
 
 
-def the_preview_differs_by(stack: Stack, then: lived_in.Contents) -> list[str]:
+def a_preview_is_read_only_and_gone_afterwards(stack: Stack, then: lived_in.Contents) -> None:
     words = (*COMMAND, "restore", str(stack.file), "--to-point", "then", "--preview")
     pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     process = subprocess.Popen(words, text=True, env=stack._environment(), **pipes)
@@ -102,26 +96,33 @@ def the_preview_differs_by(stack: Stack, then: lived_in.Contents) -> list[str]:
         assert process.stdout is not None
         uri = process.stdout.readline().strip().removeprefix("psql '").removesuffix("'")
         assert uri, process.communicate()[1]
-        return differences(then, uri)
+        assert differences(then, uri) == []
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            run(uri, "DROP TABLE late")
     finally:
-        process.communicate(timeout=120)
+        out, err = process.communicate(timeout=120)
+    assert process.returncode == 0, err
+    assert "Nothing was changed" in out
+    assert not list(data_of(stack).parent.glob("*.preview"))
 
 
 def ctrl_c_stops_nothing_and_leaves_nothing(stack: Stack) -> None:
     disks = (data_of(stack) / "pg_wal").resolve().parent
+    before = set(data_of(stack).parent.iterdir())
     process = stack.start("restore", str(stack.file), "--latest", "--yes")
     eventually(lambda: list(disks.glob("*.restoring-*")), 120)
     process.send_signal(signal.SIGINT)
     said = process.communicate(timeout=180)[1]
     assert process.returncode == 130, said
     assert "nothing was stopped" in said
-    assert not [*disks.glob("*.restoring*"), *data_of(stack).parent.glob("data.*")]
+    assert not list(disks.glob("*.restoring*"))
+    assert set(data_of(stack).parent.iterdir()) == before
 
 
 @pytest.mark.exhaustive
 def test_standbys_and_a_second_stack_have_folders_of_their_own(stack: Stack) -> None:
     then, layout = lived_in.contents(stack.dsn("--admin")), links(data_of(stack))
-    write(stack, 2, dict(lived_in.RAISED_LIMITS))
+    write(stack, 2)
     stack.up()
     assert not links(data_of(stack, "postgres-2")) & layout
 
