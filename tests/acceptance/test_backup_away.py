@@ -6,7 +6,6 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from support.backups import SLOWLY, backed_up, catalog
 from support.ledger import writing
 from support.members import eventually, kill, members
 from support.namespaces import holding
-from support.processes import living, those
+from support.processes import living, tell, those
 from support.repair_agent import repair_agent, settings_of
 from support.s3 import WEED, s3
 from support.stack import SMALL, Stack, stack_in
@@ -53,18 +52,6 @@ def stack(own_folder: Path) -> Iterator[Stack]:
         yield made
 
 
-def now() -> float:
-    """A moment between what was written before and what is written after."""
-    time.sleep(0.01)  # commits have times, of which no two may be equal
-    moment = time.time()
-    time.sleep(0.01)
-    return moment
-
-
-def shown(moment: float) -> str:
-    return datetime.fromtimestamp(moment, UTC).isoformat()
-
-
 FILL = """SELECT pg_logical_emit_message(true, 'fill', string_agg(md5(random()::text), ''))
 FROM generate_series(1, 500000)"""
 """A file of WAL that hardly shrinks."""
@@ -90,35 +77,6 @@ def told(stack: Stack, words: str, seconds: float = 120) -> None:
         error=lambda: "; ".join(stack.status()["problems"]),
         interval=SLOWLY,
     )
-
-
-@pytest.mark.timeout(1200)
-def test_a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
-    before = now()
-    fill(stack, 4)
-    wait(lambda: catalog(stack)["waiting"] <= 1, deadline=120, what="the archive", interval=SLOWLY)
-    assert catalog(stack)["holes"] == []
-    archived = sorted((stack.root / "backups").glob("*/archive/*/*/*/*.zst"))
-    archived[-2].unlink()
-    (hole,) = catalog(stack)["holes"]
-    assert before < hole["begin"] < time.time()
-    words = ["restore", str(stack.file), "--yes", "--to"]
-    with psycopg.connect(stack.dsn()) as session:
-        said = stack.run(*words, shown(hole["begin"] + 0.001), code=1).stderr
-        assert "can be restored: there is a gap in the WAL archive" in said
-        assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
-    wait(
-        lambda: catalog(stack)["holes"][0]["end"],
-        deadline=180,
-        what="a full backup",
-        interval=SLOWLY,
-    )
-    found = catalog(stack)
-    assert [one["end"] for one in found["holes"]] == [found["taken"][-1]["end"]]
-    assert "can be restored, but none from" in stack.run("backups", str(stack.file)).stdout
-    stack.becomes_whole()
-    stack.run(*words, shown(hole["begin"] + 0.001), code=1)
-    stack.run(*words, shown(hole["begin"] - 0.001))
 
 
 @pytest.mark.exhaustive
@@ -287,8 +245,8 @@ def test_servers_that_are_down_for_a_full_disk_are_brought_back(own_folder: Path
             for one in archivers:
                 one.suspend()
             rows = written_until_it_stops(stack)
-            for one in (*servers, *archivers):
-                one.kill()
+            # After a PANIC, a server kills its suspended archiver within 5 s, and may end itself.
+            tell([process.pid for process in (*servers, *archivers)], signal.SIGKILL)
             told(stack, "pg_wal is full")
             if by == "up":
                 stack.up()
@@ -322,7 +280,14 @@ def agents_make_room(stack: Stack, inside: tuple[str, ...]) -> None:
         def logs() -> str:
             return "".join(one.log() for one in agents)
 
+        def is_replicated() -> bool:
+            with suppress(psycopg.OperationalError):  # the load balancer has no leader yet
+                return standbys(admin) == 1
+            return False
+
+        admin = stack.dsn("--admin")
         eventually(lambda: all(found.api(name).ready() for name in found.postgres), 200, seen=logs)
+        eventually(is_replicated, 120, seen=logs)
         assert "was down since WAL filled its disk: removed WAL that is in the archive" in logs()
 
 

@@ -1,8 +1,10 @@
-"""Backups outlive their stack, their state and a change of repository."""
+"""Backups outlive a gap in the archive, their stack, their state and a change of repository."""
 
 import re
 import shutil
+import signal
 import sys
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,9 +13,14 @@ from typing import Any
 import psycopg
 import pytest
 
+from pgstead.waiting import wait
 from support.backup_server import USER
-from support.backups import backed_up, catalog
+from support.backups import SLOWLY, backed_up, catalog, execute, refusal
 from support.debian import programs
+from support.members import processes
+from support.memory import beside_file, stack_in_memory
+from support.processes import those
+from support.shared_cluster import shared_cluster
 from support.stack import Stack, stack_in
 
 pytestmark = [
@@ -25,14 +32,13 @@ pytestmark = [
 SERVER = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
 
 
-@pytest.fixture
-def stack(own_folder: Path) -> Iterator[Stack]:
+@shared_cluster()
+def stack(_folder: Path) -> Iterator[Stack]:
     """One server, whose table `notes` has the row `first`, with backups in the folder `old`."""
-    own_folder.chmod(0o755)
-    with stack_in(own_folder, "t-places") as made:
+    with stack_in_memory("t-places") as made:
         for name in ("old", "new"):
-            (own_folder / name).mkdir(mode=0o700)
-            shutil.chown(own_folder / name, USER)
+            (made.folder / name).mkdir(mode=0o700)
+            shutil.chown(made.folder / name, USER)
         write(made, "old")
         assert "is new and empty" not in str(made.up()["left_to_do"])
         sql(made, "CREATE TABLE notes AS SELECT 'first' AS note")
@@ -40,9 +46,18 @@ def stack(own_folder: Path) -> Iterator[Stack]:
         yield made
 
 
+@pytest.fixture
+def used_up(stack: Stack) -> Iterator[None]:
+    """For a test that leaves other clusters or repositories behind."""
+    yield
+    stack.destroy()
+    stack.file.unlink()
+
+
 def write(stack: Stack, repository: str | None, **passwords: Any) -> None:
     backup = {"verify": False, "repository": {"folder": f"{stack.folder}/{repository}"}}
     stack.write(
+        platform=beside_file(stack),
         certificate_authorities={"own": {}},
         modules={"db": SERVER},
         **({"backup": backup} if repository else {}),
@@ -51,9 +66,7 @@ def write(stack: Stack, repository: str | None, **passwords: Any) -> None:
 
 
 def sql(stack: Stack, statement: str) -> list[Any]:
-    with psycopg.connect(stack.dsn(), autocommit=True) as session:
-        done = session.execute(statement.encode())
-        return [row[0] for row in done.fetchall()] if done.description else []
+    return execute(stack.dsn(), statement)
 
 
 def notes(stack: Stack) -> list[str]:
@@ -64,6 +77,53 @@ def clusters(stack: Stack, *words: str) -> list[dict[str, Any]]:
     return list(stack.json("backups", "--all", *words))
 
 
+def shown(moment: float) -> str:
+    return datetime.fromtimestamp(moment, UTC).isoformat()
+
+
+def test_a_gap_is_reported_and_nothing_is_restored_into_it(stack: Stack) -> None:
+    admin, before = stack.dsn("--admin"), time.time()
+    switch = "SELECT pg_walfile_name(pg_switch_wal())"
+    execute(admin, "CREATE TABLE kept ()")
+    time.sleep(0.01)  # the moment just before the next commit must be after this one
+    execute(admin, "CREATE TABLE last ()", switch)
+    (lost,) = execute(admin, "CREATE TABLE lost ()", switch)
+    (following,) = execute(admin, "CREATE TABLE following ()", switch)
+    last_archived = "SELECT last_archived_wal FROM pg_stat_archiver"
+    wait(lambda: execute(admin, last_archived)[0] >= following, deadline=120, what="the archive")
+    assert catalog(stack)["holes"] == []
+    next(stack.folder.glob(f"old/*/*/archive/*/*/*/{lost}-*")).unlink()
+    (hole,) = catalog(stack)["holes"]
+    assert before < hole["begin"] < time.time()
+    inside, gap = shown(hole["begin"] + 0.001), "there is a gap in the WAL archive"
+    assert f"can be restored: {gap}" in refusal(stack, "--to", inside)
+
+    a_full_backup_ends_the_gap(stack)
+    assert f"can be restored: {gap}" in refusal(stack, "--to", inside)
+    restored = stack.run("restore", "--to", shown(hole["begin"] - 0.001), "--yes")
+    assert "Old data kept" in restored.stdout + restored.stderr
+    tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' ORDER BY 1"
+    assert execute(admin, tables) == ["kept", "notes"]
+    assert stack.plan() == {}
+
+
+def a_full_backup_ends_the_gap(stack: Stack) -> None:
+    running = processes(stack, "db").values()
+    (agent,) = those(running, lambda process: "/agent.py " in " ".join(process.cmdline()))
+    agent.send_signal(signal.SIGHUP)  # after a reload it looks at once, not within 30 s
+    wait(
+        lambda: catalog(stack)["holes"][0]["end"],
+        deadline=180,
+        what="a full backup",
+        interval=SLOWLY,
+    )
+    backups = catalog(stack)
+    assert [hole["end"] for hole in backups["holes"]] == [backups["taken"][-1]["end"]]
+    assert "can be restored, but none from" in stack.run("backups").stdout
+    stack.becomes_whole()
+
+
+@pytest.mark.usefixtures("used_up")
 def test_backups_outlive_their_stack_and_its_state(stack: Stack) -> None:
     destroy_names_the_way_back(stack)
     first = up_beside_older_backups_names_the_command(stack)
@@ -119,6 +179,7 @@ def without_a_state_nothing_is_chosen_in_silence(stack: Stack, first: str) -> No
     stack.run("backup")
 
 
+@pytest.mark.usefixtures("used_up")
 def test_a_former_repository_stays_restorable(stack: Stack) -> None:
     a_repository_that_cannot_be_written_changes_nothing(stack)
     an_unavailable_repository_holds_up_no_repair(stack)
@@ -186,16 +247,19 @@ def the_plan_explains_the_change(stack: Stack) -> tuple[str, str]:
 def moments_before_and_during_the_change_are_restored(
     stack: Stack, before: str, during: str
 ) -> None:
+    timeline = "SELECT timeline_id FROM pg_control_checkpoint()"
+    (first,) = sql(stack, timeline)
     stack.run("restore", "--to", during, "--yes")
     assert notes(stack) == ["first", "new", "old"]
     stack.run("restore", "--to", before, "--yes")
     assert notes(stack) == ["first"]
     # The former repository knows nothing of the timeline of the first restore.
-    assert sql(stack, "SELECT timeline_id FROM pg_control_checkpoint()") == [3]
+    assert sql(stack, timeline) == [first + 2]
     stack.run("backup", "verify")
 
 
 @pytest.mark.exhaustive
+@pytest.mark.usefixtures("used_up")
 def test_the_key_outlives_a_stack_file_without_backups(stack: Stack) -> None:
     write(stack, None)
     assert "backups end" in str(stack.plan()["machine.db"]["reasons"])
