@@ -2,14 +2,16 @@
 
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
 import pytest
 
 from pgstead.clients.etcd import encoded
-from support.backups import backed_up
+from support.backups import backed_up, refusal
 from support.members import members
+from support.memory import beside_file
 from support.s3 import WEED, s3
 from support.stack import stack_in
 
@@ -22,9 +24,10 @@ pytestmark = [
 ALONE = {"postgres": {"members": 1}, "etcd": {"members": 1}, "load_balancer": {"members": 0}}
 
 
-def test_a_bucket_brings_back_a_stack_that_was_lost(own_folder: Path) -> None:
-    with s3(own_folder / "s3") as bucket, stack_in(own_folder, "t-backup-s3") as stack:
-        stack.write(ALONE, backup={"verify": False, "repository": {"s3": bucket.settings}})
+def test_a_bucket_brings_back_a_stack_that_was_lost(memory_folder: Path) -> None:
+    with s3(memory_folder / "s3") as bucket, stack_in(memory_folder, "t-backup-s3") as stack:
+        settings = {"verify": False, "repository": {"s3": bucket.settings}}
+        stack.write(ALONE, platform=beside_file(stack), backup=settings)
         stack.up()
         backed_up(stack)
         with psycopg.connect(stack.dsn(), autocommit=True) as session:
@@ -33,12 +36,11 @@ def test_a_bucket_brings_back_a_stack_that_was_lost(own_folder: Path) -> None:
             session.execute("DROP TABLE kept")
         stack.run("backup", str(stack.file))
         bucket.process.send_signal(signal.SIGSTOP)
-        said = stack.run("backup", str(stack.file), code=1).stderr
-        assert "timeout after 3000ms" in said  # the short check, not the backup's own timeout
-        with psycopg.connect(stack.dsn()) as session:
-            said = stack.run("restore", str(stack.file), "--latest", "--yes", code=1).stderr
-            assert "the repository did not answer" in said
-            assert session.execute("SELECT 1").fetchone() == (1,)  # it never stopped
+        with ThreadPoolExecutor(1) as pool:  # both wait for their time limits
+            backup = pool.submit(stack.run, "backup", str(stack.file), code=1)
+            assert "the repository did not answer" in refusal(stack, "--latest")
+        # The short check, not the backup's own timeout.
+        assert "timeout after 3000ms" in backup.result().stderr
         bucket.process.send_signal(signal.SIGCONT)
         for place in stack.root.rglob("*.log"):
             assert bucket.settings["secret"] not in place.read_text(errors="replace")

@@ -11,6 +11,7 @@ from pgstead.clients.etcd import encoded
 from support.backups import backed_up
 from support.debian import programs
 from support.members import members
+from support.memory import beside_file
 from support.sftp import ADDRESS, SSHD, key, sftp
 from support.stack import Stack, stack_in
 
@@ -38,7 +39,7 @@ MODULES: dict[str, Any] = {
 
 def write(stack: Stack, server: dict[str, Any], binaries: dict[str, str]) -> None:
     stack.write(
-        platform={"kind": "local", "binaries": binaries},
+        platform={**beside_file(stack), "binaries": binaries},
         certificate_authorities={"own": {}},
         passwords={"root": {}},
         modules=MODULES,
@@ -46,10 +47,9 @@ def write(stack: Stack, server: dict[str, Any], binaries: dict[str, str]) -> Non
     )
 
 
-def test_only_the_known_server_gets_backups_and_it_brings_all_back(own_folder: Path) -> None:
-    own_folder.chmod(0o755)
-    binaries = programs("trixie", {"pgbackrest": "pgbackrest"}, own_folder)
-    with sftp(own_folder / "sftp") as server, stack_in(own_folder, "t-sftp") as stack:
+def test_only_the_known_server_gets_backups_and_it_brings_all_back(memory_folder: Path) -> None:
+    binaries = programs("trixie", {"pgbackrest": "pgbackrest"}, memory_folder)
+    with sftp(memory_folder / "sftp") as server, stack_in(memory_folder, "t-sftp") as stack:
         file = str(stack.file)
         write(stack, server, binaries)
         stack.up()
@@ -60,18 +60,18 @@ def test_only_the_known_server_gets_backups_and_it_brings_all_back(own_folder: P
         assert all(one["taken"][-1]["stored"] > 0 for one in stack.json("backup", file))
         assert stack.plan() == {}
 
-        write(stack, {**server, "host_keys": key(own_folder / "another", "ecdsa")}, binaries)
+        write(stack, {**server, "host_keys": key(memory_folder / "another", "ecdsa")}, binaries)
         said = stack.run("up", file, "--yes", code=1).stderr
         assert "Host key verification failed" in said
         assert "nothing was changed" in said
         stack.run("backup", file)
-        secret = (own_folder / "sftp/client").read_text().splitlines()[4]
+        secret = (memory_folder / "sftp/client").read_text().splitlines()[4]
         for place in stack.root.rglob("*.log"):
             assert secret not in place.read_text(errors="replace")
-        passphrase = own_folder / "passphrase"
+        passphrase = memory_folder / "passphrase"
         passphrase.write_text(stack.run("state", "passphrase", file).stdout)
         stack.destroy()
-        shutil.rmtree(own_folder / ".pgstead")
+        shutil.rmtree(memory_folder / ".pgstead")
 
         words = ("restore", file, "--yes", "--passphrase-file", str(passphrase), "--from")
         said = stack.run(*words, f"sftp://{ADDRESS}", code=1).stderr
@@ -84,12 +84,11 @@ def test_only_the_known_server_gets_backups_and_it_brings_all_back(own_folder: P
         assert [one.value for one in members(stack).etcd.range("/kept")] == ["here"]
 
 
-def test_a_pgbackrest_without_sftp_is_refused_before_anything_changes(own_folder: Path) -> None:
-    own_folder.chmod(0o755)
-    old = own_folder / "pgbackrest"
+def test_a_pgbackrest_without_sftp_is_refused_before_anything_changes(memory_folder: Path) -> None:
+    old = memory_folder / "pgbackrest"
     old.write_text("#!/bin/sh\necho pgBackRest 2.45\n")
     old.chmod(0o755)
-    with sftp(own_folder / "sftp") as server, stack_in(own_folder, "t-sftp-old") as stack:
+    with sftp(memory_folder / "sftp") as server, stack_in(memory_folder, "t-sftp-old") as stack:
         write(stack, server, {"pgbackrest": str(old)})
         said = stack.run("up", str(stack.file), "--yes", code=None).stderr
         assert "error: db: pgBackRest 2.45 is too old for an SFTP repository" in said
