@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -274,6 +275,11 @@ class _Return(Upgrade):
             self._stop_member(self.way.source)
             together(self._stop_member, everyone)
             self._forget(self.way.source, following=True)
+            # Only the source has the slots. Its Patroni would take the stopped server for one that
+            # has crashed, and fail over to a standby that runs already.
+            start_servers(self.session, self.way.source, self.target.service)
+            with suppress(NotReady):  # then a standby has to serve
+                self._await_leader(self.note.new)
             self._write(stopping=False)
         together(lambda one: start_servers(self.session, one, self.target.service), everyone)
         self._resume()
