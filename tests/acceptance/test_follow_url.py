@@ -3,11 +3,9 @@
 import logging
 import shutil
 import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from itertools import islice
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote
 
@@ -22,7 +20,7 @@ from support.backups import backed_up
 from support.hosts.fixtures import hosts
 from support.hosts.lab import PROXY
 from support.members import eventually, kill, members, session_of
-from support.outside import Outside, outside_server
+from support.outside import debian_style
 from support.site_ledger import writing_to
 from support.sites import two_stacks
 from support.stack import FEW_CHECKS, LONG_STALL, SMALL, Stack, stack_in
@@ -53,15 +51,6 @@ runuser -u postgres -- psql -c "ALTER ROLE postgres PASSWORD '{password}'"
 def cluster(follow: dict[str, str] | None, size: int = 2, **parameters: object) -> dict[str, Any]:
     postgres = {"members": size, "parameters": {"wal_level": "logical", **parameters}}
     return {**SMALL, "postgres": {**postgres, **({"follow": follow} if follow else {})}}
-
-
-@contextmanager
-def debian_style(**settings: object) -> Iterator[Outside]:
-    with (
-        TemporaryDirectory(prefix="pgstead-") as folder,
-        outside_server(Path(folder), **settings) as source,
-    ):
-        yield source
 
 
 def said(stack: Stack, command: str, *words: str, code: int | None = None) -> str:

@@ -1,10 +1,11 @@
-"""Two sites are swapped and swapped back, and one is lost and comes back."""
+"""A server moves in; two sites are swapped and swapped back, and one is lost and comes back."""
 
 from __future__ import annotations
 
 import json
 import shutil
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -18,7 +19,9 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.waiting import wait
 from support import lived_in
 from support.members import members
-from support.sites import following, scope_of, two_sites
+from support.outside import debian_style
+from support.site_ledger import Rows, writing_to
+from support.sites import following, scope_of, two_sites, two_stacks
 from support.stack import SMALL, Stack
 from support.swaps import (
     admin,
@@ -52,8 +55,62 @@ def ordered(sites: Sites) -> Sites:
     return (second, first) if ask(first, "SELECT pg_is_in_recovery()")[0] else (first, second)
 
 
-def test_sites_are_swapped_and_swapped_back(ordered: Sites) -> None:
-    swapped_and_back(*ordered)
+@dataclass(frozen=True)
+class Move:
+    """The outcome of a move into `site` by `follow: {url}`. `second` has no file yet."""
+
+    site: Stack
+    second: Stack
+    lost: Rows
+    differences: list[str]
+    source_is_a_standby: bool
+
+
+@pytest.fixture(scope="module")
+def move() -> Iterator[Move]:
+    """A site follows a lived-in server, and is promoted while clients write to both."""
+    with (
+        TemporaryDirectory(prefix="pgstead-") as folder,
+        two_stacks(Path(folder), "t-move") as (site, second),
+    ):
+        with debian_style(wal_level="replica") as source:
+            lived_in.before_backup(source.url, slot=False)
+            follow = {"url": "${env:OLD}", "ca": f"${{file:{source.authority}}}"}
+            site.environment["OLD"] = source.url
+            site.write({**SMALL, "postgres": {**SMALL["postgres"], "follow": follow}})
+            try:
+                site.up()
+                lived_in.after_backup(source.url)
+                before = lived_in.contents(source.url)
+                target = site.dsn("--admin", "--database", "postgres")
+                with writing_to(source.url, target) as ledger:
+                    promote(site)
+                    source.start()
+                    ledger.goes_on()
+                is_standby = source.sql("SELECT pg_is_in_recovery()") == [(True,)]
+            finally:
+                site.write(SMALL)  # the source's authority goes with its folder
+        site.up()
+        changed = lived_in.differences(
+            before, lived_in.contents(target), unlogged=False, slots=False
+        )
+        yield Move(site, second, ledger.lost(target), changed, is_standby)
+
+
+def test_a_server_that_is_followed_by_its_url_moves_in(move: Move) -> None:
+    """`test_follow_url.py` has the variants."""
+    assert not move.lost
+    assert [change for change in move.differences if "was absent" not in change] == []
+    assert move.source_is_a_standby
+    assert move.site.plan() == {}
+
+
+def test_sites_are_swapped_and_swapped_back(move: Move) -> None:
+    move.second.write(following(move.site))
+    move.second.up()
+    for site in (move.site, move.second):
+        site.becomes_whole(120)
+    swapped_and_back(move.site, move.second)
 
 
 @pytest.mark.exhaustive

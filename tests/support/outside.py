@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import psycopg
@@ -113,3 +114,13 @@ def outside_server(folder: Path, **parameters: object) -> Iterator[Outside]:
         yield server
     finally:
         server.stop()
+
+
+@contextmanager
+def debian_style(**parameters: object) -> Iterator[Outside]:
+    """Such a server in a temporary folder."""
+    with (
+        TemporaryDirectory(prefix="pgstead-") as folder,
+        outside_server(Path(folder), **parameters) as server,
+    ):
+        yield server

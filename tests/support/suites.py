@@ -33,7 +33,7 @@ LONGEST_FIRST = (
     "acceptance/repositories",
     "acceptance/test_backup_away",
     "acceptance/test_hosts_operations",
-    "acceptance/test_major_upgrade",
+    "acceptance/upgrades",
     "acceptance/test_crash",
     "acceptance/test_hosts_offline",
     "contract/test_platforms",

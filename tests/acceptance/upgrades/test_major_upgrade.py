@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -19,7 +20,8 @@ from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import watched
 from pgstead.errors import NotReady
 from pgstead.operations.alerting import View, of_conditions
-from pgstead.operations.session import open_session
+from pgstead.operations.power import start_servers
+from pgstead.operations.session import Session, open_session
 from pgstead.operations.upgrades.checks import Checked
 from pgstead.operations.upgrades.fallback import back
 from pgstead.operations.upgrades.major import upgrade
@@ -30,7 +32,8 @@ from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.lived_in import Contents, contents, differences
-from support.members import kill, members
+from support.members import eventually, kill, members
+from support.shared_cluster import shared_cluster
 from support.stack import SMALL, Stack, stack_in
 
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
@@ -58,13 +61,17 @@ def cluster(version: int, **others: Any) -> dict[str, Any]:
     return {**SMALL, "postgres": {**SMALL["postgres"], "version": version, **others}}
 
 
+def with_all_versions(folder: Path) -> Path:
+    """Let a stack in that folder take each version that is installed."""
+    folder.chmod(0o755)
+    for place in filter(Path.is_dir, (OLD, NEW, NEWEST)):
+        (folder / f"pg-{place.name[-2:]}").symlink_to(place)
+    return folder
+
+
 @pytest.fixture
 def both(own_folder: Path) -> Path:
-    """A folder from which a stack can take both versions."""
-    own_folder.chmod(0o755)
-    for place in filter(Path.is_dir, (OLD, NEW, NEWEST)):
-        (own_folder / f"pg-{place.name[-2:]}").symlink_to(place)
-    return own_folder
+    return with_all_versions(own_folder)
 
 
 LIMITS = {
@@ -117,6 +124,7 @@ def table_file(stack: Stack) -> str:
 def never_copied(stack: Stack) -> Iterator[None]:
     """Every member has the same file of a table after the block."""
     name = table_file(stack)
+    await_replay(stack)
     with ExitStack() as held:  # an open file's inode is not given to another
         files = [held.enter_context((data / name).open("rb")) for data in data_folders(stack)]
         yield
@@ -153,8 +161,16 @@ def places(stack: Stack) -> list[str]:
     return [make_conninfo(dsn, host=member.address, port=5432) for member in found]
 
 
+def await_replay(stack: Stack) -> None:
+    """Wait until every standby shows what has been committed."""
+    servers, position = members(stack), ask(stack, "SELECT pg_current_wal_flush_lsn()")
+    replayed = f"SELECT NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= '{position}'"
+    eventually(lambda: all(servers.one(name, replayed) for name in servers.postgres), 60)
+
+
 def sums(stack: Stack) -> set[tuple[Any, ...]]:
     """What each member holds, and its version."""
+    await_replay(stack)
     found = set()
     for place in places(stack):
         with psycopg.connect(place) as session:
@@ -167,6 +183,7 @@ def sums(stack: Stack) -> set[tuple[Any, ...]]:
 def checked(stack: Stack, database: str = "app") -> None:
     """Every member's tables and indexes are sound."""
     ask(stack, "CREATE EXTENSION IF NOT EXISTS amcheck", database)
+    await_replay(stack)
     for place in places(stack):
         parts = conninfo_to_dict(place, dbname=database)
         environment = {**os.environ, "PGPASSWORD": str(parts.pop("password"))}
@@ -191,19 +208,42 @@ def subscriber(stack: Stack) -> Iterator[Callable[[], set[int]]]:
             process.kill()
 
 
-@pytest.mark.skipif(not NEWEST.is_dir(), reason="PostgreSQL 18 is not installed")
-def test_a_lived_in_cluster_keeps_everything_and_no_standby_is_copied(both: Path) -> None:
-    with lived_in_stack(both, 17) as stack:
-        disks = give_wal_its_own_disks(stack)
-        before = fill(stack)
-        write(stack, 18, parameters=LIMITS)
-        with never_copied(stack), writing(stack.dsn()):
-            done = stack.run("upgrade", str(stack.file), "--yes")
-        for said in (done.stderr, done.stdout):  # the question, and the result
-            assert "view slowest depends on" in " ".join(said.split())
-        holds_everything(stack, before, 18)
-        assert [(data / "pg_wal").readlink() for data in data_folders(stack)] == disks
-        assert stack.plan() == {}
+needs_newest = pytest.mark.skipif(not NEWEST.is_dir(), reason="PostgreSQL 18 is not installed")
+
+
+@shared_cluster()
+def seventeen(folder: Path) -> Iterator[Stack]:
+    """Three members with PostgreSQL 17."""
+    with lived_in_stack(with_all_versions(folder), 17, members=3) as stack:
+        yield stack
+
+
+@needs_newest
+def test_a_rollback_keeps_every_row(seventeen: Stack) -> None:
+    stack = seventeen
+    add_tables(stack)
+    with rolled_back_with_every_row(stack, 17, 18, parameters=LIMITS):
+        stack.run("upgrade", str(stack.file), "--back", "--yes")
+    (new_data,) = (place for member in stack.status()["members"] for place in member["kept"])
+    assert Path(new_data, "PG_VERSION").read_text() == "18\n"
+    shutil.rmtree(new_data)
+
+
+@needs_newest
+def test_a_lived_in_cluster_keeps_everything_and_no_standby_is_copied(seventeen: Stack) -> None:
+    stack = seventeen
+    disks = give_wal_its_own_disks(stack)
+    before = fill(stack)
+    write(stack, 18, parameters=LIMITS, members=3)
+    with never_copied(stack), writing(stack.dsn()):
+        done = stack.run("upgrade", str(stack.file), "--yes")
+    for said in (done.stderr, done.stdout):  # the question, and the result
+        assert "view slowest depends on" in " ".join(said.split())
+    holds_everything(stack, before, 18)
+    assert [(data / "pg_wal").readlink() for data in data_folders(stack)] == disks
+    assert stack.plan() == {}
+    stack.destroy()  # it cannot return to 17
+    stack.file.unlink()
 
 
 @pytest.mark.exhaustive
@@ -366,15 +406,18 @@ ODD = "Shop's ä=b"
 
 @pytest.fixture
 def three(both: Path) -> Iterator[Stack]:
-    """Three members with PostgreSQL 15, whose file asks for 17 and a way back."""
+    """Three members with PostgreSQL 15."""
     with stack_in(both, "t-way-back", deadline=1200) as made:
         write(made, 15, members=3)
         made.up()
-        ask(made, TABLES)
-        ask(made, f'CREATE DATABASE "{ODD}"')
-        ask(made, """CREATE TABLE "o'%s" (id serial PRIMARY KEY)""", ODD)
-        write(made, 17, **FALLBACK)
+        add_tables(made)
         yield made
+
+
+def add_tables(stack: Stack) -> None:
+    ask(stack, TABLES)
+    ask(stack, f'CREATE DATABASE "{ODD}"')
+    ask(stack, """CREATE TABLE "o'%s" (id serial PRIMARY KEY)""", ODD)
 
 
 def ask(stack: Stack, sql: str, database: str = "app") -> Any:
@@ -434,10 +477,13 @@ def test_a_fallback_keeps_every_row_although_it_is_killed_at_every_step(three: S
 
 
 @contextmanager
-def rolled_back_with_every_row(stack: Stack) -> Iterator[None]:
+def rolled_back_with_every_row(
+    stack: Stack, old: int = 15, new: int = 17, **others: Any
+) -> Iterator[None]:
     """Upgrade and change rows; the block rolls back while a client writes; no row may be lost."""
     file = str(stack.file)
     another = """INSERT INTO "o'%s" DEFAULT VALUES RETURNING id"""
+    write(stack, new, **FALLBACK, **others)
     with writing(stack.dsn()):
         (done,) = stack.json("upgrade", file, "--yes")
         assert "is possible until" in done["way_back"]
@@ -454,15 +500,28 @@ def rolled_back_with_every_row(stack: Stack) -> Iterator[None]:
             interval=SLOWLY,
         )
         ((version, *rows),) = sums(stack)
-        assert version == 17
+        assert version == new
         yield
-    assert sums(stack) == {(15, *rows)}
+    assert sums(stack) == {(old, *rows)}
     assert ask(stack, another, ODD) > 1
     assert ask(stack, """SELECT count(*) FROM "o'%s\"""", ODD) == 2
     assert ask(stack, "SELECT count(*) FROM passing") == 0
     checked(stack)
-    write(stack, 15, **FALLBACK)
+    write(stack, old, **FALLBACK, **others)
     leaves_nothing(stack)
+
+
+@contextmanager
+def standbys_start_after(stack: Stack, source: str) -> Iterator[None]:
+    """A rollback must start no standby before `source` runs: Patroni would fail over to it."""
+    servers = members(stack)
+
+    def start(session: Session, machine: str, service: str) -> None:
+        assert machine == source or servers.one(source, "SELECT true")
+        start_servers(session, machine, service)
+
+    with patch("pgstead.operations.upgrades.fallback.start_servers", start):
+        yield
 
 
 def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
@@ -475,6 +534,7 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
     ask(stack, "DROP TABLE documents")
     stack.run("upgrade", file, "--yes")
 
+    source = stack.leader()
     (data,) = stack.root.glob("machines/*/var/lib/postgresql/data.way-back")
     _, _, _, port, sockets, *_ = (data / "postmaster.pid").read_text().splitlines()
     with closing(psycopg.connect(host=sockets, port=port, user="postgres", dbname="app")) as old:
@@ -487,10 +547,12 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
 
         with (
             patch.dict(os.environ, HOME=str(stack.folder / "home")),
+            standbys_start_after(stack, source),
             pytest.raises(NotReady, match=r"17 as before.*lacks 1 transactions of database app"),
         ):
             back(stack.file, accept=accept, say=print)
     assert ask(stack, "SELECT text FROM kept WHERE id = 0") == "last"
+    assert stack.leader() == source  # no other member has the slots
     wait(
         lambda: "is possible until" in way_back(stack),
         deadline=120,
