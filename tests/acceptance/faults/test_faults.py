@@ -29,7 +29,7 @@ from pgstead.run import run
 from pgstead.waiting import wait
 from support.breakable import DATA, Breakable, Way, cluster_of
 from support.members import members, processes, session_of
-from support.stack import QUICKSTART, Stack, stack_in
+from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
@@ -43,34 +43,17 @@ def variants(faults: Iterable[str], *, always: Container[str]) -> list[object]:
     ]
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-faults") as made:
-        made.write(QUICKSTART, sentinel={"enabled": False})  # it would act on what is done here
-        made.up()
-        yield made
-
-
-@pytest.fixture(scope="module")
+@pytest.fixture
 def session(stack: Stack) -> Iterator[Session]:
-    with session_of(stack) as opened:
+    """The sentinel would act on what is done here."""
+    with session_of(stack) as opened, opened.sentinels_held("test"):
         yield opened
 
 
 @pytest.fixture
 def cluster(session: Session) -> Iterator[DrilledCluster]:
-    """The cluster, whole; it has to be so again after the test."""
-    await_whole(session)
     yield look(session.platform, group(session.machines), session.broken)
     assert not session.broken.exists()
-
-
-def await_whole(session: Session) -> None:
-    def why() -> str:
-        return "; ".join(status(session).problems)
-
-    whole = "the stack to be whole"
-    wait(lambda: status(session).whole, deadline=DEADLINE, what=whole, error=why, interval=(0.5, 1))
 
 
 @contextmanager

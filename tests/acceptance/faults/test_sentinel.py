@@ -4,7 +4,6 @@ import json
 import signal
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import psutil
@@ -14,29 +13,19 @@ import pytest
 from pgstead.clients.etcd import EtcdClient, EtcdError, encoded
 from pgstead.engine.state.lock import lock
 from pgstead.operations import sentinel_events
-from pgstead.operations.session import Session, open_session
+from pgstead.operations.session import Session
 from pgstead.waiting import wait
 from support.ledger import writing
-from support.members import members
+from support.members import members, session_of
 from support.processes import those
-from support.stack import UNTUNED, Stack, stack_in
+from support.stack import QUICKSTART, Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-sentinel") as made:
-        made.write(UNTUNED)
-        made.up()
-        yield made
-
-
 @pytest.fixture
-def session(stack: Stack, monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
-    monkeypatch.setenv("HOME", str(stack.folder / "home"))
-    stack.becomes_whole()
-    with open_session(stack.file) as opened:
+def session(stack: Stack) -> Iterator[Session]:
+    with session_of(stack) as opened:
         yield opened
 
 
@@ -53,7 +42,7 @@ def other_leads(stack: Stack, former: str) -> bool:
 def fenced(stack: Stack, session: Session, leader: str, strike: str) -> None:
     """Break the leader; another leads, no row is lost, and it comes back as a standby.
 
-    Without a sentinel nobody would start it again, and writes would wait for ever for a standby.
+    Without a sentinel nobody would start it again.
     """
     platform = session.platform
     before, back = len(events(stack)), f"{leader} is running again"
@@ -213,16 +202,15 @@ def last(stack: Stack) -> str:
 
 
 def test_one_that_was_killed_is_back_and_one_that_is_not_wanted_goes(stack: Stack) -> None:
-    stack.becomes_whole(120)
     process = sentinel(stack)
     process.send_signal(signal.SIGKILL)
     process.wait(60)
     wait(lambda: sentinel(stack).pid != process.pid, deadline=120, what="another")
-    stack.write(UNTUNED, sentinel={"enabled": False})
+    stack.write(QUICKSTART, sentinel={"enabled": False})
     stack.up()
     assert [one["role"] for one in stack.status()["members"]].count("sentinel") == 0
     assert not sentinels(stack)
-    stack.write(UNTUNED)
+    stack.write(QUICKSTART)
     stack.up()
     assert sentinel(stack)
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
+import yaml
 
 from pgstead.agent.alerts import findings, news, problems
 from pgstead.agent.alerts.checks_task import AgentChecks
@@ -27,16 +27,10 @@ from pgstead.modules.agent.software import SETTINGS
 from pgstead.operations.alerting import beside
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack, stack_in
 from support.webhook import Hook, webhook
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
-
-CLUSTER = {**SMALL, "postgres": {"members": 2, "parameters": {"wal_level": "logical"}}}
-"""On this computer, a machine has an agent only with a task, such as that for logical slots."""
-
-COMMAND = "cd '{}' && test ! -e broken && {{ echo \"$PGSTEAD_ALERT\" && cat; }} >> told"
-"""It fails while there is a file `broken` in its folder."""
 
 
 @pytest.fixture(scope="module")
@@ -45,21 +39,10 @@ def hook() -> Iterator[Hook]:
         yield server
 
 
-@pytest.fixture(scope="module")
-def desk() -> Iterator[Path]:
-    """A folder that the servers' user may write to."""
-    with TemporaryDirectory(prefix="pgstead-desk-") as name:
-        Path(name).chmod(0o777)
-        yield Path(name)
-
-
-@pytest.fixture(scope="module")
-def cluster(folder: Path, desk: Path) -> Iterator[Stack]:
-    (folder / "cluster").mkdir()
-    with stack_in(folder / "cluster", "t-alerts") as made:
-        made.write(CLUSTER, alerts={"command": COMMAND.format(desk)})
-        made.up()
-        yield made
+@pytest.fixture
+def desk(cluster: Stack) -> Path:
+    """The folder of the command that gets the cluster's alerts."""
+    return cluster.folder / "desk"
 
 
 @pytest.fixture(scope="module")
@@ -266,7 +249,8 @@ def unsent(stack: Stack) -> str:
 
 def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook) -> None:
     address = f"http://127.0.0.1:{hook.server_port}/other-token"
-    cluster.write(CLUSTER, alerts={"webhook": address})
+    servers = yaml.safe_load(cluster.file.read_text())["cluster"]
+    cluster.write(servers, alerts={"webhook": address})
     plan = cluster.run("plan", str(cluster.file), "--format", "json").stdout
     assert [one["address"] for one in json.loads(plan)["changes"]] == ["machine.alerts"]
     assert "other-token" not in plan
@@ -274,6 +258,6 @@ def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook
     assert "the machine alerts has other `alerts` than" in said
     cluster.up()
     assert cluster.plan() == {}
-    cluster.write(CLUSTER)
+    cluster.write(servers)
     cluster.up()
     assert cluster.status()["alerts"] == ""

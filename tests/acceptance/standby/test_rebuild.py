@@ -2,9 +2,7 @@
 
 import os
 import signal
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -12,42 +10,24 @@ from pgstead.clusters.groups import group
 from pgstead.clusters.patroni import rebuild_steps
 from support.killed import killed_at_every_step
 from support.members import eventually, kill, members, session_of
-from support.stack import Stack, stack_in
+from support.repair_agent import repair_agent, settings_of
+from support.stack import Stack
+from support.standby import data_of, leader_and_standby, remove_traces, replicate
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
-CLUSTER: dict[str, Any] = {
-    "postgres": {"members": 2, "synchronous": False},
-    "etcd": {"members": 1},
-    "load_balancer": {"members": 0},
-}
 
-
-@pytest.fixture
-def stack(own_folder: Path) -> Iterator[Stack]:
-    with stack_in(own_folder, "t-rebuild") as made:
-        made.write(CLUSTER)
-        made.up()
-        members(made).execute(made.leader(), "CREATE TABLE row (n int PRIMARY KEY)")
-        yield made
-
-
-def standby_of(stack: Stack) -> str:
-    return next(machine for machine, role in stack.roles().items() if role != "leader")
+@pytest.fixture(autouse=True)
+def asynchronous(stack: Stack) -> None:
+    replicate(stack, synchronous=False)
 
 
 def control_file(stack: Stack, machine: str) -> Path:
-    return stack.machine(machine) / "var/lib/postgresql/data/global/pg_control"
+    return data_of(stack, machine) / "global/pg_control"
 
 
 def kept(stack: Stack) -> list[str]:
     return [place for one in stack.status()["members"] for place in one["kept"]]
-
-
-def test_members_are_rebuilt_and_no_data_is_dropped(stack: Stack) -> None:
-    up_copies_a_damaged_standby_again(stack)
-    a_former_leader_with_rows_of_its_own_is_the_users_to_decide(stack)
-    a_standby_that_serves_is_copied_by_name(stack)
 
 
 @pytest.mark.exhaustive
@@ -58,14 +38,14 @@ def test_up_copies_a_damaged_standby_again_though_killed_at_every_step(stack: St
     nothing_is_left_to_do(stack)
 
 
-def up_copies_a_damaged_standby_again(stack: Stack) -> None:
+def test_up_copies_a_damaged_standby_again(stack: Stack) -> None:
     standby = damage_the_standby(stack)
     assert f"copy {standby} again from" in stack.run("up", str(stack.file), "--yes").stderr
     nothing_is_left_to_do(stack)
 
 
 def damage_the_standby(stack: Stack) -> str:
-    standby = standby_of(stack)
+    _, standby = leader_and_standby(stack)
     stack.run("stop", str(stack.file), standby, "--yes")
     control_file(stack, standby).write_text("")
     return standby
@@ -77,37 +57,50 @@ def nothing_is_left_to_do(stack: Stack) -> None:
     assert kept(stack) == []
 
 
-def lose_a_row(stack: Stack) -> tuple[str, str]:
-    """A leader that dies with a row that no standby has, and with damaged data; then the new one.
+def lose_a_row(stack: Stack, leader: str, standby: str) -> Path:
+    """The leader dies with a row that the standby lacks, and with damaged data; gives its WAL file.
 
     Its process that sends WAL is frozen while the row is written.
     """
-    found, leader, standby = members(stack), stack.leader(), standby_of(stack)
-    sender = int(str(found.one(leader, "SELECT pid FROM pg_stat_replication")))
+    servers = members(stack)
+    servers.execute(leader, "CREATE TABLE unsent (n int)")
+    eventually(lambda: bool(servers.one(standby, "SELECT to_regclass('unsent')")), 60)
+    sender = int(str(servers.one(leader, "SELECT pid FROM pg_stat_replication")))
     os.kill(sender, signal.SIGSTOP)
-    found.execute(leader, "INSERT INTO row VALUES (1)")
+    servers.execute(leader, "INSERT INTO unsent VALUES (1)")
+    wal = str(servers.one(leader, "SELECT pg_walfile_name(pg_current_wal_lsn())"))
     control_file(stack, leader).write_text("")
     kill(stack, leader)
     os.kill(sender, signal.SIGKILL)
     control_file(stack, leader).write_text("")
-    eventually(lambda: found.api(standby).leads(), 90)
-    assert found.one(standby, "SELECT count(*) FROM row") == 0
-    return leader, standby
+    servers.etcd.delete_key(f"/service/{stack.name}/leader")  # as its lease would, 20 s later
+    eventually(lambda: servers.api(standby).leads(), 90)
+    assert servers.one(standby, "SELECT count(*) FROM unsent") == 0
+    return data_of(stack, leader) / "pg_wal" / wal
 
 
-def a_former_leader_with_rows_of_its_own_is_the_users_to_decide(stack: Stack) -> None:
-    former, leader = lose_a_row(stack)
+def test_a_former_leader_with_rows_of_its_own_is_left_to_the_user_by_up_and_the_agent(
+    stack: Stack, open_folder: Path
+) -> None:
+    former, leader = leader_and_standby(stack)
+    with repair_agent(open_folder / "agent", settings_of(stack, former)) as agent:
+        wal = lose_a_row(stack, former, leader)
+        before = wal.read_bytes()
+        agent.says(f"it holds transactions that the leader lacks; `pgstead rebuild {former}`")
     said = stack.run("up", str(stack.file), "--yes", code=1).stderr
     assert "it holds transactions that the leader lacks" in said
     assert f"`pgstead rebuild {former}`" in said
+    assert wal.read_bytes() == before
     interrupted(stack, former)
     done = stack.json("rebuild", str(stack.file), former, "--yes")
     assert (done["member"], done["leader"]) == (former, leader)
     stack.becomes_whole()
     assert kept(stack) == [done["kept"]]
     assert (Path(done["kept"]) / "PG_VERSION").exists()
+    assert Path(done["kept"], "pg_wal", wal.name).read_bytes() == before
     gone = stack.run("destroy", str(stack.file), "--delete-data", code=2).stderr
     assert done["kept"] in gone
+    remove_traces(stack, former)
 
 
 def interrupted(stack: Stack, machine: str) -> None:
@@ -119,12 +112,19 @@ def interrupted(stack: Stack, machine: str) -> None:
     assert len(kept(stack)) == 1
 
 
-def a_standby_that_serves_is_copied_by_name(stack: Stack) -> None:
+def test_a_standby_that_serves_is_copied_by_name(stack: Stack) -> None:
     """It is the only one: its old data is kept until the new copy serves."""
-    standby = standby_of(stack)
+    _, standby = leader_and_standby(stack)
     before = members(stack).started()[standby]
     done = stack.json("rebuild", str(stack.file), standby, "--yes")
     assert done["kept"]
     assert members(stack).started()[standby] > before
-    stack.run("rebuild", str(stack.file), stack.leader(), "--yes", code=1)
-    stack.run("rebuild", str(stack.file), "etcd-1", "--yes", code=2)
+    remove_traces(stack, standby)
+
+
+def test_only_a_standby_is_rebuilt(stack: Stack) -> None:
+    leader = stack.leader()
+    said = stack.run("rebuild", str(stack.file), leader, "--yes", code=1).stderr
+    assert f"the data of {leader} cannot be replaced" in said
+    said = stack.run("rebuild", str(stack.file), "etcd-1", "--yes", code=2).stderr
+    assert "etcd-1 is not a member of a Patroni cluster" in said
