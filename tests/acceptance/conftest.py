@@ -7,7 +7,6 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from support.memory import folder_in_memory
-from support.stack import QUICKSTART, Stack, stack_in
 
 
 @pytest.fixture(scope="module")
@@ -27,13 +26,3 @@ def own_folder() -> Iterator[Path]:
 def memory_folder() -> Iterator[Path]:
     with folder_in_memory() as made:
         yield made
-
-
-@pytest.fixture(scope="module")
-def quickstart(folder: Path, request: pytest.FixtureRequest) -> Iterator[Stack]:
-    """The quickstart's cluster, up, shared by the tests of one file."""
-    name = "t-" + Path(request.module.__file__ or "").stem.removeprefix("test_").replace("_", "-")
-    with stack_in(folder, name[:24]) as stack:
-        stack.write(QUICKSTART)
-        stack.up()
-        yield stack
