@@ -27,6 +27,7 @@ LONGEST_FIRST = (
     "acceptance/test_hosts_backup",
     "acceptance/backups",
     "openstack",
+    "acceptance/clients",
     "acceptance/watched",
     "acceptance/standby",
     "acceptance/faults",

@@ -18,22 +18,16 @@ from pgstead.operations import inspection
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import chromium
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack, stack_in
+from support.stack_edits import require
 
-pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
 Connection = psycopg.Connection[Any]
 
-CLUSTER: dict[str, Any] = {
-    **SMALL,
-    "load_balancer": {"members": 1, "pooler": {}},
-    "postgres": {
-        "members": 2,
-        "tuning": "off",  # so that the extension is only where the user has put it
-        "databases": {"app": {"extensions": ["pg_stat_statements"]}},
-        "parameters": {"max_prepared_transactions": 5, "max_connections": 30},
-    },
-}
+RESET = "select pg_stat_statements_reset()"
+"""What other tests have run is forgotten."""
+
 MARKUP = "<img src=x onerror=alert(1)> [bold]x[/nothing] \x1b[2J"
 
 
@@ -43,7 +37,8 @@ class Sessions:
     def __init__(self, stack: Stack, closing: ExitStack) -> None:
         self.stack, self._closing = stack, closing
         self._app, self._admin = stack.dsn(), stack.dsn("--admin")
-        self.admin = self.open(admin=True)
+        self.admin = self.open(RESET, admin=True)
+        self.most = int(self.admin.execute("show max_connections").fetchall()[0][0])
 
     def open(self, *statements: str, admin: bool = False, **options: Any) -> Connection:
         options = {"dbname": "app", "application_name": "test", **options}
@@ -75,12 +70,10 @@ class Sessions:
         return self.open(*statements, admin=True, target_session_attrs="any", **place)
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-inspect") as made:
-        made.write(CLUSTER)
-        made.up()
-        yield made
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    require(stack, load_balancer={"members": 1})
+    return stack
 
 
 @pytest.fixture
@@ -121,7 +114,7 @@ def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     alter = sessions.waiting("alter table orders add note text")
     reader = sessions.waiting("select * from orders")
     with pytest.raises(psycopg.OperationalError, match="reserved"):
-        [sessions.open() for _ in range(30)]
+        [sessions.open() for _ in range(sessions.most)]
 
     seen = listed(stack)
     assert seen.keys() == {first, row, alter, reader}
@@ -136,7 +129,7 @@ def test_a_chain_is_shown_and_ended_while_all_connections_are_taken(
     assert "create table orders" in text(stack, "queries", "--limit", "100")
 
     with pytest.raises(psycopg.OperationalError, match="too many clients"):
-        [sessions.open(admin=True) for _ in range(4)]
+        [sessions.open(admin=True) for _ in range(sessions.most)]
     assert "public.orders" in text(stack, "tables")
     assert "--yes" in text(stack, "activity", "--terminate", str(first), code=2)
     assert "--terminate" in text(stack, "activity", "--cancel", str(first), "--yes", code=1)
@@ -187,6 +180,7 @@ def test_a_session_that_moves_on_during_the_question_is_left_alone(
     assert listed(stack)[pid]["statement"] == "select pg_advisory_lock(2)"
 
 
+@pytest.mark.exhaustive
 def test_prepared_transactions_and_parallel_workers(stack: Stack, sessions: Sessions) -> None:
     sessions.open("create table stock as select generate_series(1, 5000) as id")
     sessions.open("begin", "select from stock", "prepare transaction 'harmless'")
@@ -242,11 +236,12 @@ def test_sizes_and_unused_indexes_while_a_table_is_locked(stack: Stack, sessions
 
 def test_statements_in_total_and_in_a_sample(stack: Stack, sessions: Sessions) -> None:
     app = sessions.open("select pg_sleep(0.4), 1 as earlier")
-    standby = sessions.standby("select pg_sleep(0.3), 1, 1 as on_the_standby")
+    standby = sessions.standby(RESET, "select pg_sleep(0.3), 1, 1 as on_the_standby")
     sessions.open("create role secretive password 'hunter22'", admin=True)
     total = inspect(stack, "queries", "--limit", "999")["statements"]
     machines = {one["statement"].split()[-1]: one["machine"] for one in total}
     assert machines["earlier"] == stack.leader() != machines["on_the_standby"]
+    assert "create role secretive" in str(total)
     assert "hunter22" not in str(total)
     assert "pg_is_in_recovery" not in str(total)
     standby.close()
@@ -259,6 +254,7 @@ def test_statements_in_total_and_in_a_sample(stack: Stack, sessions: Sessions) -
     assert "earlier" not in shown
 
 
+@pytest.mark.exhaustive
 def test_databases_that_are_closed_locked_or_hold_invalid_bytes(
     stack: Stack, sessions: Sessions
 ) -> None:
@@ -270,6 +266,8 @@ def test_databases_that_are_closed_locked_or_hold_invalid_bytes(
         "update pg_database set datconnlimit = -2 where datname = 'broken'",
         admin=True,
     )
+    # The extension is then only where the user has put it, as with `tuning: off`.
+    home = sessions.open("drop extension pg_stat_statements", admin=True, dbname="postgres")
     locker = sessions.open("begin", "lock pg_class", admin=True, dbname="busy")
     try:
         with pytest.raises(psycopg.OperationalError, match="timeout"):
@@ -294,9 +292,11 @@ def test_databases_that_are_closed_locked_or_hold_invalid_bytes(
         locker.close()  # DROP DATABASE waits for the login behind it
         for database in ("old", "shut", "broken", "busy"):
             admin.execute(f"drop database {database} with (force)".encode())
-        admin.execute("select pg_stat_statements_reset()")
+        admin.execute(RESET)
+        home.execute("create extension pg_stat_statements")
 
 
+@pytest.mark.exhaustive
 def test_a_reader_that_holds_up_a_standbys_replay_is_the_root(
     stack: Stack, sessions: Sessions
 ) -> None:
@@ -315,6 +315,7 @@ def test_a_reader_that_holds_up_a_standbys_replay_is_the_root(
     assert replay["lock"] == "AccessExclusiveLock on public.replayed"
 
 
+@pytest.mark.exhaustive
 def test_a_frozen_standby_is_left_out(stack: Stack, sessions: Sessions) -> None:
     sessions.open("create table quiet (id int)", "create index on quiet (id)")
     postmaster = psutil.Process(sessions.pid(sessions.standby())).parent()
@@ -331,6 +332,7 @@ def test_a_frozen_standby_is_left_out(stack: Stack, sessions: Sessions) -> None:
     assert not seen["unused_indexes"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(chromium.PROGRAM is None, reason=chromium.MISSING)
 def test_the_console_follows_a_blocked_session(stack: Stack, sessions: Sessions) -> None:
     holder = sessions.open("create table shown as select generate_series(1, 9000) as id", "begin")
@@ -345,7 +347,7 @@ def test_the_console_follows_a_blocked_session(stack: Stack, sessions: Sessions)
             page.click(".pages a[href='database/']")
             page.shows("#sessions", "blocks 1")
             page.shows("#sessions", "<img src=x onerror=alert(1)>")
-            page.shows("#servers", "of 27 connections")
+            page.shows("#servers", f"of {sessions.most - 3} connections")
             page.shows("#servers", "free")
             page.shows("#transactions", "at most")
             page.shows("#queries", "app@app")
@@ -360,6 +362,7 @@ def test_the_console_follows_a_blocked_session(stack: Stack, sessions: Sessions)
         console.communicate(timeout=60)
 
 
+@pytest.mark.exhaustive
 def test_a_standalone_server_without_the_extension(
     own_folder: Path,
 ) -> None:

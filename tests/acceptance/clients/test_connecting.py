@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import copy
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import psycopg
 import pytest
@@ -19,24 +16,12 @@ from psycopg.conninfo import conninfo_to_dict
 from pgstead.waiting import wait
 from support.applications import DRIVERS, OLD_MODULES, application, applications, snippet
 from support.members import eventually
-from support.stack import Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit, require
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 ROLE, DATABASE, PASSWORD = "shop-web", "shop data", "a b+c&d:e@f/g'h\"$i\\j%41#?"
-
-CLUSTER: dict[str, Any] = {
-    "postgres": {
-        "members": 2,
-        "roles": {
-            ROLE: {"password": PASSWORD, "createdb": True},
-            "poet": {"password": "two\nlines\n"},
-        },
-        "databases": {DATABASE: {"owner": ROLE}},
-    },
-    "etcd": {"members": 1},
-    "load_balancer": {"members": 2, "pooler": {}},
-}
 
 WHO = (
     "select concat_ws('|', current_user, current_database(), pg_is_in_recovery(), ssl)"
@@ -44,13 +29,16 @@ WHO = (
 )
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-connecting") as made:
-        made.write(CLUSTER, sentinel={"enabled": False})
-        made.up()
-        made.becomes_whole(120)
-        yield made
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    """With two load balancers, so that each string names two hosts."""
+    roles = {ROLE: {"password": PASSWORD, "createdb": True}, "poet": {"password": "two\nlines\n"}}
+    require(
+        stack,
+        postgres={"roles": roles, "databases": {DATABASE: {"owner": ROLE}}},
+        load_balancer={"members": 2, "pooler": {"mode": None}},
+    )
+    return stack
 
 
 @pytest.mark.parametrize(
@@ -163,13 +151,10 @@ def test_bad_input_is_refused_and_no_file_of_the_users_is_lost(
 
 
 def test_a_printed_string_outlives_a_new_password(stack: Stack) -> None:
-    changed = copy.deepcopy(CLUSTER)
-    changed["postgres"]["roles"]["reader"] = {"password": "the first one"}
-    stack.write(changed, sentinel={"enabled": False})
+    edit(stack, postgres={"roles": {"reader": {"password": "the first one"}}})
     stack.up()
     printed = stack.dsn("--role", "reader")
-    changed["postgres"]["roles"]["reader"] = {"password": "the second one"}
-    stack.write(changed, sentinel={"enabled": False})
+    edit(stack, postgres={"roles": {"reader": {"password": "the second one"}}})
     stack.up()
     psycopg.connect(printed).close()
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
@@ -224,9 +209,10 @@ def test_a_load_that_waits_for_a_lock_is_cut_only_with_the_fast_timeouts(
             eventually(lambda: observer.execute(waiting).fetchone() == (1,), 60)
             words = ["psql", stack.dsn("--for", "libpq"), *load]
             fast = subprocess.run(words, capture_output=True, timeout=60, check=False)
-            assert fast.returncode != 0
+            assert b"connection to server was lost" in fast.stderr
             holder.rollback()
             assert patient.communicate(timeout=120)[0].strip() == "COPY 40000"
+        observer.execute("DROP TABLE loaded")  # other tests look for the largest table
 
 
 def is_refused(host: str, port: int) -> bool:

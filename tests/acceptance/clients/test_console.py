@@ -1,20 +1,20 @@
 """The console in a real browser: what changes shows by itself, and changes can be made there."""
 
 import re
+import socket
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from typing import IO
 
 import psycopg
 import pytest
-import yaml
 
 from pgstead.engine.state.lock import lock
 from pgstead.operations.session import open_session
 from support import chromium
 from support.chromium import Chromium, Page
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit, require
 
 pytestmark = [
     pytest.mark.real,
@@ -25,12 +25,10 @@ pytestmark = [
 LEADER = ".machine.leads b"
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-console") as made:
-        made.write(SMALL)
-        made.up()
-        yield made
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    require(stack, load_balancer={"members": 1})
+    return stack
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +64,6 @@ class Served:
 
 @pytest.fixture
 def console(stack: Stack) -> Iterator[Served]:
-    stack.becomes_whole(120)
     served = Served(stack, "--port", "0", "--allow-changes", "--measure-writes")
     yield served
     served.end()
@@ -144,7 +141,7 @@ def test_nothing_jumps_while_servers_fail_and_change_roles(
         each.open(console.url)
         each.shows("h1", "Everything works")
         each.shows("#plan", "Nothing to do")
-        each.shows("#backups", "There are none")
+        each.shows("#backups", "Last backup")
         each.shows("#connect", "postgresql://")
         each.shows("#writes .legend", "a write")
         each.ask(PLACES)
@@ -199,14 +196,12 @@ def test_what_was_changed_by_hand_is_marked_and_put_back(stack: Stack, page: Pag
 def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
     stack: Stack, page: Page
 ) -> None:
-    document = yaml.safe_load(stack.file.read_text())
-    document["cluster"]["load_balancer"]["metrics"] = {}  # with a password that `up` makes
-    stack.file.write_text(yaml.safe_dump(document))
+    require(stack, load_balancer={"metrics": None})
+    edit(stack, load_balancer={"metrics": {}})  # with a password that `up` makes
     page.shows("#plan", "haproxy.cfg")
     page.click("[data-ask=ask-up]")
     asked = page.text("#ask-up p")
-    document["cluster"]["postgres"]["parameters"] = {"work_mem": "9MB"}
-    stack.file.write_text(yaml.safe_dump(document))
+    edit(stack, postgres={"parameters": {"work_mem": "9MB"}})
     page.shows("#plan", "work_mem")
     page.click("[data-start=up]")
     page.shows("#ask-up .answer", "the plan has changed")
@@ -253,6 +248,8 @@ def test_a_stack_that_is_down_and_a_console_that_is_gone(
         again.end()
 
 
-def test_a_port_in_use_is_an_error(stack: Stack, console: Served) -> None:
-    said = stack.run("console", str(stack.file), "--port", console.port, code=1)
-    assert f"port {console.port} of 127.0.0.1 is in use" in said.stderr
+def test_a_port_in_use_is_an_error(stack: Stack) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = str(listener.getsockname()[1])
+        said = stack.run("console", str(stack.file), "--port", port, code=1)
+    assert f"port {port} of 127.0.0.1 is in use" in said.stderr

@@ -1,4 +1,7 @@
-"""Clients of the connection pooler keep their connection when the primary changes."""
+"""Clients of the connection pooler keep their connection when the primary changes.
+
+`test_metrics.py` has pgbench write through it during a switchover and a rolling restart.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,6 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -20,7 +22,8 @@ from pgstead.clients.postgres import Login
 from pgstead.membership import PAUSE_SECONDS, POOLER
 from pgstead.waiting import wait
 from support.members import eventually, kill, members
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import require
 
 pytestmark = [
     pytest.mark.real,
@@ -31,19 +34,10 @@ pytestmark = [
 Clients = list["psycopg.Connection[tuple[Any, ...]]"]
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-pooler") as made:
-        made.write({**SMALL, "load_balancer": {"pooler": {"mode": "transaction"}}})
-        made.up()
-        assert made.plan() == {}
-        yield made
-
-
-@pytest.fixture(autouse=True)
-def healthy(stack: Stack) -> None:
-    """Each test begins with a healthy cluster, whichever test ran before it."""
-    stack.becomes_whole(120)
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    require(stack, load_balancer={"members": 1, "pooler": {"mode": "transaction"}})
+    return stack
 
 
 @pytest.fixture
@@ -149,37 +143,6 @@ def test_status_shows_it_and_misses_it(stack: Stack, idle: Clients) -> None:
     assert stack.plan() == {}
 
 
-def test_pgbench_gets_no_error_from_switchovers(stack: Stack, tmp_path: Path) -> None:
-    script = tmp_path / "write.sql"
-    script.write_text("insert into written values (1);")
-    uri = stack.dsn("--pooled")
-    with psycopg.connect(uri, autocommit=True, prepare_threshold=None) as client:
-        client.execute("create table written (n int)")
-
-        def goes_on() -> None:
-            count = "select count(*) from written"
-            before = client.execute(count).fetchone()
-            eventually(lambda: client.execute(count).fetchone() != before, 60)
-
-        # Its only client, and so pgbench itself, ends at the first error.
-        with subprocess.Popen(["pgbench", "-n", "-R30", "-T600", "-f", script, uri]) as bench:
-            try:
-                goes_on()
-                switch(stack)
-                goes_on()
-                stack.becomes_whole(90)
-                leader = stack.leader()
-                postgres = {"members": 2, "parameters": {"max_connections": 120}}
-                balancer = {"pooler": {"mode": "transaction"}}
-                stack.write({**SMALL, "postgres": postgres, "load_balancer": balancer})
-                stack.up()
-                assert stack.leader() != leader
-                goes_on()
-                assert bench.poll() is None
-            finally:
-                bench.kill()
-
-
 def test_a_pause_that_nobody_ends_ends_by_itself(stack: Stack, idle: Clients) -> None:
     one = members(stack).balancer
     login = Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.operator.ca)
@@ -205,8 +168,7 @@ def test_a_schema_and_a_function_of_another_owner_are_put_right(stack: Stack) ->
             ),
         ):
             server.execute(statement.encode())
-            assert "missing or changed" in str(stack.plan())
-            stack.up()
+            assert "missing or changed" in stack.run("up", str(stack.file), "--yes").stderr
             found = server.execute(
                 "select proowner::regrole::text, has_function_privilege('app', oid, 'execute'),"
                 " has_schema_privilege('app', pronamespace, 'create')"

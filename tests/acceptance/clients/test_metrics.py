@@ -30,8 +30,10 @@ from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
 from support.awkward_settings import awkward_settings
+from support.members import eventually, members
 from support.s3 import free_ports
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit, require
 
 pytestmark = [
     pytest.mark.real,
@@ -43,19 +45,10 @@ OF_THE_TESTS_MACHINE = ("DiskAlmostFull", "DiskFullSoon", "EtcdDiskSlow")
 """Alerts that other work on the same computer may cause."""
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-metrics") as made:
-        balancer = {**SMALL["load_balancer"], "metrics": {}}
-        made.write({**SMALL, "load_balancer": balancer}, backup={})
-        made.up()
-        yield made
-
-
-@pytest.fixture(autouse=True)
-def healthy(stack: Stack) -> None:
-    """Each test begins with a healthy cluster, whichever test ran before it."""
-    stack.becomes_whole(120)
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    require(stack, load_balancer={"members": 1, "metrics": {}, "pooler": {"mode": "transaction"}})
+    return stack
 
 
 @dataclass
@@ -103,12 +96,17 @@ def server(stack: Stack, own_folder: Path) -> Iterator[Prometheus]:
         process.wait(30)
 
 
-def status_of(stack: Stack, path: str, login: str = "", method: str = "GET") -> int:
-    """What the load balancer answers."""
+def scrape_job(stack: Stack) -> dict[str, Any]:
+    """What the stack's configuration of Prometheus says about it."""
     made = yaml.safe_load(stack.run("metrics", str(stack.file), "--scrape").stdout)
-    job = made["scrape_configs"][0]
+    (job,) = made["scrape_configs"]
+    return dict(job)
+
+
+def status_of(job: dict[str, Any], path: str, login: str = "", method: str = "GET") -> int:
+    """What the load balancer answers."""
     password = Path(job["basic_auth"]["password_file"]).read_text()
-    assert password not in str(made)
+    assert password not in str(job)
     encoded = base64.b64encode(login.replace("PASSWORD", password).encode()).decode()
     request = urllib.request.Request(
         f"https://{job['static_configs'][0]['targets'][0]}{path}",
@@ -124,22 +122,24 @@ def status_of(stack: Stack, path: str, login: str = "", method: str = "GET") -> 
 
 
 def test_the_password_is_good_for_metrics_and_nothing_else(stack: Stack) -> None:
-    known = "prometheus:PASSWORD"
-    assert status_of(stack, "/patroni/postgres-1", known) == 200
-    assert status_of(stack, "/patroni/postgres-1") == 401
-    assert status_of(stack, "/patroni/postgres-1", "prometheus:wrong") == 401
-    assert status_of(stack, "/patroni/postgres-1", "postgres:PASSWORD") == 401
-    assert status_of(stack, "/patroni/postgres-1", known, method="POST") == 403
-    assert status_of(stack, "/config", known) == 404
-    assert status_of(stack, "/patroni/postgres-1/../../config", known) == 404
+    job, known = scrape_job(stack), "prometheus:PASSWORD"
+    assert status_of(job, "/patroni/postgres-1", known) == 200
+    assert status_of(job, "/patroni/postgres-1") == 401
+    assert status_of(job, "/patroni/postgres-1", "prometheus:wrong") == 401
+    assert status_of(job, "/patroni/postgres-1", "postgres:PASSWORD") == 401
+    assert status_of(job, "/patroni/postgres-1", known, method="POST") == 403
+    assert status_of(job, "/config", known) == 404
+    assert status_of(job, "/patroni/postgres-1/../../config", known) == 404
 
 
-def test_prometheus_feeds_panels_and_rules_and_maintenance_fires_no_alert(
+@pytest.mark.pooler
+def test_prometheus_feeds_panels_and_rules_and_maintenance_disturbs_nobody(
     server: Prometheus,
 ) -> None:
     each_panel_shows_something(server)
     each_rule_finds_its_metrics(server)
-    a_switchover_and_a_rolling_restart_are_no_alert(server)
+    pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(server.stack)
+    that_maintenance_has_fired_no_alert(server)
 
 
 def each_panel_shows_something(server: Prometheus) -> None:
@@ -176,19 +176,42 @@ def each_rule_finds_its_metrics(server: Prometheus) -> None:
     assert len(rules) > 20
 
 
-def a_switchover_and_a_rolling_restart_are_no_alert(server: Prometheus) -> None:
+def pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(stack: Stack) -> None:
+    script, uri = stack.folder / "write.sql", stack.dsn("--pooled")
+    script.write_text("insert into written values (1);")
+    with psycopg.connect(uri, autocommit=True, prepare_threshold=None) as client:
+        client.execute("create table written (n int)")
+
+        def goes_on() -> None:
+            count = "select count(*) from written"
+            before = client.execute(count).fetchone()
+            eventually(lambda: client.execute(count).fetchone() != before, 60)
+
+        # Its only client, and so pgbench itself, ends at the first error.
+        with subprocess.Popen(["pgbench", "-n", "-R30", "-T600", "-f", script, uri]) as bench:
+            try:
+                goes_on()
+                first = stack.leader()
+                stack.run("switchover", str(stack.file), "--yes")
+                goes_on()
+                stack.becomes_whole(90)
+                assert stack.leader() != first
+                higher = int(str(members(stack).setting(first, "max_connections"))) + 10
+                edit(stack, postgres={"parameters": {"max_connections": higher}})
+                stack.up()
+                assert stack.leader() == first
+                goes_on()
+                assert bench.poll() is None
+            finally:
+                bench.kill()
+
+
+def that_maintenance_has_fired_no_alert(server: Prometheus) -> None:
     stack = server.stack
-    before = stack.leader()
-    stack.run("switchover", str(stack.file), "--yes")
     stack.becomes_whole()
-    assert stack.leader() != before
-    document = yaml.safe_load(stack.file.read_text())
-    document["cluster"]["postgres"]["parameters"] = {"max_connections": 150}
-    stack.file.write_text(yaml.safe_dump(document))
-    stack.up()
-    stack.becomes_whole()
+    higher = members(stack).setting("postgres-1", "max_connections")
     wait(
-        lambda: len(server.ask("pg_settings_max_connections == 150")) == 2,
+        lambda: len(server.ask(f"pg_settings_max_connections == {higher}")) == 2,
         deadline=120,
         what="the new setting to be collected",
         error=lambda: stack.run("metrics", str(stack.file), code=None).stderr,
@@ -205,10 +228,10 @@ def test_the_command_prints_what_prometheus_collects(stack: Stack) -> None:
     up = {
         (one.labels["job"], one.labels["instance"]): one.value for one in found if one.name == "up"
     }
-    members = [
+    servers = [
         (job, name) for job in ("patroni", "postgres") for name in ("postgres-1", "postgres-2")
     ]
-    assert up == dict.fromkeys([("haproxy", "load-balancer-1"), ("etcd", "etcd-1"), *members], 1)
+    assert up == dict.fromkeys([("haproxy", "load-balancer-1"), ("etcd", "etcd-1"), *servers], 1)
     (version,) = {one.labels["short_version"] for one in found if one.name == "pg_static"}
     assert version == f"{stack.status()['postgresql'][0]}.0"
     assert len({one.labels["datname"] for one in found if one.name == "pg_database_size_bytes"}) > 1
@@ -218,7 +241,8 @@ def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
     lines = stack.run("logs", str(stack.file), "-n", "20000").stdout.splitlines()
     assert lines == sorted(lines, key=lambda line: line[:23])
     sources = {line[24:].split()[0] for line in lines}
-    assert {"etcd-1", "load-balancer-1", "postgres-1/patroni", "postgres-2/patroni"} <= sources
+    services = {"load-balancer-1/haproxy", "postgres-1/patroni", "postgres-2/patroni"}
+    assert {"etcd-1", *services} <= sources
     found = stack.run("logs", str(stack.file), "--since", "1h", "--grep", "leader with the lock")
     assert "postgres-" in found.stdout
     assert (
@@ -228,19 +252,16 @@ def test_logs_of_all_machines_are_merged(stack: Stack) -> None:
 
 def test_a_port_that_is_taken_is_an_error_until_it_is_free(stack: Stack) -> None:
     """HAProxy itself would go on with its old configuration."""
-    members = stack.status()["members"]
-    place = next(one["address"] for one in members if one["role"] == "load balancer")
-    document = yaml.safe_load(stack.file.read_text())
-    document["cluster"]["load_balancer"]["metrics"] = {"port": 8406}
-    stack.file.write_text(yaml.safe_dump(document))
-    with socket.create_server((place.partition(":")[0], 8406)):
+    place = members(stack).balancer.address
+    edit(stack, load_balancer={"metrics": {"port": 8406}})
+    with socket.create_server((place, 8406)):
         said = stack.run("up", str(stack.file), "--yes", code=1).stderr
     assert "still runs with its former configuration" in said
     assert "Address already in use" in said
     assert ":8406" in said
     stack.run("psql", str(stack.file), "--", "-c", "SELECT 1")
     stack.up()
-    assert status_of(stack, "/haproxy", "prometheus:PASSWORD") == 200
+    assert status_of(scrape_job(stack), "/haproxy", "prometheus:PASSWORD") == 200
 
 
 def test_the_space_of_etcd_is_seen_without_a_login(
