@@ -15,6 +15,8 @@ from pgstead.operations.session import open_session
 from pgstead.platforms.local.services import Services
 from support.stack import Stack
 
+YEAR = timedelta(days=365.25)
+
 
 def run(stack: Stack, ago: timedelta, program: Callable[[], None], *words: str) -> None:
     """Run one of the programs below with a clock that is so far behind."""
@@ -30,11 +32,6 @@ def clock_behind() -> Iterator[None]:
         "pgstead.engine.secrets.materials.Authorities", lambda rows, _: Authorities(rows, then)
     ):
         yield
-
-
-def command() -> None:
-    with clock_behind():
-        main()
 
 
 def authority() -> None:
@@ -68,6 +65,12 @@ def other_authority() -> None:
     step = trust.next_rotation_step
     with patch.object(trust, "next_rotation_step", at_once):
         certificates()
+
+
+def one_authority() -> None:
+    """The command as it was in 0.2.0: one authority signs for everybody."""
+    with patch("pgstead.modules.build.with_internal", lambda *_: frozenset()):
+        main()
 
 
 def power_cut() -> None:

@@ -8,14 +8,13 @@ import psycopg
 import pytest
 
 from support import back_then
+from support.back_then import YEAR
 from support.members import eventually
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
-CLUSTER = {**SMALL, "load_balancer": {"members": 1, "pooler": {}}}
 SERVERS = ["etcd-1", "postgres-1", "postgres-2", "load-balancer-1"]
-YEAR = timedelta(days=365.25)
 
 
 def left(stack: Stack) -> dict[str, timedelta]:
@@ -31,18 +30,16 @@ def takes_writes(*dsns: str) -> None:
             session.execute("CREATE TABLE IF NOT EXISTS t (n int); INSERT INTO t VALUES (1)")
 
 
-def test_three_years_without_up_and_then_too_many(folder: Path) -> None:
-    with stack_in(folder, "t-years") as stack:
-        stack.write(CLUSTER)
-        back_then.run(stack, 5 * YEAR, back_then.authority)
-        back_then.run(stack, 3 * YEAR, back_then.command, "up", str(stack.file), "--yes")
-        dsns = stack.dsn(), stack.dsn("--pooled")
-        it_serves_and_status_shows_what_is_presented(stack, dsns)
-        expired_certificates_are_told(stack, dsns[0])
-        up_repairs_it(stack, dsns)
+def test_three_years_without_up_and_then_too_many(stack: Stack) -> None:
+    back_then.run(stack, 3 * YEAR, back_then.certificates)
+    dsns = stack.dsn(), stack.dsn("--pooled")
+    it_serves_and_status_shows_what_is_presented(stack, dsns)
+    expired_certificates_are_told(stack, dsns[0])
+    up_repairs_it(stack, dsns)
 
 
 def it_serves_and_status_shows_what_is_presented(stack: Stack, dsns: tuple[str, ...]) -> None:
+    eventually(lambda: max(left(stack).values()) < YEAR, 90)  # each server reloads in its own time
     stack.becomes_whole()
     takes_writes(*dsns)
     found = left(stack)

@@ -5,7 +5,6 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -17,23 +16,9 @@ from pgstead.operations.status import status
 from pgstead.waiting import interruption, under_way
 from support.ledger import writing
 from support.members import eventually, mains, members, session_of
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
 
 pytestmark = pytest.mark.real
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-drift") as made:
-        made.write(SMALL)
-        made.up()
-        yield made
-
-
-@pytest.fixture(autouse=True)
-def healthy(stack: Stack) -> None:
-    """Each test begins with a healthy cluster, whichever test ran before it."""
-    stack.becomes_whole(120)
 
 
 def words(stack: Stack) -> str:
@@ -113,7 +98,7 @@ def test_settings_of_patroni(stack: Stack) -> None:
 
 def test_slots_of_subscribers_stay(stack: Stack) -> None:
     """Patroni keeps a slot over failovers if its settings name it, and drops it if they do not."""
-    leader = next(name for name, role in stack.roles().items() if role == "leader")
+    leader = stack.leader()
     patched(stack, {"ttl": 40, "slots": {"subscriber": {"type": "physical"}}})
     repaired(stack)
     config = members(stack).api(leader).config()

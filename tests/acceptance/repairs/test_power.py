@@ -17,27 +17,17 @@ from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
 from support.ledger import writing
 from support.processes import those
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
-@pytest.fixture(scope="module")
-def written(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-power") as made:
-        made.write(SMALL)
-        yield made
-
-
 @pytest.fixture
-def stack(written: Stack) -> Stack:
-    """The shared cluster, healthy and with one row. It is created again if a test destroyed it."""
-    if not written.processes():
-        written.up()
-        with psycopg.connect(written.dsn()) as connection:
-            connection.execute("CREATE TABLE IF NOT EXISTS kept AS SELECT 42 AS id")
-    written.becomes_whole(120)
-    return written
+def stack(stack: Stack) -> Stack:
+    """The shared cluster, with one row."""
+    with psycopg.connect(stack.dsn()) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS kept AS SELECT 42 AS id")
+    return stack
 
 
 @pytest.fixture
@@ -253,6 +243,7 @@ def test_what_killed_servers_left_in_memory_goes_with_their_data(stack: Stack) -
     assert dynamic
     assert all(one.exists() for one in dynamic)
     stack.destroy()
+    stack.file.unlink()
     assert not segments & shared_memory()
     assert not [one for one in dynamic if one.exists()]
 
