@@ -30,7 +30,7 @@ FEATURES = {
     "certificates": Feature(
         "certificates, authorities, TLS and passwords",
         "certificate|authorit|tls|password|scram",
-        "acceptance/test_rotation|test_(?:trust|materials|vault)$",
+        "changes/test_rotation|test_(?:trust|materials|vault)$",
     ),
     "commands": Feature(
         "the command line, its errors, and the library",

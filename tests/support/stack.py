@@ -169,6 +169,7 @@ class Stack:
     def root(self) -> Path:
         """The folder that holds the machines' folders, wherever the platform put it."""
         places = [Path("/var/lib/pgstead"), self.folder / "home/.local/share/pgstead"]
+        places.append(self.folder / "data")  # where tests with a `platform.folder` put it
         found = [each for place in places for each in place.glob(f"{self.name}-*")]
         assert len(found) == 1, found
         return found[0]

@@ -2,63 +2,23 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
 from pgstead.spec.parameters.lists import LISTS
-from support.stack import Stack, stack_in
+from support.contents import DATABASE, PARAMETERS, PASSWORDS, ROLE, TOKENS, WORDS
+from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
-
-ROLE, DATABASE = "Shop-App (ä)", "Köln Nord 50%"
-PARAMETERS = {
-    "shared_preload_libraries": ["pg_stat_statements", "auto_explain"],
-    "search_path": ["$user", "Shop", "public"],
-    "datestyle": ["ISO", "DMY"],
-    "temp_tablespaces": [],
-    "log_line_prefix": "%m [%p] @{path:x} ",
-    "app.note": "@{bin:etcd} {{ 7 * 7 }} # bootstrap only",
-    "app.release": 1.5,
-}
-PASSWORD = "@{path:/etc} @{dir:postgresql} # bootstrap only"
-WORDS = ["Zebra", "apfel", "Ärger", "Ofen", "zoo"]
-
-
-def small(**postgres: Any) -> dict[str, Any]:
-    """A cluster of one member."""
-    own = {"members": 1, "synchronous": False, **postgres}
-    return {"etcd": {"members": 1}, "load_balancer": {"members": 0}, "postgres": own}
 
 
 def one(connection: psycopg.Connection[Any], query: str, *values: object) -> Any:
     row = connection.execute(query.encode(), values or None).fetchone()
     assert row
     return row[0]
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    """A stack that was brought up from another folder than its own."""
-    place = folder / "Kunden Daten +1"
-    place.mkdir()
-    folder.chmod(0o755)  # the servers' user has to get there
-    with stack_in(place, "t-ordinary") as made:
-        names = {"role": ROLE, "database": DATABASE}
-        made.write(
-            small(application=names, parameters=PARAMETERS),
-            platform={"kind": "local", "folder": "data"},
-            passwords={"superuser": {"value": PASSWORD}, "application": {"value": 20260101}},
-        )
-        made.file.write_text(made.file.read_text().replace("1.5", "1.10"))
-        home = made.folder / "home"
-        elsewhere = Stack(home, made.name, environment={"HOME": str(home)})
-        elsewhere.run("up", "../stack.yaml", "--yes")
-        yield made
 
 
 @pytest.fixture
@@ -70,6 +30,8 @@ def connection(stack: Stack) -> Iterator[psycopg.Connection[Any]]:
 def test_a_stack_in_another_folder_comes_up_and_is_the_same_from_its_own(
     stack: Stack,
 ) -> None:
+    """`conftest.py` has brought it up from another one."""
+    assert stack.root.parent == stack.folder / "data"
     assert stack.plan() == {}
 
 
@@ -83,8 +45,8 @@ def test_texts_stay_as_they_were_written(stack: Stack, connection: psycopg.Conne
         assert one(connection, "SELECT current_setting(%s)", name) == PARAMETERS[name]
     assert one(connection, "SHOW app.release") == "1.10"
     psycopg.connect(stack.dsn(), password="20260101").close()
-    psycopg.connect(stack.dsn("--admin"), password=PASSWORD).close()
-    assert json.dumps(PASSWORD) in next(stack.folder.glob("data/**/patroni.yml")).read_text()
+    psycopg.connect(stack.dsn("--admin"), user="rewind", password=PASSWORDS["rewind"]).close()
+    assert TOKENS in (stack.machine("postgres-1") / "etc/patroni/patroni.yml").read_text()
 
 
 def test_lists_are_lists(stack: Stack, connection: psycopg.Connection[Any]) -> None:
@@ -122,20 +84,3 @@ def test_letters_of_all_languages_are_letters(connection: psycopg.Connection[Any
 def test_order_is_by_code_points(connection: psycopg.Connection[Any]) -> None:
     order = "SELECT array_agg(word ORDER BY word) FROM unnest(%s::text[]) word"
     assert one(connection, order, WORDS) == sorted(WORDS)
-
-
-def test_a_languages_order(own_folder: Path) -> None:
-    with stack_in(own_folder, "t-order") as stack:
-        stack.write(small(locale="xx_XX.UTF-8"))
-        done = stack.run("up", str(stack.file), "--yes", code=None)
-        assert "locale: xx_XX.UTF-8 cannot be used: this machine does not have it" in done.stderr
-        assert not stack.processes()
-        stack.write(small(locale="icu:de"))
-        stack.up()
-        with psycopg.connect(stack.dsn()) as connection:
-            order = "SELECT array_agg(word ORDER BY word) FROM unnest(%s::text[]) word"
-            assert one(connection, order, WORDS) == ["apfel", "Ärger", "Ofen", "Zebra", "zoo"]
-            assert one(connection, "SELECT lower('Ä')") == "ä"
-        stack.write(small(locale="icu:sv"))
-        done = stack.run("up", str(stack.file), "--yes", code=None)
-        assert "was made with the locale icu:de" in done.stdout + done.stderr

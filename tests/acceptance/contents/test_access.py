@@ -1,6 +1,5 @@
 """A user's ordinary change must not lock Patroni, standbys or pgstead out."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import psycopg
@@ -10,24 +9,9 @@ import yaml
 from pgstead.waiting import wait
 from support.members import eventually, members
 from support.stack import SMALL, UNCHECKED, Stack, stack_in
+from support.stack_edits import edit
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
-
-CLUSTER = {**SMALL, "load_balancer": {"members": 0}}
-PASSWORDS = {
-    "superuser": {"value": "md5" + "0123456789abcdef" * 2},
-    "replication": {"value": " Gru\u0308ße\xa0$$ 'a' \"b\":\\ "},
-    "rewind": {"value": "🐘 2026"},
-}
-"""Each has a form that one of the servers might misread."""
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-access") as made:
-        made.write(CLUSTER, passwords=PASSWORDS)
-        made.up()
-        yield made
 
 
 def execute(stack: Stack, *statements: str, database: str = "postgres") -> None:
@@ -58,7 +42,7 @@ def nothing_left_open(stack: Stack) -> None:
 
 def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     line = "hostssl app app 127.0.0.0/8 scram-sha-256"
-    stack.write({**CLUSTER, "postgres": {"members": 2, "pg_hba": [line]}}, passwords=PASSWORDS)
+    edit(stack, postgres={"pg_hba": [line], "access": None})
     assert {change["effect"] for change in stack.plan().values()} == {"reload"}
     stack.up()
     rules = "SELECT count(*) FROM pg_hba_file_rules WHERE database = '{app}' AND error IS NULL"
@@ -66,8 +50,6 @@ def test_one_line_of_ones_own_in_pg_hba_shuts_nobody_out(stack: Stack) -> None:
     eventually(lambda: found.one("postgres-2", rules) == 1, 60)
     restarted(stack)
     stack.becomes_whole()
-    stack.write(CLUSTER, passwords=PASSWORDS)
-    stack.up()
 
 
 def test_roles_changed_by_hand_are_told_and_put_back(stack: Stack) -> None:
@@ -150,7 +132,7 @@ def test_pg_hba_reaches_patroni_that_it_keeps_out(stack: Stack, line: str) -> No
 
 @pytest.mark.exhaustive
 def test_a_first_start_that_fails_says_why_and_takes_the_corrected_file(own_folder: Path) -> None:
-    small = {**CLUSTER, "postgres": {"members": 1}}
+    small = {**SMALL, "postgres": {"members": 1}, "load_balancer": {"members": 0}}
     wrong = {"members": 1, "parameters": {"shared_preload_libraries": "nowhere"}}
     with stack_in(own_folder, "t-first") as stack:
         stack.write({**small, "postgres": wrong})

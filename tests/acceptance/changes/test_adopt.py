@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -12,14 +13,13 @@ import pytest
 from pgstead.engine.state.export import read_export
 from support.ledger import writing
 from support.members import mains, members
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit
 
 pytestmark = pytest.mark.real
 
 PASSPHRASE = {"PGSTEAD_PASSPHRASE": "correct horse battery"}
 SERVERS = {"postgres-1": "postgres", "postgres-2": "postgres", "etcd-1": "etcd"}
-CLUSTER = {**SMALL, "load_balancer": {**SMALL["load_balancer"], "metrics": {}}}
-"""No machine has the password for metrics: load balancers know a digest of it."""
 
 
 def database(stack: Stack) -> Path:
@@ -57,19 +57,16 @@ def secrets(stack: Stack) -> dict[str, Any]:
     return {"certificate_authorities": authorities, "passwords": passwords}
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-adopt", environment=dict(PASSPHRASE)) as made:
-        made.write(CLUSTER)
-        made.up()
-        with psycopg.connect(made.dsn()) as connection:
-            connection.execute("CREATE TABLE kept AS SELECT 42 AS answer")
-        made.run("state", "export", str(made.file), "--output", str(export(made)))
-        try:
-            yield made
-        finally:
-            if not database(made).exists():
-                adopt(made, "--export", str(export(made)), "--yes")
+@pytest.fixture
+def stack(stack: Stack) -> Iterator[Stack]:
+    """The shared cluster with a row and an export. It is left with a state, for `destroy`."""
+    with psycopg.connect(stack.dsn()) as connection:
+        connection.execute("CREATE TABLE kept AS SELECT 42 AS answer")
+    with patch.dict(stack.environment, PASSPHRASE):
+        stack.run("state", "export", str(stack.file), "--output", str(export(stack)))
+        yield stack
+        if not database(stack).exists():
+            adopt(stack, "--export", str(export(stack)), "--yes")
 
 
 @pytest.mark.certificates
@@ -112,7 +109,7 @@ def a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> None:
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     with writing(stack.dsn()) as ledger:
         lose(stack)
-        stack.write(CLUSTER, **secrets(stack))
+        edit(stack, **secrets(stack))
         adopt(stack, "--yes")
         # Certificates alone were lost for good: others come, under the same authority. Only the
         # sentinel starts anew for its own, which serves nobody.
@@ -127,7 +124,7 @@ def a_stack_file_that_holds_all_secrets_needs_no_export(stack: Stack) -> None:
 
 
 def without_any_export_what_is_lost_is_replaced_while_the_cluster_serves(stack: Stack) -> None:
-    stack.write(CLUSTER)
+    edit(stack, certificate_authorities=None, passwords=None)
     servers = {machine: mains(stack, machine, name) for machine, name in SERVERS.items()}
     superuser = stack.dsn("--admin", "--with-password")
     with writing(stack.dsn()) as ledger:

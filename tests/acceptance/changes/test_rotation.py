@@ -1,47 +1,28 @@
 """New passwords and certificates for a cluster that serves; its clients notice nothing."""
 
 import secrets
-import signal
 import socket
 import ssl
-import sys
-from collections.abc import Iterable, Iterator
-from pathlib import Path
+from collections.abc import Iterable
 
 import psycopg
 import pytest
 import yaml
 
+from support.killed import killed_at
 from support.ledger import writing
 from support.members import eventually, mains, members, serials
-from support.stack import SMALL, Stack, stack_in
+from support.stack import Stack
+from support.stack_edits import edit
 
 pytestmark = pytest.mark.real
 
 NAMES = ("superuser", "replication", "rewind", "application", "etcd-root", "etcd-patroni")
 
-DIES_BEFORE_ETCD = """
-import os, signal, sys
-from unittest.mock import patch
-from pgstead.cli import main
-die = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
-patch("pgstead.clusters.etcd.users.converge", die).start()
-sys.argv = ["pgstead", *sys.argv[1:]]
-main()
-"""
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-rotation") as made:
-        made.write(SMALL)
-        made.up()
-        yield made
-
 
 def new_passwords(stack: Stack) -> dict[str, str]:
     chosen = {name: secrets.token_urlsafe(24) for name in NAMES}
-    stack.write(SMALL, passwords={name: {"value": each} for name, each in chosen.items()})
+    edit(stack, passwords={name: {"value": each} for name, each in chosen.items()})
     return chosen
 
 
@@ -104,8 +85,7 @@ def killed_between_the_files_and_etcd_it_serves_on_and_a_rerun_ends_it(stack: St
     before, leader = servers(stack), stack.leader()
     with writing(stack.dsn()) as ledger:
         new_passwords(stack)
-        command = (sys.executable, "-c", DIES_BEFORE_ETCD)
-        stack.run("up", str(stack.file), "--yes", code=-signal.SIGKILL, command=command)
+        killed_at(stack, f"before etcd.{stack.name}: users and authentication")
         assert set(stack.plan()) == {f"etcd.{stack.name}"}
         rounds = int(members(stack).api(leader).config()["ttl"]) // 4
         seen = len(ledger.acknowledged)
@@ -122,7 +102,7 @@ def after_a_rotation_members_start_and_rejoin(stack: Stack) -> None:
     with writing(stack.dsn()):
         stack.run("switchover", str(stack.file), "--yes")
         standby = next(name for name, role in stack.roles().items() if role != "leader")
-        stack.run("stop", str(stack.file), standby, "--yes", code=None)
+        stack.run("stop", str(stack.file), standby, "--yes")
         stack.run("start", str(stack.file), standby)
         stack.becomes_whole()
     assert stack.plan() == {}

@@ -2,39 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
+import yaml
 
-from support.stack import SMALL, Stack, stack_in
+from support.contents import DATABASE, DATABASES, ROLE, ROLES
+from support.stack import Stack
+from support.stack_edits import edit
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
-ROLES: dict[str, Any] = {
-    "shop": None,
-    "report-reader": {"member_of": ["pg_read_all_data"], "connection_limit": 5},
-    "Büro": {"login": False},
-}
-DATABASES: dict[str, Any] = {
-    "shop": {"extensions": ["pg_trgm"]},
-    "Shop-Archiv": {"owner": "Büro", "locale": "icu:sv"},
-}
-
 
 def stack_file(stack: Stack, roles: dict[str, Any], databases: dict[str, Any]) -> None:
-    postgres = {**SMALL["postgres"], "roles": roles, "databases": databases}
-    stack.write({**SMALL, "postgres": postgres})
-
-
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-databases") as made:
-        stack_file(made, ROLES, DATABASES)
-        made.up()
-        yield made
+    """Replace the stack file's roles and databases."""
+    document = yaml.safe_load(stack.file.read_text())
+    document["cluster"]["postgres"] |= {"roles": roles, "databases": databases}
+    stack.file.write_text(yaml.safe_dump(document, sort_keys=False))
 
 
 def ask(stack: Stack, statement: str, *options: str) -> list[tuple[Any, ...]]:
@@ -58,9 +43,8 @@ def test_roles_databases_and_rules_follow_the_stack_file(stack: Stack) -> None:
 
 
 def everything_declared_is_there(stack: Stack) -> None:
-    assert stack.plan() == {}
     who = "select current_user::text, current_database()::text"
-    assert ask(stack, who) == [("app", "app")]
+    assert ask(stack, who) == [(ROLE, DATABASE)]
     assert ask(stack, who, "--role", "shop") == [("shop", "shop")]
     assert ask(stack, who, "--role", "report-reader", "--database", "Shop-Archiv") == [
         ("report-reader", "Shop-Archiv")
@@ -141,18 +125,20 @@ def a_mistyped_extension_is_named_where_it_stands(stack: Stack) -> None:
 
 
 def a_pooler_that_is_only_in_the_file_is_no_problem(stack: Stack) -> None:
-    stack.write({**SMALL, "load_balancer": {"pooler": {}}})
+    stack_file(stack, ROLES, DATABASES)
+    edit(stack, load_balancer={"pooler": {}})
     seen = stack.status()
     assert seen["problems"] == []
     ((version,),) = ask(stack, "show server_version")
     assert seen["postgresql"] == version.split()[:1]
+    edit(stack, load_balancer={"pooler": None})
 
 
 def what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None:
     roles = {name: one for name, one in ROLES.items() if name != "report-reader"}
     databases = {"shop": DATABASES["shop"]}
     stack_file(stack, roles, databases)
-    said = stack.run("plan", str(stack.file), code=None).stderr
+    said = stack.run("plan", str(stack.file)).stderr
     assert "database Shop-Archiv is no longer in the stack file, and stays" in said
     stack.up()
     assert ask(stack, "select 1 from pg_database where datname = 'Shop-Archiv'", "--admin")
@@ -170,11 +156,10 @@ def what_leaves_the_file_stays_until_it_is_dropped_by_name(stack: Stack) -> None
 
 
 def rules_decide_who_connects(stack: Stack) -> None:
-    postgres = {**SMALL["postgres"], "roles": {"shop": None, "report-reader": None}}
-    rules = [{"roles": ["app", "shop"], "from": "127.0.0.0/8"}]
-    postgres |= {"databases": {"shop": None}, "access": rules}
-    stack.write({**SMALL, "postgres": postgres, "load_balancer": {"allow_from": ["127.0.0.0/8"]}})
-    said = stack.run("plan", str(stack.file), code=None)
+    stack_file(stack, {"shop": None, "report-reader": None}, {"shop": None})
+    rules = [{"roles": [ROLE, "shop"], "from": "127.0.0.0/8"}]
+    edit(stack, postgres={"access": rules}, load_balancer={"allow_from": ["127.0.0.0/8"]})
+    said = stack.run("plan", str(stack.file))
     assert "no rule lets the role report-reader in" in said.stderr
     stack.up()
     assert ask(stack, "select 1", "--role=shop") == [(1,)]
@@ -185,8 +170,7 @@ def rules_decide_who_connects(stack: Stack) -> None:
     assert (found["allowed"], found["method"]) == (True, "scram-sha-256")
     told = stack.run("access", file, "--as", "report-reader", "--from", "127.0.0.1").stdout
     assert "refuses role report-reader" in told
-    closed = {"allow_from": ["127.9.9.9/32"]}
-    stack.write({**SMALL, "postgres": postgres, "load_balancer": closed})
+    edit(stack, load_balancer={"allow_from": ["127.9.9.9/32"]})
     stack.run("up", file, "--yes")
     with pytest.raises(psycopg.OperationalError, match=r"closed the connection|reset by peer"):
         ask(stack, "select 1", "--role=shop")

@@ -4,9 +4,6 @@ import http.client
 import socket
 import ssl
 import stat
-import subprocess
-import sys
-from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -16,53 +13,17 @@ import psycopg
 import pytest
 
 from pgstead.certificates import read
+from support import back_then
+from support.contents import BY_CERTIFICATE, NEW_KEY, openssl, own_authority
 from support.ledger import writing
 from support.members import mains, members
 from support.stack import Stack, stack_in
+from support.stack_edits import edit
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
-ROLES = ("analyst", "root")
-"""etcd takes a certificate's common name for its user, and root is its administrator."""
-
-NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-
-ONE_AUTHORITY = """
-import sys
-from unittest.mock import patch
-from pgstead.cli import main
-patch("pgstead.modules.build.with_internal", lambda *_: frozenset()).start()
-sys.argv = ["pgstead", *sys.argv[1:]]
-main()
-"""
-"""pgstead as 0.2.0 was: one authority signs for everybody."""
-
 Pair = tuple[Path, Path]
 """A certificate and its key."""
-
-
-def openssl(stack: Stack, *words: str) -> None:
-    subprocess.run(["openssl", *words], cwd=stack.folder, check=True, capture_output=True)
-
-
-def write(stack: Stack, *, postgres: int = 1, etcd: int = 1, **balancer: Any) -> None:
-    """A cluster with the user's own authority."""
-    if not (stack.folder / "own.crt").exists():
-        made = ("-keyout", "own.key", "-out", "own.crt", "-addext", "keyUsage=keyCertSign")
-        openssl(stack, "req", "-x509", *NEW_KEY, "-subj", "/CN=own", "-days", "900", *made)
-    servers = {
-        "members": postgres,
-        "synchronous": {} if postgres > 1 else False,
-        "roles": dict.fromkeys(ROLES),
-        "access": [{"roles": list(ROLES), "by": "certificate"}, {"roles": ["app"]}],
-    }
-    balancer = {"members": 1, "metrics": {}, **balancer}
-    stack.write(
-        {"postgres": servers, "etcd": {"members": etcd}, "load_balancer": balancer},
-        certificate_authorities={
-            stack.name: {"key": "${file:own.key}", "certificate": "${file:own.crt}"}
-        },
-    )
 
 
 def by_hand(stack: Stack, role: str) -> Pair:
@@ -129,15 +90,7 @@ def opened(stack: Stack, pair: Pair) -> set[str]:
     return found
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-role-certificates") as made:
-        write(made)
-        made.up()
-        yield made
-
-
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", BY_CERTIFICATE)
 def test_a_roles_certificate_opens_only_postgresql(stack: Stack, role: str) -> None:
     issued = issue(stack, "--role", role, "--output", f"for {role}", "--days", "30")
     assert user(issued["uri"]) == role
@@ -169,36 +122,32 @@ def test_an_operators_certificate_opens_the_others_and_not_postgresql(stack: Sta
 @pytest.mark.load_balancer
 def test_allow_from_covers_every_port_and_pgstead_says_that_it_is_shut_out(stack: Stack) -> None:
     file, allowed = str(stack.file), "127.9.9.9"
-    write(stack, allow_from=[f"{allowed}/32"], pooler={})
-    try:
-        assert "allow_from does not include this computer" in stack.run("plan", file).stderr
-        stack.up()
-        balancer = members(stack).balancer
-        pair = pair_of(issue(stack, "--operator", "--output", "shut-out"))
-        context = ssl.create_default_context(cafile=stack.folder / "own.crt")
-        context.load_cert_chain(*pair)
+    edit(stack, load_balancer={"allow_from": [f"{allowed}/32"], "pooler": {}})
+    assert "allow_from does not include this computer" in stack.run("plan", file).stderr
+    stack.up()
+    balancer = members(stack).balancer
+    pair = pair_of(issue(stack, "--operator", "--output", "shut-out"))
+    context = ssl.create_default_context(cafile=stack.folder / "own.crt")
+    context.load_cert_chain(*pair)
 
-        def shakes_hands(port: int, source: str) -> None:
-            # Wrapped first: `wrap_socket` leaks a socket that was reset already.
-            with context.wrap_socket(socket.socket(), server_hostname=balancer.address) as client:
-                client.settimeout(30)
-                client.bind((source, 0))
-                client.connect((balancer.address, port))
+    def shakes_hands(port: int, source: str) -> None:
+        # Wrapped first: `wrap_socket` leaks a socket that was reset already.
+        with context.wrap_socket(socket.socket(), server_hostname=balancer.address) as client:
+            client.settimeout(30)
+            client.bind((source, 0))
+            client.connect((balancer.address, port))
 
-        for port in (4443, 8404, 8405):
-            shakes_hands(port, allowed)
-            with pytest.raises((ssl.SSLEOFError, ConnectionResetError, BrokenPipeError)):
-                shakes_hands(port, "127.9.9.8")
-        console = {"host": balancer.address, "port": 6432, "password": balancer.pooler_password}
-        with pytest.raises(psycopg.OperationalError, match=r"login rejected|no authentication"):
-            user("user=pgbouncer dbname=pgbouncer sslmode=require", **console)
-        stack.becomes_whole()
-        (seen,) = (one for one in stack.status()["members"] if one["role"] == "load balancer")
-        assert seen["state"] == "to the leader; allow_from shuts this computer out"
-        assert "allow_from does not include" in stack.run("metrics", file, code=1).stderr
-    finally:
-        write(stack)
-        stack.up()
+    for port in (4443, 8404, 8405):
+        shakes_hands(port, allowed)
+        with pytest.raises((ssl.SSLEOFError, ConnectionResetError, BrokenPipeError)):
+            shakes_hands(port, "127.9.9.8")
+    console = {"host": balancer.address, "port": 6432, "password": balancer.pooler_password}
+    with pytest.raises(psycopg.OperationalError, match=r"login rejected|no authentication"):
+        user("user=pgbouncer dbname=pgbouncer sslmode=require", **console)
+    stack.becomes_whole()
+    (seen,) = (one for one in stack.status()["members"] if one["role"] == "load balancer")
+    assert seen["state"] == "to the leader; allow_from shuts this computer out"
+    assert "allow_from does not include" in stack.run("metrics", file, code=1).stderr
 
 
 @pytest.mark.parametrize(
@@ -208,9 +157,16 @@ def test_one_up_gives_a_running_stack_its_internal_authority(
     own_folder: Path, postgres: int, etcd: int
 ) -> None:
     with stack_in(own_folder, "t-one-authority") as stack:
-        write(stack, postgres=postgres, etcd=etcd)
+        servers = {
+            "members": postgres,
+            "synchronous": {} if postgres > 1 else False,
+            "roles": dict.fromkeys(BY_CERTIFICATE),
+            "access": [{"roles": list(BY_CERTIFICATE), "by": "certificate"}, {"roles": ["app"]}],
+        }
+        cluster = {"postgres": servers, "etcd": {"members": etcd}, "load_balancer": {"metrics": {}}}
+        stack.write(cluster, certificate_authorities=own_authority(stack))
         file = str(stack.file)
-        stack.run("up", file, "--yes", command=(sys.executable, "-c", ONE_AUTHORITY))
+        stack.run("up", file, "--yes", program=back_then.one_authority)
         own = by_hand(stack, "root")
         assert opened(stack, own) == doors(stack).keys()
         stack.becomes_whole()
