@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +11,7 @@ import psycopg
 import pytest
 
 from support.awkward_settings import awkward_settings
+from support.single_server import MD5, PASSWORDS, ROLES, SERVER, write
 from support.stack import SMALL, Stack, stack_in
 
 pytestmark = [
@@ -21,35 +21,6 @@ pytestmark = [
 ]
 
 NEWER = Path(sys.prefix) / "postgresql-17"
-MD5 = "md5" + "0123456789abcdef" * 2
-SCRAM = (
-    "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY="
-    ":wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
-)
-PASSWORDS = {
-    "shop": "Grüße-2026",
-    "decomposed": "Gru\u0308ße\xa0\u2168",
-    "prohibited": "Gru\u0308ße\t\u2028 🐘",
-    "punctuated": " 'a' \"b\" $$ #c:\\d\\ ",
-    "long": "ä" * 2000,
-    "md5": MD5,
-    "scram": SCRAM,
-}
-ROLES: dict[str, Any] = {name: {"password": word} for name, word in PASSWORDS.items()}
-SERVER = {
-    "source": "postgres-server",
-    "name": "db",
-    "ca": "own",
-    "key_length": None,
-    "postgres_password": MD5,
-    "pooler": {},
-    "roles": ROLES,
-    "databases": {"shop": {"extensions": ["pg_trgm"]}},
-}
-
-
-def write(stack: Stack, **more: Any) -> None:
-    stack.write(certificate_authorities={"own": {}}, modules={"db": {**SERVER, **more}})
 
 
 def up(stack: Stack, **more: Any) -> None:
@@ -65,16 +36,19 @@ def ask(uri: str, *statements: str, **given: Any) -> list[Any]:
         return [row[0] for row in cursor] if cursor.description else []
 
 
-@pytest.fixture(scope="module")
-def stack(folder: Path) -> Iterator[Stack]:
-    with stack_in(folder, "t-lived-in") as made:
-        up(made)
-        yield made
+@pytest.fixture
+def stack(stack: Stack) -> Stack:
+    """The shared server, with its first stack file."""
+    before = stack.file.read_text()
+    write(stack)
+    if stack.file.read_text() != before:
+        stack.up()
+    return stack
 
 
 def test_any_password_works_by_passfile_and_through_the_pooler(stack: Stack) -> None:
     assert ask(stack.dsn("--admin"), "select 1", password=MD5) == [1]
-    pooled = stack.dsn("--pooled", "--role=shop")
+    pooled = stack.dsn("--pooled", "--role=mart")
     for role, password in PASSWORDS.items():
         assert ask(stack.dsn(f"--role={role}"), "select current_user") == [role]
         assert ask(pooled, "select current_user", user=role, password=password) == [role]
@@ -83,11 +57,11 @@ def test_any_password_works_by_passfile_and_through_the_pooler(stack: Stack) -> 
 
 def test_settings_of_roles_and_databases_do_not_hold_for_pgstead(stack: Stack) -> None:
     admin, name = stack.dsn("--admin"), "Łódź\\n"
-    with awkward_settings(admin, "shop", of="ROLE ALL"):
+    with awkward_settings(admin, "mart", of="ROLE ALL"):
         up(
             stack,
             roles={**ROLES, name: {}},
-            databases={"shop": {"extensions": ["hstore", "pg_trgm"]}, name: {}},
+            databases={"mart": {"extensions": ["hstore", "pg_trgm"]}, name: {}},
         )
         stack.status(code=0)
         stack.run("reindex", str(stack.file), "--yes")
@@ -97,7 +71,7 @@ def test_settings_of_roles_and_databases_do_not_hold_for_pgstead(stack: Stack) -
         del stack.environment["PGOPTIONS"]
         assert "German" in told, "the user's own session keeps them"
     schemas = "select extnamespace::regnamespace::text from pg_extension where extname = 'hstore'"
-    assert ask(admin, schemas, dbname="shop") == ["public"]
+    assert ask(admin, schemas, dbname="mart") == ["public"]
     assert ask(stack.dsn("--role", name), "select current_database()") == [name]
 
 
@@ -112,24 +86,22 @@ def test_an_extension_without_the_schema_public_is_left_to_its_user(stack: Stack
 
 
 def test_the_superuser_is_let_in_again_whatever_is_set(stack: Stack) -> None:
-    write(stack)
     admin = stack.dsn("--admin")
-    with awkward_settings(admin, "shop", of="DATABASE template1"):
+    with awkward_settings(admin, "mart", of="DATABASE template1"):
         ask(admin, "alter role postgres password 'by hand'")
         up(stack)
 
 
 def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
-    up(stack)
-    admin, shop = stack.dsn("--admin"), stack.dsn("--role=shop")
+    admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     changes = {
-        "alter role shop valid until '2020-01-01'": "role shop: its password expired at 2020-01-01",
+        "alter role mart valid until '2020-01-01'": "role mart: its password expired at 2020-01-01",
         f"alter role long password '{MD5}'": "role long: has an md5 password",
         "alter role md5 nologin": "role md5: may not log in",
         "alter role scram connection limit 0": "role scram: it may have 0 connections",
-        "alter database shop allow_connections false": "database shop has ALLOW_CONNECTIONS false",
-        "alter database shop connection limit 0": "database shop may have 0 connections",
-        "revoke connect on database shop from public, shop": "lacks CONNECT on its database shop",
+        "alter database mart allow_connections false": "database mart has ALLOW_CONNECTIONS false",
+        "alter database mart connection limit 0": "database mart may have 0 connections",
+        "revoke connect on database mart from public, mart": "lacks CONNECT on its database mart",
     }
     ask(admin, *changes, "alter role punctuated valid until '2999-01-01' connection limit 3")
     problems = " ".join(stack.status()["problems"])
@@ -138,39 +110,38 @@ def test_roles_that_cannot_log_in_are_named_and_repaired(stack: Stack) -> None:
     assert len(change["differences"]) == len(changes)
     up(stack)
     stack.status(code=0)
-    assert ask(shop, "select current_database()") == ["shop"]
+    assert ask(mart, "select current_database()") == ["mart"]
     for role, password in PASSWORDS.items():
         assert ask(admin, "select current_user", user=role, password=password) == [role]
     bounds = "select (rolconnlimit, rolvaliduntil::date)::text from pg_roles where rolconnlimit > 0"
     assert ask(admin, bounds) == ["(3,2999-01-01)"]
-    ask(admin, "grant connect on database shop to public")
+    ask(admin, "grant connect on database mart to public")
 
 
 def test_a_role_without_any_database_is_named(stack: Stack) -> None:
-    up(stack)
     admin = stack.dsn("--admin")
     names = ask(admin, "select quote_ident(datname) from pg_database where not datistemplate")
     ask(admin, f"revoke connect on database {', '.join(names)} from public")
     try:
         assert "role long may connect to no database" in str(stack.status()["problems"])
-        planned = stack.run("plan", str(stack.file), code=None)
+        planned = stack.run("plan", str(stack.file))
         assert "role long may connect to no database" in planned.stdout + planned.stderr
     finally:
         ask(admin, f"grant connect on database {', '.join(names)} to public")
 
 
 def test_a_test_runner_creates_and_drops_its_database(stack: Stack) -> None:
-    admin, shop = stack.dsn("--admin"), stack.dsn("--role=shop")
+    admin, mart = stack.dsn("--admin"), stack.dsn("--role=mart")
     ask(admin, "alter role long createdb")
-    rules = [{"roles": ["shop"], "databases": ["shop"]}]
-    up(stack, roles={**ROLES, "shop": {**ROLES["shop"], "createdb": True}}, access=rules)
-    for name in ("test_shop", "shop_test"):
-        ask(shop, f"create database {name}", dbname="postgres")
-        ask(shop, "create table made_by_a_test (id int)", dbname=name)
-        ask(shop, f"drop database {name}", dbname="postgres")
+    rules = [{"roles": ["mart"], "databases": ["mart"]}]
+    up(stack, roles={**ROLES, "mart": {**ROLES["mart"], "createdb": True}}, access=rules)
+    for name in ("test_mart", "mart_test"):
+        ask(mart, f"create database {name}", dbname="postgres")
+        ask(mart, "create table made_by_a_test (id int)", dbname=name)
+        ask(mart, f"drop database {name}", dbname="postgres")
     with pytest.raises(psycopg.OperationalError, match=r"pg_hba\.conf"):
-        ask(shop, "select 1", dbname="template1")
-    up(stack, roles={**ROLES, "shop": {**ROLES["shop"], "createdb": False}})
+        ask(mart, "select 1", dbname="template1")
+    up(stack, roles={**ROLES, "mart": {**ROLES["mart"], "createdb": False}})
     creators = "select rolname from pg_roles where rolcreatedb and not rolsuper"
     assert ask(admin, creators) == ["long"], "the stack file says nothing about it"
 
@@ -206,5 +177,5 @@ def test_timeouts_that_only_newer_versions_have(own_folder: Path) -> None:
         up()
         timeouts = ("transaction_timeout", "idle_session_timeout")
         ask(stack.dsn("--admin"), *(f"alter role all set {name} = 1" for name in timeouts))
-        up(databases={"shop": {"extensions": ["hstore"]}, "more": {}})
+        up(databases={"mart": {"extensions": ["hstore"]}, "more": {}})
         stack.status(code=0)

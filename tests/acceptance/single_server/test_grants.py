@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -13,14 +14,15 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from pgstead.waiting import wait
+from support import single_server
 from support.stack import Stack, stack_in
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
-SERVER = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
-SERVER |= {"postgres_password": "${passwords.admin}"}
 ODD = "Bü\"ro's %s; {x}"
 LOGINS = ("shop", "migrator", "analyst", "worker", "auditor", "stranger", ODD)
+ROLES: dict[str, Any] = {name: {} for name in LOGINS}
+ROLES |= {"migrator": {"member_of": ["shop"]}, "analyst": {"member_of": []}}
 GRANTS: dict[str, Any] = {
     "analyst": "read",
     "worker": "write",
@@ -53,20 +55,21 @@ class Server:
     """A standalone server, and what its stack file says."""
 
     stack: Stack
-    roles: dict[str, Any]
-    databases: dict[str, Any]
+    module: dict[str, Any]
+    roles: dict[str, Any] = field(default_factory=lambda: dict(ROLES))
+    databases: dict[str, Any] = field(default_factory=lambda: {"shop": {}})
     passwords: dict[str, Any] = field(default_factory=lambda: {"admin": {}})
     strings: dict[str, str] = field(default_factory=dict)
 
     def write(self) -> None:
-        module = {**SERVER, "roles": self.roles, "databases": self.databases}
+        module = {**self.module, "roles": self.roles, "databases": self.databases}
         self.stack.write(
             certificate_authorities={"own": {}}, passwords=self.passwords, modules={"db": module}
         )
 
-    def plan(self) -> str:
+    def plan(self, code: int = 0) -> str:
         self.write()
-        said = self.stack.run("plan", str(self.stack.file), code=None)
+        said = self.stack.run("plan", str(self.stack.file), code=code)
         return " ".join((said.stdout + said.stderr).split())
 
     def up(self) -> None:
@@ -95,17 +98,19 @@ class Server:
 
 @pytest.fixture
 def server(own_folder: Path) -> Iterator[Server]:
+    """One that only this test uses."""
+    module = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
     with stack_in(own_folder, "t-grants") as stack:
-        roles: dict[str, Any] = {name: {} for name in LOGINS}
-        roles |= {"migrator": {"member_of": ["shop"]}, "analyst": {"member_of": []}}
-        made = Server(stack, roles, {"shop": {}})
+        made = Server(stack, {**module, "postgres_password": "${passwords.admin}"})
         made.write()
         stack.up()
         yield made
 
 
-@pytest.mark.exhaustive
-def test_roles_get_what_the_grants_say(server: Server) -> None:
+def test_roles_get_what_the_grants_say(stack: Stack) -> None:
+    server = Server(stack, single_server.SERVER, passwords={})
+    server.write()
+    stack.up()
     server.ask("postgres", LIVED_IN)
     the_plan_says_who_loses_access(server)
     todays_tables_are_covered(server)
@@ -119,7 +124,11 @@ def the_plan_says_who_loses_access(server: Server) -> None:
     server.databases["shop"] = {"grants": GRANTS}
     with psycopg.connect(server.dsn("stranger")):
         said = server.plan()
-    assert "add them to its `grants`: stranger (connected now) database shop has no schema" in said
+    losing = re.search("add them to its `grants`: (.*) database shop has no schema", said)
+    assert losing, said
+    first, *of_other_tests = losing[1].split(", ")
+    assert first == "stranger (connected now)"
+    assert {*LOGINS, "legacy", "postgres", "pgbouncer"}.isdisjoint(of_other_tests)
     assert "grant to role auditor in database shop: absent -> read in billing, later" in said
     server.up()
     server.refuses("stranger", "select 1")
@@ -239,7 +248,7 @@ def test_many_tables_a_busy_one_and_an_interruption(server: Server) -> None:
     server.write()
     with psycopg.connect(server.dsn("shop")) as migration:
         migration.execute("alter table t5000 add column more int")
-        said = server.stack.run("up", str(server.stack.file), "--yes", code=None)
+        said = server.stack.run("up", str(server.stack.file), "--yes", code=1)
         assert "cannot change the privileges of public.t5000:" in " ".join(said.stderr.split())
         server.ask("stranger", "select 1")  # nobody has lost anything yet
     server.up()
@@ -280,7 +289,7 @@ def test_databases_are_renamed_dropped_and_taken_out(server: Server) -> None:
     server.refuses("auditor", "table kept", database="moved")
     server.ask("auditor", "select 1", "moved")
     server.databases["shop"] = {"grants": {"analist": "read"}}
-    assert "there is no role analist" in server.plan()
+    assert "there is no role analist" in server.plan(code=2)
 
 
 @pytest.mark.exhaustive
