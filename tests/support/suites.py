@@ -32,6 +32,7 @@ LONGEST_FIRST = (
     "acceptance/standby",
     "acceptance/faults",
     "acceptance/upgrades",
+    "acceptance/repairs",
     "acceptance/test_containers",
     "acceptance/repositories",
     "acceptance/test_backup_away",
