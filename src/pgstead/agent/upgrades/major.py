@@ -548,9 +548,9 @@ class Upgrade:
         for why in obstacles(self.data, new):
             raise Failed(why)
         unpack(self.packed.read_text("ascii"), self.data, self.fresh, new)
-        self.packed.unlink()
         self._sync(self.fresh)  # a server trusts data that was shut down cleanly
         self._mark()
+        self.packed.unlink()
         return {}
 
     def swap(self) -> dict[str, Any]:
