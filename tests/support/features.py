@@ -82,7 +82,7 @@ FEATURES = {
         "standalone",
         "^golden/|unit/(?:modules|agent)/|test_seeds$",
     ),
-    "on_call": Feature("the command pgstead-host on the machines", "on_call", "test_hosts$"),
+    "on_call": Feature("the command pgstead-host on the machines", "on_call"),
     "openstack": Feature(
         "the platform OpenStack", "openstack", "unit/(?:guests|cloud_init)/|test_laid_down"
     ),

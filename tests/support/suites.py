@@ -23,7 +23,7 @@ QUICK = "(not real or quick) and not exhaustive"
 """The tests of `make test`, and of a bare `pytest`."""
 
 LONGEST_FIRST = (
-    "acceptance/test_hosts",
+    "acceptance/hosts",
     "acceptance/test_hosts_backup",
     "acceptance/backups",
     "openstack",
@@ -36,10 +36,8 @@ LONGEST_FIRST = (
     "acceptance/test_containers",
     "acceptance/repositories",
     "acceptance/test_backup_away",
-    "acceptance/test_hosts_operations",
     "acceptance/test_promote",
     "acceptance/test_crash",
-    "acceptance/test_hosts_offline",
     "contract/test_platforms",
     "acceptance/scaling",
     "acceptance/restores",

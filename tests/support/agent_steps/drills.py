@@ -17,25 +17,8 @@ from pgstead.drills.table import TABLE
 from pgstead.operations import drill as operation
 from pgstead.waiting import latest, wait
 from support.hosts.lab import Host, Lab
+from support.hosts.stacks import host_of, hosts_of
 from support.stack import Stack
-
-FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
-
-
-def the_agents_depose_the_leader_after_each_fault(lab: Lab, stack: Stack) -> None:
-    words = [word for name in FAULTS for word in ("--fault", name)]
-    drilled = stack.json("drill", str(stack.file), "--yes", *words)
-    assert [one["fault"] for one in drilled["rounds"]] == list(FAULTS)
-    for one in drilled["rounds"]:
-        told = {key: one[key] for key in ("fault", "damage", "heard", "promotions", "old_leader")}
-        assert (one["rows"]["lost"]["count"], one["rivals"]) == (0, False), told
-        assert one["unaided"], told
-        assert any("deposed the leader" in each["text"] for each in one["heard"]), told
-        assert len(one["promotions"]) == 1, told
-        assert one["old_leader"]["acknowledged"] > 0, told
-        assert ("etcd-" in one["damage"]) == (one["fault"] != "postgres-frozen"), told
-    for host in lab.hosts.values():
-        assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
 
 
 def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: bool) -> None:
@@ -43,7 +26,7 @@ def rows_are_lost_only_without_the_refusal(lab: Lab, stack: Stack, *, refusal: b
     with ExitStack() as changed:
         for name in stack.roles():
             changed.enter_context(_agent_in_another_group(lab, stack, name))
-        for host in () if refusal else lab.hosts.values():
+        for host in () if refusal else hosts_of(lab, stack):
             changed.enter_context(_file(host, "/usr/local/sbin/nft", _WITHOUT_REFUSAL))
         changed.enter_context(patch.dict(os.environ, {"HOME": str(stack.folder / "home")}))
         changed.enter_context(patch.object(operation, "ALL", {fault.name: fault}))
@@ -86,7 +69,8 @@ class LateStandby:
         return None
 
     def strike(self, cluster: DrilledCluster) -> LateStandby:
-        old, new, late = (_host_of(self.lab, one) for one in (cluster.leader, *cluster.standbys))
+        members = (cluster.leader, *cluster.standbys)
+        old, new, late = (host_of(self.lab, self.stack, member) for member in members)
         uri = self.stack.dsn("--admin", "--with-password")
 
         def ask(host: Host, query: str) -> Any:
@@ -126,10 +110,6 @@ class LateStandby:
         self.undo.close()
 
 
-def _host_of(lab: Lab, machine: str) -> Host:
-    return lab.hosts[f"db{machine[-1]}"]
-
-
 def _unit(stack: Stack, machine: str, service: str) -> str:
     return f"pgstead_{stack.name}_{machine}_{service}.service"
 
@@ -156,7 +136,7 @@ def _file(host: Host, path: str, text: str) -> Iterator[None]:
 @contextmanager
 def _agent_in_another_group(lab: Lab, stack: Stack, machine: str) -> Iterator[None]:
     """So that a rule can tell the agent's packets from Patroni's."""
-    host, unit = _host_of(lab, machine), _unit(stack, machine, "agent")
+    host, unit = host_of(lab, stack, machine), _unit(stack, machine, "agent")
     restart = ("sh", "-c", f"systemctl daemon-reload && systemctl restart {unit}")
     settings = "[Service]\nGroup=nogroup\nSupplementaryGroups=postgres\n"
     try:

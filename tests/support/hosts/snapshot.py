@@ -22,7 +22,8 @@ LEFT_OUT = re.compile(
     r"|/etc/apt/apt\.conf\.d/02autoremove-postgresql"
     r"|/etc/postgresql-common/(root\.crt|createcluster\.conf|.*\.ucf-dist)"
     r"|/etc/ssl/(certs/(ssl-cert-snakeoil\.pem|.{8}\.\d)|private/ssl-cert-snakeoil\.key)"
-    r"|/usr/lib/locale|/usr/share/man|/var/lib/(etcd|systemd/(catalog|deb-systemd-.*|linger|random-seed|timers)|ucf)"
+    r"|/usr/lib/locale|/usr/share/(man|mime)"
+    r"|/var/lib/(etcd|systemd/(catalog|deb-systemd-.*|linger|random-seed|timers)|ucf)"
     r"|.*/__pycache__|/home/.*/\.sudo_as_admin_successful"
 )
 """Files, and folders with all that is in them."""

@@ -13,6 +13,9 @@ from support.stack import Stack
 
 VIRTUAL_IP = str(NETWORK[100])
 
+BARE = "db1"
+"""A host that has no packages at first."""
+
 SPARE = "db4"
 """A host that is in no stack file at first."""
 

@@ -1,0 +1,106 @@
+"""The agents depose a lost leader, and a sentinel fences it where they do not act."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from pgstead.waiting import wait
+from support.agent_steps import drills
+from support.hosts.lab import Lab
+from support.hosts.stacks import hosts_of, leader_and_host
+from support.ledger import writing
+from support.members import session_of
+from support.stack import Stack
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+
+Events = Callable[[], list[str]]
+
+
+@pytest.fixture
+def sentinel(stack: Stack) -> Iterator[Events]:
+    """A sentinel, while the agents hold still; the function returns its new events."""
+
+    def all_events() -> list[str]:
+        return [event["text"] for event in stack.json("sentinel", "--events", "-n", "1000")]
+
+    earlier = len(all_events())
+
+    def events() -> list[str]:
+        return all_events()[earlier:]
+
+    process = stack.start("sentinel", str(stack.file))
+    try:
+        leads = f"{stack.leader()} leads"
+        wait(lambda: leads in events(), deadline=120, what="the sentinel", interval=(1, 2))
+        with session_of(stack) as session, session.agents_held("sentinel"):
+            yield events
+    finally:
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=120)
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        pytest.param("leader-dead", marks=pytest.mark.exhaustive),  # `bulk-load` ends with it
+        "leader-unplugged",
+        "leader-frozen",
+        "postgres-frozen",
+        "bulk-load",
+    ],
+)
+def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault: str) -> None:
+    (report,) = stack.json("drill", "--yes", "--fault", fault)["rounds"]
+    details = {key: report[key] for key in ("damage", "heard", "promotions", "old_leader")}
+    assert report["fault"] == fault
+    assert (report["rows"]["lost"]["count"], report["rivals"]) == (0, False), details
+    assert report["unaided"], details
+    assert any("deposed the leader" in event["text"] for event in report["heard"]), details
+    assert len(report["promotions"]) == 1, details
+    assert report["old_leader"]["acknowledged"] > 0, details
+    assert ("etcd-" in report["damage"]) == (fault != "postgres-frozen"), details
+    for host in hosts_of(lab, stack):
+        assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("refusal", [True, False])
+def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
+    lab: Lab, stack: Stack, *, refusal: bool
+) -> None:
+    drills.rows_are_lost_only_without_the_refusal(lab, stack, refusal=refusal)
+
+
+@pytest.mark.exhaustive
+def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Events) -> None:
+    leader, host = leader_and_host(lab, stack)
+    boot = host.boot_id
+    with writing(stack.dsn()) as ledger:
+        ledger.goes_on(180, rows=10)
+        host.run("systemctl", "kill", "--signal=STOP", f"pgstead_{stack.name}_{leader}_patroni")
+        ledger.goes_on(180, rows=10)
+    assert f"{leader} lost the leader's key" in sentinel(), "the lease expired instead"
+    stack.becomes_whole(300)
+    assert stack.leader() != leader
+    assert host.boot_id == boot
+
+
+def test_a_host_that_does_not_answer_is_fenced_by_its_power(
+    lab: Lab, stack: Stack, sentinel: Events
+) -> None:
+    leader, host = leader_and_host(lab, stack)
+    boot = host.boot_id
+    with writing(stack.dsn()) as ledger:
+        ledger.goes_on(180, rows=10)
+        host.unplug()
+        ledger.goes_on(180, rows=10)
+    assert stack.leader() != leader
+    texts = sentinel()
+    assert texts.index(f"host {host.name} is off") < texts.index(f"{leader} lost the leader's key")
+    stack.becomes_whole(300)
+    assert host.boot_id != boot
+    assert stack.leader() != leader

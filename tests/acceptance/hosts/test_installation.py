@@ -1,0 +1,50 @@
+"""What the first `up` has made of three hosts."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+
+from support.hosts.lab import THREE, Lab
+from support.hosts.stacks import hosts_of
+from support.stack import Stack
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+
+
+def test_each_host_has_one_machine_of_each_kind(lab: Lab, stack: Stack) -> None:
+    members = stack.status()["members"]
+    places = {member["machine"]: member["address"].partition(":")[0] for member in members}
+    assert places == {
+        f"{kind}-{number}": host.address
+        for kind in ("etcd", "postgres", "load-balancer")
+        for number, host in enumerate(hosts_of(lab, stack), 1)
+    }
+
+
+def test_the_first_up_logs_in_once_on_each_host(first_logins: dict[str, int]) -> None:
+    assert first_logins == dict.fromkeys(THREE, 1)
+
+
+def test_settings_are_sized_to_the_hosts_and_nothing_is_left_to_change(stack: Stack) -> None:
+    plan = stack.json("plan")
+    assert plan["changes"] == []
+    (tuned,) = plan["tuning"]
+    assert tuned["sized_to"]["memory"] > 1024
+    with psycopg.connect(stack.dsn("--admin", "--database", "postgres")) as client:
+        query = "select pg_size_bytes(current_setting('shared_buffers')) >> 20"
+        (buffers,) = client.execute(query).fetchone()
+        assert 0.23 < buffers / tuned["sized_to"]["memory"] <= 0.25
+        assert client.execute("select count(*) > 0 from pg_stat_statements").fetchone() == (True,)
+
+
+def test_the_pooler_of_each_host_takes_clients(lab: Lab, stack: Stack) -> None:
+    dsn = stack.dsn("--pooled", "--with-password")
+    for host in hosts_of(lab, stack):
+        with psycopg.connect(dsn, host=host.address) as client:
+            assert client.execute("select 1").fetchone() == (1,)
+
+
+def test_needrestart_leaves_the_servers_alone(lab: Lab) -> None:
+    rule = lab.hosts["db1"].run("cat", "/etc/needrestart/conf.d/pgstead.conf").stdout
+    assert "qr(^pgstead_)" in rule
