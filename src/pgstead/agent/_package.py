@@ -33,7 +33,7 @@ import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "{folder}"))
 if not os.path.isdir(sys.path[0]):
-    print(sys.path[0], "is missing: run `pgstead up`", file=sys.stderr)
+    print(sys.path[0], "cannot be read: run `pgstead up`", file=sys.stderr)
     sys.exit(2)
 {imports}PROGRAM = importlib.util.find_spec("{module}")
 exec(PROGRAM.loader.get_code(PROGRAM.name))

@@ -28,7 +28,7 @@ def release(says: str) -> str:
 def send(folder: Path, content: str, link: str = "current") -> None:
     """As a transport does it."""
     versions = folder / agent.PACKAGES
-    versions.mkdir(exist_ok=True)
+    versions.mkdir(0o755, exist_ok=True)
     (versions / f"{link}.json").write_text(content)
     words = agent.command("files/package_folder.py", str(versions / link))
     subprocess.run(words, check=True, umask=0o077)
@@ -73,14 +73,23 @@ def test_every_user_can_read_the_package_and_its_bytecode(tmp_path: Path) -> Non
     assert modes == {(True, 0o755), (False, 0o644)}
 
 
-@pytest.mark.parametrize("damage", ["edited", "removed", "added"])
+DAMAGE = {
+    "edited": f"echo 'raise SystemExit(9)' > current/{MAIN}",
+    "removed": f"rm current/{MAIN}",
+    "added": "echo 'raise SystemExit(9)' > current/json.py",
+    "bytecode cut off": "truncate -s 40 current/pgstead/agent/shop/__pycache__/word.*.pyc",
+    "file closed": f"chmod 600 current/{MAIN}",
+    "folder closed": "chmod 700 current/pgstead/agent",
+    "all closed": "chmod 700 .",
+    "folder for the link": "rm current; mkdir current; touch current/other",
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
 def test_a_changed_package_is_seen_and_repaired(tmp_path: Path, damage: str) -> None:
     update(tmp_path, "first")
     link = tmp_path / "agent/current"
-    if damage == "removed":
-        (link / MAIN).unlink()
-    else:
-        (link / (MAIN if damage == "edited" else "json.py")).write_text("raise SystemExit(9)\n")
+    subprocess.run(["sh", "-ec", DAMAGE[damage]], cwd=link.parent, check=True)
     assert installed(str(link)) != release("first")
     send(tmp_path, release("first"))
     assert installed(str(link)) == release("first")
@@ -113,7 +122,7 @@ def test_a_launcher_without_its_package_says_what_to_do(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(agent.launcher(release("first"), "shop/main.py"))
     done = start(tmp_path / "shop.py")
     assert done.returncode == 2
-    assert done.stderr.endswith("is missing: run `pgstead up`\n")
+    assert done.stderr.endswith("cannot be read: run `pgstead up`\n")
 
 
 def test_a_traceback_shows_the_real_file_and_its_line(tmp_path: Path) -> None:

@@ -9,11 +9,12 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import marshal
 import os
 import re
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from pgstead.agent.common.files import read_text, remove_file, sync_folder, write_durably
@@ -31,14 +32,38 @@ def version_of(content: str) -> str:
     return hashlib.sha256(content.encode()).hexdigest()[:_VERSION_LENGTH]
 
 
-def installed(folder: str) -> str:
-    """The package that is in a folder now."""
-    return pack({name: read_text(f"{folder}/{name}") or "" for name in _python_files(folder)})
+def installed(link: str) -> str:
+    """The package that a link points to now. Any other damage shows as a further file."""
+    files = {name: read_text(f"{link}/{name}") or "" for name in _named(link, ".py")}
+    readable = os.stat(link).st_mode & 0o444
+    paths = (os.path.dirname(link), *_paths(link))
+    closed = [path for path in paths if readable & ~_mode(path)]
+    return pack({**files, **dict.fromkeys((*closed, *_broken_bytecode(link)), "")})
 
 
-def _python_files(folder: str) -> list[str]:
-    paths = (f"{place}/{name}" for place, _, names in os.walk(folder) for name in names)
-    return [path[len(folder) + 1 :] for path in paths if path.endswith(".py")]
+def _paths(folder: str) -> Iterator[str]:
+    for place, _, names in os.walk(folder):
+        yield from (*(f"{place}/{name}" for name in names), place)
+
+
+def _named(folder: str, ending: str) -> list[str]:
+    return [path[len(folder) + 1 :] for path in _paths(folder) if path.endswith(ending)]
+
+
+def _mode(path: str) -> int:
+    with suppress(FileNotFoundError):  # a draft of bytecode, by a program that starts
+        return os.stat(path).st_mode
+    return 0o777
+
+
+def _broken_bytecode(folder: str) -> Iterator[str]:
+    """Python checks only the first 16 bytes, and fails at the import if the rest is cut off."""
+    for name in _named(folder, f".{sys.implementation.cache_tag}.pyc"):
+        try:
+            with open(f"{folder}/{name}", "rb") as file:
+                marshal.loads(file.read()[16:])  # noqa: S302 - Python does the same with it
+        except (OSError, EOFError, ValueError, TypeError):
+            yield name
 
 
 def install(link: str, content: str, mode: int, *, compiled: bool = False) -> None:
@@ -52,6 +77,9 @@ def install(link: str, content: str, mode: int, *, compiled: bool = False) -> No
         fcntl.flock(lock, fcntl.LOCK_EX)
         version = version_of(content)
         _write(f"{versions}/{version}", json.loads(content), mode, compiled=compiled)
+        os.chmod(versions, mode)
+        if not os.path.islink(link):  # a copy that follows links leaves a folder
+            shutil.rmtree(link, ignore_errors=True)
         remove_file(f"{link}.new")
         os.symlink(version, f"{link}.new")
         os.replace(f"{link}.new", link)
@@ -62,7 +90,7 @@ def install(link: str, content: str, mode: int, *, compiled: bool = False) -> No
 
 
 def _write(folder: str, files: Mapping[str, str], mode: int, *, compiled: bool) -> None:
-    for name in set(_python_files(folder)) - set(files):
+    for name in {*_named(folder, ".py"), *_broken_bytecode(folder)} - set(files):
         remove_file(f"{folder}/{name}")
     changed = [name for name, text in files.items() if read_text(f"{folder}/{name}") != text]
     for name in changed:
@@ -72,11 +100,10 @@ def _write(folder: str, files: Mapping[str, str], mode: int, *, compiled: bool) 
         import compileall  # noqa: PLC0415 - slow to import
 
         compileall.compile_dir(folder, quiet=2)
-    for place, _, names in os.walk(folder):  # after the last write, one flush serves most files
-        os.chmod(place, mode)
-        for path in (*(f"{place}/{name}" for name in names), place):
-            with suppress(FileNotFoundError):  # a draft of bytecode, by a program that starts
-                sync_folder(path)
+    for path in _paths(folder):  # after the last write, one flush serves most files
+        with suppress(FileNotFoundError):
+            os.chmod(path, mode if os.path.isdir(path) else mode & 0o666)
+            sync_folder(path)
 
 
 def _remove_unused(versions: str) -> None:

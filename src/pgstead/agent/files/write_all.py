@@ -18,5 +18,8 @@ def write(path: str, text: str, owner: str, mode: int) -> None:
 
 
 if __name__ == "__main__":
-    for one in json.load(sys.stdin):
-        write(*one)
+    for file in json.load(sys.stdin):
+        try:
+            write(*file)
+        except OSError as error:
+            sys.exit(f"{file[0]}: {error.strerror}")
