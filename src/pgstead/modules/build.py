@@ -31,6 +31,7 @@ from pgstead.modules.checks import (
     check_nics,
     check_single_bootstrap,
     check_virtual_ips,
+    mixed_patroni,
     narrow_balancers,
     refuse_old_patroni,
     unnamed_balancers,
@@ -333,7 +334,8 @@ def _warnings(
     """Each warning once, with the names of its modules, or of the cluster's part."""
     about: dict[str, list[str]] = {}
     own = [(one.module.key, text) for one in built for text in one.machine.warnings]
-    for key, warning in (*own, *unnamed_balancers(built), *narrow_balancers(built), *joint):
+    across = (*unnamed_balancers(built), *narrow_balancers(built), *mixed_patroni(built))
+    for key, warning in (*own, *across, *joint):
         about.setdefault(warning, []).append(dotted(stack.source.known(("modules", key))))
     return tuple(
         f"{', '.join(dict.fromkeys(places))}: {warning}" for warning, places in about.items()

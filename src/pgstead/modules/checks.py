@@ -28,6 +28,7 @@ __all__ = [
     "check_nics",
     "check_single_bootstrap",
     "check_virtual_ips",
+    "mixed_patroni",
     "narrow_balancers",
     "refuse_old_patroni",
     "unnamed_balancers",
@@ -263,6 +264,22 @@ def unnamed_balancers(built: Sequence[Built]) -> Iterator[tuple[str, str]]:
                 " (sslmode=verify-full) are refused through that load balancer."
             )
             yield one.module.key, warning
+
+
+def mixed_patroni(built: Sequence[Built]) -> Iterator[tuple[str, str]]:
+    """Members with a named Patroni that others of their cluster lack, each with a warning."""
+    members = [
+        (made.module.key, member.prefix, made.machine.release)
+        for made in built
+        if isinstance(member := made.machine.membership, PatroniMember)
+    ]
+    for key, cluster, release in members:
+        if release and any(its != release for _, of, its in members if of == cluster):
+            warning = (
+                f"only some members have Patroni {release}, and the agents predict"
+                " its election: set patroni_version to one version for all."
+            )
+            yield key, warning
 
 
 def narrow_balancers(built: Sequence[Built]) -> Iterator[tuple[str, str]]:

@@ -125,6 +125,27 @@ def test_where_members_differ_or_are_down(
     assert cluster.installs("postgres-3") == (expected, UNNAMED)
 
 
+def test_a_version_that_an_interrupted_up_gave_to_some_members_is_named(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    up(cluster.file, ASKING)
+    cluster.write(version="4.0.7")
+    change = memory.MemoryProvider._change
+
+    def on_the_first(provider: Any, resource: Any, key: str) -> None:
+        if resource.address == "machine.postgres-2":
+            raise PlatformError("it does not answer")
+        change(provider, resource, key)
+
+    monkeypatch.setattr(memory.MemoryProvider, "_change", on_the_first)
+    with pytest.raises(PlatformError, match="does not answer"):
+        up(cluster.file, ASKING)
+    cluster.write()
+    with open_session(cluster.file) as session:
+        plan.make(session)
+        assert any("only some members have Patroni 4.0.7" in line for line in session.warnings)
+
+
 def test_a_named_version_is_installed_and_stays_when_its_name_is_removed(cluster: Cluster) -> None:
     up(cluster.file, ASKING)
     cluster.write(version="4.0.7")
