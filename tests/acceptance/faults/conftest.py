@@ -1,4 +1,4 @@
-"""The quickstart's cluster, whose machines are killed, frozen, cut off and lost."""
+"""The quickstart's cluster, whose machines are killed, frozen and cut off."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,16 +1,29 @@
 """All of etcd is lost: refused at once, made anew when told, and PostgreSQL never notices."""
 
+from collections.abc import Iterator
+from pathlib import Path
 from shutil import rmtree
 
 import pytest
 
 from support.ledger import writing
 from support.members import kill, members
-from support.stack import Stack
+from support.stack import Stack, stack_in
 
 pytestmark = pytest.mark.real
 
 ETCD = ("etcd-1", "etcd-2", "etcd-3")
+
+
+@pytest.fixture(scope="module")
+def stack(folder: Path) -> Iterator[Stack]:
+    """A new cluster: `up` restarts a Patroni that logged in to etcd late (`log_in_again`)."""
+    with stack_in(folder, "t-etcd-lost") as made:
+        made.write(
+            {"postgres": {"members": 2}, "etcd": {"members": 3}, "load_balancer": {"members": 1}}
+        )
+        made.up()
+        yield made
 
 
 def lose(stack: Stack, *machines: str) -> None:
