@@ -128,8 +128,9 @@ def test_where_members_differ_or_are_down(
 def test_a_version_that_an_interrupted_up_gave_to_some_members_is_named(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    cluster.write(members=3)
     up(cluster.file, ASKING)
-    cluster.write(version="4.0.7")
+    cluster.write(members=3, version="4.0.7")
     change = memory.MemoryProvider._change
 
     def on_the_first(provider: Any, resource: Any, key: str) -> None:
@@ -140,10 +141,10 @@ def test_a_version_that_an_interrupted_up_gave_to_some_members_is_named(
     monkeypatch.setattr(memory.MemoryProvider, "_change", on_the_first)
     with pytest.raises(PlatformError, match="does not answer"):
         up(cluster.file, ASKING)
-    cluster.write()
+    cluster.write(members=3)
     with open_session(cluster.file) as session:
         plan.make(session)
-        assert any("only some members have Patroni 4.0.7" in line for line in session.warnings)
+        assert "only some members have Patroni 4.0.7" in str(session.blueprint.warnings)
 
 
 def test_a_named_version_is_installed_and_stays_when_its_name_is_removed(cluster: Cluster) -> None:
