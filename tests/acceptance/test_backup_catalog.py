@@ -198,7 +198,8 @@ def test_a_backlog_of_two_timelines_that_is_archived_side_by_side_is_no_gap(
         return bool(server.ask("state")["listing"]["timelines"][-1]["archived"])
 
     with held_archiver(server):
-        server.sql("SELECT txid_current(), pg_switch_wal()")
+        server.sql("CREATE TABLE waiting ()")
+        server.sql("SELECT pg_switch_wal()")
         assert is_listed()
         waits.touch()
         assert not is_listed()
