@@ -14,6 +14,7 @@ import psycopg  # noqa: F401 - which pgstead imports where it first needs it
 import yaml
 
 import pgstead
+from pgstead import agent
 from pgstead.operations.validate import validate
 
 STACK = {"name": "warm", "platform": {"kind": "local"}, "cluster": {}}
@@ -27,6 +28,10 @@ with TemporaryDirectory(prefix="pgstead-") as name, patch.dict(os.environ, HOME=
     file = Path(name) / "stack.yaml"
     file.write_text(yaml.safe_dump(STACK))
     validate(file)
+
+for probe in ("guests/observe.py", "files/write_all.py", "files/package_folder.py"):
+    agent.source(probe)
+agent.package()
 
 assert threading.active_count() == 1, "only what has one thread can be forked"
 gc.freeze()  # else each command would copy all of it, by looking for circles there

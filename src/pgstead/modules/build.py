@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import MappingProxyType
-from typing import Protocol, runtime_checkable
 
 from pydantic import BaseModel, SecretStr
 
@@ -342,13 +341,8 @@ def _warnings(
     )
 
 
-@runtime_checkable
-class Derives(Protocol):
-    """Variables from which further secret texts are made."""
-
-    @property
-    def derived_secrets(self) -> tuple[SecretStr, ...]:
-        """Other forms of a secret, e.g. in base64."""
+_DERIVED = "derived_secrets"
+"""The property of a model that gives other forms of its secrets, e.g. in base64."""
 
 
 def secrets_of(value: object) -> Iterator[str]:
@@ -362,8 +356,8 @@ def secrets_of(value: object) -> Iterator[str]:
     elif isinstance(value, BaseModel):
         for name in type(value).model_fields:
             yield from secrets_of(getattr(value, name))
-        if isinstance(value, Derives):
-            yield from secrets_of(value.derived_secrets)
+        if hasattr(type(value), _DERIVED):
+            yield from secrets_of(getattr(value, _DERIVED))
     elif isinstance(value, Mapping):
         for below in value.values():
             yield from secrets_of(below)
