@@ -153,9 +153,14 @@ def test_a_guest_is_asked_as_its_user_postgres(open_folder: Path) -> None:
     with cell.cell(open_folder) as place:
         guest = GuestReach(CellTransport(place), partial(replace_tokens, place=usual))
 
+        def trials() -> set[str]:
+            return {name for name in place.run("ls", "/tmp").stdout.split() if "trial" in name}
+
+        earlier = trials()
         (complaint,) = try_out(guest, str(folder), settings)
 
         assert complaint.words == 'could not access file "no_such": No such file or directory'
         assert "trial" not in place.run("ls", "/run").stdout
         # /tmp is this machine's, where other tests try settings at the same time.
-        wait(lambda: "trial" not in place.run("ls", "/tmp").stdout, deadline=60, what="no folder")
+        new = trials() - earlier
+        wait(lambda: not new & trials(), deadline=60, what="no folder")
