@@ -48,7 +48,7 @@ production: dev ## the stack of docs/production.md on three hosts, with everythi
 	$(PYTEST) -m alone tests/acceptance/production
 
 # Emulated machines miss their deadlines if anything runs beside them.
-virtual: dev ## one stack of virtual machines with the four libvirt systems
+virtual: dev ## two virtual machines on libvirt: etcd, and a PostgreSQL server of its own
 	$(PYTEST) -m 'virtual and not exhaustive' tests/e2e
 
 exhaustive: dev ## kills at every step, other releases of Debian, and other variants

@@ -139,6 +139,15 @@ CASES = [
 ]
 
 
+FAR = [pytest.mark.real, pytest.mark.exhaustive]
+far_ones_exhaustive = pytest.mark.parametrize(
+    "case",
+    [*CASES[:2], pytest.param("openstack", marks=FAR), pytest.param("hosts", marks=FAR)],
+    indirect=True,
+)
+"""For what the stacks on hosts and on OpenStack in `tests/acceptance` prove too."""
+
+
 @pytest.fixture(params=CASES)
 def case(request: pytest.FixtureRequest) -> Iterator[PlatformCase]:
     cases = {
@@ -257,6 +266,7 @@ def test_what_exists_says_whose_it_is(case: PlatformCase) -> None:
     assert case.platform.found() == ()  # data that is kept is no machine
 
 
+@far_ones_exhaustive
 def test_what_was_created_is_what_was_wanted(case: PlatformCase) -> None:
     resource = case.create()
     assert wrong(resource, case.see(resource)) == set()
@@ -291,6 +301,7 @@ def test_what_is_not_there_is_none(case: PlatformCase) -> None:
     assert not is_on(case.platform)
 
 
+@far_ones_exhaustive
 def test_an_update_brings_the_changed_keys_and_no_others(case: PlatformCase) -> None:
     case.create()
     power = case.platform.power("one")
@@ -305,6 +316,7 @@ def test_an_update_brings_the_changed_keys_and_no_others(case: PlatformCase) -> 
     assert wrong(both, case.see(both)) == {"file:/etc/server.conf"}
 
 
+@far_ones_exhaustive
 def test_an_update_removes_what_is_not_wanted_any_more(case: PlatformCase) -> None:
     plain = case.machine()
     more = (*plain.software.files, File("/etc/more", "more"))
@@ -354,6 +366,7 @@ def test_what_cannot_be_seen_is_unknown_and_never_unchanged(case: PlatformCase) 
     )
 
 
+@far_ones_exhaustive
 def test_power_tells_what_is_on_and_one_boot_from_the_next(case: PlatformCase) -> None:
     case.create()
     first = case.platform.power("one")
@@ -376,6 +389,7 @@ def stands_still(case: PlatformCase) -> bool:
     return psutil.STATUS_STOPPED in found
 
 
+@far_ones_exhaustive
 def test_a_machine_is_frozen_at_the_boot_that_was_seen_and_goes_on(case: PlatformCase) -> None:
     case.create()
     breaking, power = case.platform.breaking(), case.platform.power("one")
@@ -419,6 +433,7 @@ def test_a_signal_reaches_the_very_process_it_is_meant_for(case: PlatformCase) -
     wait(lambda: breaking.processes("one") != (server,), deadline=60, what="its end")
 
 
+@far_ones_exhaustive
 def test_what_was_not_broken_is_brought_back_without_harm(case: PlatformCase) -> None:
     case.create()
     breaking, power = case.platform.breaking(), case.platform.power("one")

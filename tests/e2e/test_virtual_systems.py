@@ -3,12 +3,15 @@
 Emulation only. One `up` brings up an etcd member, a Patroni member on it, a load balancer and
 a PostgreSQL server of its own, each with the name and the variables of its Terraform module.
 The tests check them and change them; the last one destroys them.
+
+Unless an exhaustive test is chosen, only the two that boot side by side are there. Between them
+they have each kind of interface, disk and access; `acceptance/test_containers.py` has a cluster.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from fnmatch import fnmatch
 from pathlib import Path
@@ -50,6 +53,21 @@ pytestmark = [
 
 FOREIGN = "somebody-elses"
 MACHINES = tuple(SERVICES)
+IN_CI = ("etcd-1", "single")
+
+
+def each_of(machines: Iterable[str]) -> pytest.MarkDecorator:
+    cases = [
+        pytest.param(machine, marks=() if machine in IN_CI else pytest.mark.exhaustive)
+        for machine in machines
+    ]
+    return pytest.mark.parametrize("machine", cases)
+
+
+@pytest.fixture(scope="module")
+def machines(request: pytest.FixtureRequest) -> tuple[str, ...]:
+    chosen = (test for test in request.session.items if test.path == request.path)
+    return MACHINES if any(test.get_closest_marker("exhaustive") for test in chosen) else IN_CI
 
 
 @pytest.fixture(scope="module")
@@ -85,10 +103,11 @@ def images(place: Lab, folder: Path) -> Iterator[Registry]:
 
 
 @pytest.fixture(scope="module")
-def up(place: Lab, images: Registry) -> Lab:
-    """The four systems, up."""
+def up(place: Lab, images: Registry, machines: tuple[str, ...]) -> Lab:
+    """The systems, up."""
     image = usual_image(say=print).image
     document = seed_systems.systems(place.stack.name, image, place.authority, images)
+    document["modules"] = {machine: document["modules"][machine] for machine in machines}
     place.write(document)
     place.stack.up()
     return place
@@ -99,7 +118,7 @@ def test_nothing_is_left_to_do_after_up(up: Lab) -> None:
     up.stack.becomes_whole(virtual.LATE)
 
 
-@pytest.mark.parametrize("machine", MACHINES)
+@each_of(MACHINES)
 def test_the_first_boot_ends_well_and_leaves_services_that_are_enabled(
     up: Lab, machine: str
 ) -> None:
@@ -113,21 +132,27 @@ def test_the_first_boot_ends_well_and_leaves_services_that_are_enabled(
     assert json.loads(result)["v1"]["errors"] == []
 
 
-@pytest.mark.parametrize("machine", MOUNTS)
+@each_of(MOUNTS)
 def test_data_has_a_disk_of_its_own(up: Lab, machine: str) -> None:
     found = up.says(machine, "findmnt", "-no", "SOURCE,FSTYPE,LABEL,TARGET", "/dev/vdb").split()
     assert found == ["/dev/vdb", "ext4", "pgstead-data", MOUNTS[machine]]
 
 
-def test_no_private_key_stays_in_the_pool(up: Lab) -> None:
+def test_no_private_key_stays_in_the_pool(up: Lab, machines: tuple[str, ...]) -> None:
     assert not [name for name in up.volumes() if name.endswith(".iso")]
-    for machine in MACHINES:
+    for machine in machines:
         assert "cloud-init" not in up.virsh("dumpxml", machine)
 
 
-def test_psql_verifies_each_server_in_full(up: Lab) -> None:
+def test_psql_verifies_the_single_server_in_full(up: Lab) -> None:
     owner = up.query("single", "owner", "single", "SELECT current_user", "things")
     assert owner == [("owner",)]
+
+
+@pytest.mark.exhaustive
+def test_patroni_serves_verified_clients_and_keeps_its_keys_in_etcd(up: Lab) -> None:
+    keys = up.etcdctl("--user=root:only-for-this-test-root", "get", "/", "--prefix")
+    assert f"/patroni/{up.stack.name}/leader" in keys.stdout, keys
     app = up.query("postgres-1", "app", "application", "SELECT current_user", "app")
     assert app == [("app",)]
 
@@ -140,7 +165,7 @@ def test_whoever_is_on_call_gets_psql_and_etcdctl(up: Lab) -> None:
     assert "root" in up.says("etcd-1", "pgstead-host", "etcdctl", *patience, "user", "list").split()
 
 
-@pytest.mark.parametrize("machine", MACHINES)
+@each_of(MACHINES)
 def test_each_machine_keeps_the_state_and_lets_no_package_restart_its_server(
     up: Lab, machine: str
 ) -> None:
@@ -152,12 +177,13 @@ def test_each_machine_keeps_the_state_and_lets_no_package_restart_its_server(
 def test_etcd_proves_itself_and_wants_a_password(up: Lab) -> None:
     """With and without a client's certificate, which its gateway does without."""
     cert, key = up.client_files()
+    assert up.etcdctl("--user=root:only-for-this-test-root", "put", "/kept", "1").returncode == 0
     for client in ((), (f"--cert={cert}", f"--key={key}")):
         nobody = up.etcdctl(*client, "get", "/", "--prefix")
         assert nobody.returncode != 0
         assert "user name is empty" in nobody.stderr or "permission denied" in nobody.stderr
         root = up.etcdctl(*client, "--user=root:only-for-this-test-root", "get", "/", "--prefix")
-        assert f"/patroni/{up.stack.name}/leader" in root.stdout, root
+        assert "/kept" in root.stdout, root
     wrong = up.etcdctl("--user=root:another-password", "get", "/", "--prefix")
     assert "authentication failed" in wrong.stderr
     others = up.stack.folder / "others.crt"
@@ -176,13 +202,13 @@ def test_postgresql_of_its_own_runs_from_its_image(up: Lab, images: Registry) ->
     assert "postgres.local" in found.get_values_for_type(x509.DNSName)
 
 
-def test_machines_have_the_addresses_that_they_were_given(up: Lab) -> None:
-    for machine, address in ADDRESSES.items():
-        assert up.address(machine) == address
-        assert seed_systems.mac(machine) in up.virsh("dumpxml", machine)
+@each_of(MACHINES)
+def test_a_machine_has_the_address_that_it_was_given(up: Lab, machine: str) -> None:
+    assert up.address(machine) == ADDRESSES[machine]
+    assert seed_systems.mac(machine) in up.virsh("dumpxml", machine)
 
 
-@pytest.mark.parametrize("machine", SHARED)
+@each_of(SHARED)
 def test_two_machines_share_an_interface_of_the_host(up: Lab, machine: str) -> None:
     """It is as their variables say. pgstead enters them by the guest agent, others by network."""
     card = _shared(up.document()["modules"][machine])
@@ -218,6 +244,7 @@ def _shared(module: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+@pytest.mark.exhaustive
 def test_the_load_balancer_follows_its_primary(up: Lab) -> None:
     statement = "SELECT host(inet_server_addr()), pg_is_in_recovery()"
     found = up.query("load-balancer-1", "app", "application", statement, "app")
@@ -331,10 +358,12 @@ def test_a_replaced_machine_keeps_its_data(up: Lab) -> None:
 MAC = "52:54:00:99:00:17"
 
 
-def test_destroy_leaves_data_until_it_is_told_to_delete_it(up: Lab) -> None:
+def test_destroy_leaves_data_until_it_is_told_to_delete_it(
+    up: Lab, machines: tuple[str, ...]
+) -> None:
     up.stack.run("destroy", str(up.stack.file), "--yes")
     left = {name for name in up.volumes() if not name.startswith(FOREIGN)}
-    assert {name.partition("-data-")[0] for name in left} == set(MOUNTS)
+    assert {name.partition("-data-")[0] for name in left} == set(MOUNTS) & set(machines)
     assert up.virsh("list", "--all", "--name").split() == [FOREIGN]
     assert up.virsh("net-list", "--all", "--name").split() == [NETWORK]
     up.stack.run("destroy", str(up.stack.file), "--yes", "--delete-data")
