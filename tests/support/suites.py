@@ -33,6 +33,7 @@ LONGEST_FIRST = (
     "acceptance/faults",
     "acceptance/upgrades",
     "acceptance/repairs",
+    "acceptance/contents",
     "acceptance/test_containers",
     "acceptance/repositories",
     "acceptance/test_backup_away",
