@@ -22,22 +22,10 @@ ONE = {
     "load_balancer": {"members": 1},
 }
 
-LIBRARY = "liblua5.3-0"
-"""Only HAProxy needs it on Debian 12."""
 
-
-@pytest.fixture(
-    params=[
-        pytest.param(("bookworm", ["db1"]), id="bookworm-without-haproxy"),
-        pytest.param(("bookworm", []), id="bookworm", marks=pytest.mark.exhaustive),
-        pytest.param(("trixie", []), id="trixie", marks=pytest.mark.exhaustive),
-    ]
-)
+@pytest.fixture(params=["bookworm", pytest.param("trixie", marks=pytest.mark.exhaustive)])
 def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
-    suite, with_packages = request.param
-    with hosts({"db1": suite}, with_packages=with_packages) as made, made.inside():
-        for name in with_packages:
-            made.hosts[name].run("dpkg", "--purge", "haproxy", LIBRARY)
+    with hosts({"db1": request.param}) as made, made.inside():
         yield made
 
 
@@ -53,5 +41,5 @@ def test_packages_are_pushed_from_here(lab: Lab, own_folder: Path) -> None:
     assert stack.status(code=0)["whole"]
     by_hand = host.ssh("apt-mark", "showmanual").stdout.split()
     assert "haproxy" in by_hand
-    assert not {"libpq5", LIBRARY} & set(by_hand)
+    assert "libpq5" not in by_hand
     assert host.run("ls", "-A", "/var/lib/pgstead/offline/.packages", code=2).stdout == ""

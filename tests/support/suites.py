@@ -39,6 +39,7 @@ LONGEST_FIRST = (
     "acceptance/test_backup_away",
     "acceptance/test_promote",
     "acceptance/test_crash",
+    "acceptance/test_hosts_offline",
     "contract/test_platforms",
     "acceptance/scaling",
     "acceptance/restores",
