@@ -44,6 +44,10 @@ LONGEST_FIRST = (
     "acceptance/scaling",
     "acceptance/restores",
     "acceptance/test_restore_program",
+    "acceptance/quickstart",
+    "acceptance/changes",
+    "acceptance/test_errors",
+    "acceptance/test_fallback_replication",
     "acceptance/test_lifecycle",
 )
 """Groups that start before all others, so that no worker is left alone with one at the end."""

@@ -83,10 +83,14 @@ _FIXED_ADDRESSES = {
 
 @dataclass(frozen=True, slots=True)
 class Backups:
-    """Backups as the stack file wants them; `place` is the stack's own folder of the repository."""
+    """Backups as the stack file wants them; `place` is the stack's own folder of the repository.
+
+    `in_user_data` is only accepted, for programs that give it: `Context.in_user_data` decides.
+    """
 
     settings: Backup
     place: str
+    in_user_data: bool = False
 
 
 class Materials(Protocol):
