@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
-from typing import Any
+from typing import Any, TypeVar
 
+import psycopg
 import yaml
 from psycopg.conninfo import make_conninfo
 
@@ -18,6 +20,8 @@ from support.ledger import Ledger
 from support.lived_in import Contents, contents, differences
 from support.stack import Stack
 from support.webhook import Hook
+
+Answer = TypeVar("Answer")
 
 PAGE = Path(__file__).parents[2] / "docs/production.md"
 
@@ -40,6 +44,20 @@ def contents_at_rest(admin: str) -> Contents:
     """All but what is in the database `app`, to which the ledger and the tests write."""
     durable = contents(admin).durable
     return Contents({key: value for key, value in durable.items() if key[:5] != "app: "}, {}, {})
+
+
+def reconnecting(read: Callable[[], Answer]) -> Answer:
+    """What a query answers. For some seconds after a host is lost, connections may still break."""
+    errors: list[str] = []
+
+    def attempt() -> Answer | None:
+        try:
+            return read()
+        except psycopg.OperationalError as error:
+            errors.append(str(error))
+            return None
+
+    return wait(attempt, deadline=30, what="an answer", error=lambda: "\n".join(errors))
 
 
 @dataclass
@@ -85,4 +103,4 @@ class Production:
         )
 
     def _differences(self, dsn: str) -> list[str]:
-        return differences(self.expected, contents_at_rest(dsn))
+        return differences(self.expected, reconnecting(lambda: contents_at_rest(dsn)))

@@ -8,7 +8,7 @@ import pytest
 from pgstead.waiting import wait
 from support.agent_steps.commands import await_ready
 from support.hosts.stacks import leader_and_host
-from support.production import Production
+from support.production import Production, reconnecting
 from support.stack import roles
 
 pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
@@ -33,7 +33,7 @@ def test_the_agents_fail_over_and_send_an_alert(production: Production) -> None:
 
     host.power_off()
     production.assert_nothing_is_lost()
-    assert timeline(production) > first_timeline
+    assert reconnecting(lambda: timeline(production)) > first_timeline
     wait(lambda: bool(alerts()), deadline=120, what="the alert", error=lambda: str(hook.posted))
 
     host.power_on()
