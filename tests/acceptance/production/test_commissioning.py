@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
 
 def test_the_pages_commands_end_with_fast_failover(production: Production) -> None:
     assert list(production.printed) == ["doctor", "plan", "up", "status"]
-    assert "fast failover is ready" in production.printed["status"]
+    assert "All members are healthy" in production.printed["status"]
+    await_ready(production.stack)  # an agent sees a moment later that `up` has ended
     assert production.first_alerts == []
     assert production.stack.plan() == {}
     production.assert_nothing_is_lost()
