@@ -84,15 +84,20 @@ class Production:
         assert self.ledger.lost() == ()
         assert self._differences(self.admin) == []
 
-    def await_equal_members(self) -> None:
-        """The cluster is healthy, and each member has the lived-in database."""
-        members = self.stack.status("--wait", "180", code=0)["members"]
-        addresses = [each["address"] for each in members if each["machine"].startswith("postgres-")]
-        assert len(addresses) == 3
-        for address in addresses:
-            self._await_equal(*address.split(":"))
+    def await_equal_members(self) -> list[str]:
+        """The cluster is healthy, and each member has the lived-in database.
 
-    def _await_equal(self, host: str, port: str) -> None:
+        Returns how to connect to the standbys.
+        """
+        members = self.stack.status("--wait", "180", code=0)["members"]
+        servers = [each for each in members if each["machine"].startswith("postgres-")]
+        assert len(servers) == 3
+        direct = [
+            (each["role"], self._await_equal(*each["address"].split(":"))) for each in servers
+        ]
+        return [dsn for role, dsn in direct if role != "leader"]
+
+    def _await_equal(self, host: str, port: str) -> str:
         direct = make_conninfo(self.admin, host=host, port=port, target_session_attrs="any")
         wait(
             lambda: not self._differences(direct),
@@ -101,6 +106,7 @@ class Production:
             error=lambda: "\n".join(self._differences(direct)),
             interval=(1, 2),
         )
+        return direct
 
     def _differences(self, dsn: str) -> list[str]:
         return differences(self.expected, reconnecting(lambda: contents_at_rest(dsn)))

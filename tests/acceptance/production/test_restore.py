@@ -14,6 +14,12 @@ from support.production import LATE, Production, contents_at_rest
 pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
 
 
+def backup_label(standby: str) -> str:
+    """Where its data came from."""
+    with psycopg.connect(standby) as session:
+        return session.execute("SELECT pg_read_file('backup_label.old')").fetchone()[0]
+
+
 def test_a_restore_brings_back_all_before_the_moment_and_nothing_after(
     production: Production,
 ) -> None:
@@ -34,7 +40,9 @@ def test_a_restore_brings_back_all_before_the_moment_and_nothing_after(
 
     ledger.goes_on(rows=10)
     ledger.expect_restore(moment, began)
-    production.await_equal_members()
+    standbys = production.await_equal_members()
+    rewound = ["pg_rewind" in backup_label(standby) for standby in standbys]
+    assert rewound == [True, True], "a standby was copied again"
     assert not catalog(stack)["holes"]
     assert stack.plan() == {}
     production.assert_nothing_is_lost()

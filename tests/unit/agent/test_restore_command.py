@@ -15,12 +15,21 @@ pytestmark = pytest.mark.backups
 
 
 @pytest.mark.parametrize(
-    ("fenced_ago", "strict", "asks"),
-    [(None, "", True), (1, "", False), (120, "", True), (1, "own", True)],
+    ("started_ago", "fenced_ago", "strict", "asks"),
+    [
+        (3600, None, "", True),
+        (3600, 1, "", False),
+        (3600, 120, "", True),
+        (3600, 1, "own", True),
+        (20, 30, "", True),
+    ],
 )
 def test_only_a_standby_in_a_failover_does_without_the_archive(
-    tmp_path: Path, fenced_ago: int | None, strict: str, *, asks: bool
+    tmp_path: Path, started_ago: int, fenced_ago: int | None, strict: str, *, asks: bool
 ) -> None:
+    started = tmp_path / "postmaster.opts"
+    started.touch()
+    os.utime(started, (time.time() - started_ago,) * 2)
     pgbackrest, fenced = tmp_path / "pgbackrest", tmp_path / "fenced"
     pgbackrest.write_text("#!/bin/sh\ntouch asked\nexit 1\n")
     pgbackrest.chmod(0o755)

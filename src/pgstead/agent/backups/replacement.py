@@ -561,8 +561,12 @@ def _unswap(server: Server, journal: RestoreJournal, keep: str) -> None:
 
 
 def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> None:
-    """Start the data in its place, to archive its history: no restore would find it otherwise."""
-    settings = {**journal.settings, **archiving_settings(server)}
+    """Start the data in its place, to archive its history: no restore would find it otherwise.
+
+    The new timeline's few segments stay, so that pg_rewind gives them to the standbys. A standby
+    that finds the first one nowhere replays that of the former timeline instead, past the fork.
+    """
+    settings = {**journal.settings, **archiving_settings(server), "wal_keep_size": "8GB"}
     status = f"{server.data}/{PG_WAL}/archive_status"
     server.touch("owed")  # if the repository does not take it now
     with HandStarted(server, copy, settings, server.data) as postgres:
