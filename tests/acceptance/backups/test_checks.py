@@ -77,7 +77,7 @@ def test_the_drill_restores_a_backup_while_clients_write(stack: Stack) -> None:
     check = catalog(stack)["verified"]
     assert check["at"] > before
     assert check["ok"]
-    assert re.search(r"lacks (no|\d+) commit", check["said"])
+    assert re.search(r"lacks (no|[\d,]+) commit", check["said"])
 
 
 def test_a_wrong_key_is_told(stack: Stack) -> None:
