@@ -77,6 +77,7 @@ SILENT = "does not answer"
 SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
+NO_WRITES = "takes no writes"
 NO_SPACE = "no space"
 NO_QUORUM = "etcd has no quorum, so there is no failover"
 NO_DISK = "disk missing"
@@ -547,12 +548,15 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     """A Patroni member, as its cluster sees it.
 
     The member itself must answer, too: the cluster still lists one that died a moment ago as
-    healthy. Only without etcd does its own state matter, which takes Patroni seconds to tell while
-    PostgreSQL is down.
+    healthy. It also lists whoever holds the lock as a running leader, before its promotion has
+    ended and after it has stepped down. Only without etcd does a member's own state matter, which
+    takes Patroni seconds to tell while PostgreSQL is down.
     """
     listed = view.member(member.name) if view else None
     own = None if listed else status_of(member)
     seen = listed if listed and api(member).answers() else None
+    if seen and seen.role == "leader" and seen.serves and not postgres.is_primary(member):
+        seen = replace(seen, state=NO_WRITES)
     alone = f"{own.state}, without etcd" if own else SILENT
     return MemberStatus(
         machine.name,

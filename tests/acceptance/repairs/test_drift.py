@@ -135,8 +135,9 @@ def test_users_of_etcd(stack: Stack) -> None:
     said = words(stack)
     assert "password of etcd user patroni: differs (changed by hand)" in said
     assert f"prefixes of etcd user patroni: none -> {prefix} (changed by hand)" in said
-    repaired(stack)
-    stack.becomes_whole()
+    stack.up()
+    stack.becomes_whole()  # a leader that was shut out for long enough steps down
+    assert stack.plan() == {}
     assert members(stack).etcd.role_prefixes("patroni") == (prefix,)
 
 

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from pgstead.cli import status_view
-from pgstead.clients.patroni import ClusterView, NodeStatus
+from pgstead.clients.patroni import ClusterView, NodeStatus, PatroniClient
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, Memory
 from pgstead.engine.state.lock import lock
@@ -192,3 +192,20 @@ def test_a_machine_that_is_only_in_the_file_is_told_as_such(told: Status, tmp_pa
         *told.problems,
         f"postgres-3: not created yet; `pgstead up {file}` does that",
     )
+
+
+@pytest.mark.parametrize(("is_primary", "state"), [(True, "running"), (False, module.NO_WRITES)])
+def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, *, is_primary: bool
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK)
+    up(file, ASKING)
+    listed = {"members": [{"name": "postgres-1", "role": "leader", "state": "running"}]}
+    monkeypatch.setattr(PatroniClient, "answers", lambda _: True)
+    monkeypatch.setattr(PatroniClient, "leads", lambda _: is_primary)
+    with open_session(file) as session:
+        machine = session.machine("postgres-1")
+        seen = module._patroni(machine, machine.membership, ClusterView.parse(listed))
+    assert (seen.state, seen.healthy) == (state, is_primary)

@@ -108,6 +108,8 @@ def _node(seen: ClusterMember, answer: Answer | None) -> Node:
     """A member, from what it published and what it answers now."""
     status = answer.status if answer else None
     serving = bool(answer and answer.ready and status and status.state == "running" and seen.serves)
+    if seen.is_leader and status and status.role == "replica":  # its promotion has not ended
+        serving = False
     pending = status.pending if status else seen.pending
     waits = status.pending_restart if status else seen.pending_restart
     return Node(

@@ -565,7 +565,7 @@ def find_primary(target: Target) -> str | None:
     """The machine whose server accepts writes; None if none answers."""
     if target.scope is None:
         return next(iter(target.servers))
-    leads = together(_leads, target.scope.members)
+    leads = together(is_primary, target.scope.members)
     return next((machine for machine, yes in leads.items() if yes), None)
 
 
@@ -574,7 +574,8 @@ def is_following(target: Target) -> bool:
     return target.scope is not None and bool(sites.follows(target.scope))
 
 
-def _leads(member: PatroniMember) -> bool:
+def is_primary(member: PatroniMember) -> bool:
+    """Whether it says itself that it holds the leader's lock and accepts writes."""
     try:
         return api(member).leads()
     except Unreachable:
@@ -610,4 +611,4 @@ def _led(target: Target) -> str | None:
         return alone if answers(_login(target, alone, target.access.superuser.password)) else None
     name = patroni_view.leader(target.scope)
     machine = target.scope.machine_of(name) if name else None
-    return machine if machine and _leads(target.scope.members[machine]) else None
+    return machine if machine and is_primary(target.scope.members[machine]) else None
