@@ -153,7 +153,8 @@ def test_postgresql_is_pulled_set_up_reloaded_and_started_again(
         ):
             # Of what the files say otherwise, which the command line overrides.
             reload_until(serving, lambda: bool(client.pending_restarts()))
-            assert client.effective_restarts() == []
+            sources = client.rows("select distinct source from pg_settings where pending_restart")
+            assert sources == [("command line",)]
         place.run("sh", "-c", "echo 'local all all reject' > /etc/postgresql/pg_hba.conf")
         reload_until(serving, lambda: not answers())
         assert serving.stop() == 0

@@ -11,8 +11,8 @@ import pytest
 from pgstead.machine import Guest, Machine, unmarked
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import Stack, load
+from support.materials import FakeMaterials
 
 HERE = Path(__file__).parent
 SAME = "same.json"

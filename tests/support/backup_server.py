@@ -22,11 +22,11 @@ from pgstead.clusters.backups import calls
 from pgstead.machine import File, replace_tokens
 from pgstead.modules.backups import pgbackrest
 from pgstead.modules.base import Backups, Context, Facts
-from pgstead.modules.fake import FakeMaterials
 from pgstead.reach.base import Finished
 from pgstead.spec.backup import Backup
 from pgstead.waiting import wait
 from support.agent_package import install_package
+from support.materials import FakeMaterials
 
 USER = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
 DATA = "/var/lib/postgresql/data"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair, issue
-from pgstead.modules.fake import FakeMaterials
+from support.materials import FakeMaterials
 
 
 class Signed(FakeMaterials):

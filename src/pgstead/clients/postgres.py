@@ -471,9 +471,6 @@ class PostgresClient:
         """Do not wait for standbys from now on: commits may be lost with this server."""
         self.rows("set synchronous_commit to local")
 
-    def distrust_owner(self) -> None:
-        """Nothing to do: every connection ignores what is set for its role and its database."""
-
     @contextmanager
     def searching(self, search_path: str) -> Iterator[None]:
         """Have another search path, for statements that name no function and no operator."""
@@ -606,20 +603,8 @@ class PostgresClient:
 
     def pending_restarts(self) -> list[str]:
         """The parameters that were changed and wait for a restart."""
-        return list(self._pending())
-
-    def effective_restarts(self) -> list[str]:
-        """Those of `pending_restarts` that a restart with the same command line would change.
-
-        PostgreSQL reports what its files say, although the command line overrides them.
-        """
-        return [name for name, source in self._pending().items() if source != "command line"]
-
-    def _pending(self) -> dict[str, str]:
-        rows = self.rows(
-            "select name, source from pg_catalog.pg_settings where pending_restart order by name"
-        )
-        return dict(rows)
+        rows = self.rows("select name from pg_catalog.pg_settings where pending_restart order by 1")
+        return [name for (name,) in rows]
 
     def grant_execute(self, function: LiteralString, role: str) -> None:
         """Let a role call a function; the function is given with its arguments' types."""

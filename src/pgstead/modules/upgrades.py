@@ -34,7 +34,7 @@ def way_back_software(context: Context, server: Server) -> Software:
     return Software(
         directories=folders(),
         files=(
-            *dict.fromkeys(programs),
+            *programs,
             passfile(PASSWORDS, server),
             script(
                 "upgrades/fallback.sh.j2",

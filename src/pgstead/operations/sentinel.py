@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
+from pgstead.agent.hosts.disks import quoted
 from pgstead.engine.state.lock import holder_of, is_free, lock
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -42,15 +43,9 @@ def unit(session: Session) -> str:
         name=f"pgstead-sentinel-{session.stack.name}",
         stack=session.stack.name,
         file=path,
-        command=" ".join(map(_quoted, command)),
+        command=" ".join(map(quoted, command)),
         folder=str(path.parent).replace("%", "%%"),
     )
-
-
-def _quoted(word: str) -> str:
-    """A word of a command line, as systemd.service(5) reads it."""
-    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
-    return f'"{escaped}"'
 
 
 def watch(session: Session, *, tell: Tell = nobody) -> None:

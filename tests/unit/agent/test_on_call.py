@@ -21,13 +21,13 @@ from pgstead.agent.on_call.status import backups_section, balancer_section, memb
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.platforms.cloud_init import Access
 from pgstead.platforms.hosts.deployment import MachineReach
 from pgstead.platforms.hosts.places import Places
 from pgstead.platforms.openstack import resources, user_data
 from pgstead.reach.base import real_path
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 HOSTS = {"kind": "hosts", "hosts": {f"db{n}": f"10.0.0.{n}" for n in (1, 2, 3)}}
 CLOUD = {"kind": "openstack", "network": "n", "image": "i", "flavor": "f", "delivery": "user_data"}

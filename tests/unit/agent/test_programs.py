@@ -27,11 +27,11 @@ from pgstead import agent, render
 from pgstead.machine import Machine, replace_tokens
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.platforms.cloud_init.script import first_boot_script
 from pgstead.reach.guest import SAY_LATE
 from pgstead.spec import Stack, from_tree, load, loads
 from support.agent_package import undefined_names
+from support.materials import FakeMaterials
 
 AGENT = Path(str(resources.files(agent)))
 GOLDEN = Path(__file__).parents[2] / "golden"

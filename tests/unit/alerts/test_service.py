@@ -11,9 +11,9 @@ from pgstead.machine import Machine
 from pgstead.membership import AlertSender, EtcdMember, PatroniMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.sentinel.service import StackLocation
 from pgstead.spec import Stack, loads
+from support.materials import FakeMaterials
 
 LOCATION = StackLocation("/var/lib/pgstead", "shop", "1234")
 FILE = Path("/stacks/pgstead.yaml")

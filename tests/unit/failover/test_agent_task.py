@@ -13,8 +13,8 @@ from pgstead.membership import AGENT
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 
 def machines(platform: str = "memory", **cluster: Any) -> list[Machine]:

@@ -23,7 +23,6 @@ from pgstead.errors import SpecError
 from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.operations.platforms import with_members_placed
 from pgstead.platforms.hosts import doctor
 from pgstead.platforms.hosts.deployment import Deployment
@@ -31,6 +30,7 @@ from pgstead.platforms.hosts.systems import System, Systems
 from pgstead.spec import Stack, expand, layout, loads
 from pgstead.spec.expansion import ports_per_host
 from pgstead.spec.hosts import HostSettings, HostsPlatform
+from support.materials import FakeMaterials
 
 Hosts = dict[str, dict[str, Any]]
 

@@ -9,8 +9,8 @@ import pytest
 from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 

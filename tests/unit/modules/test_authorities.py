@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from pgstead.modules.build import Blueprint
-from pgstead.modules.fake import FakeMaterials
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Build = Callable[..., Blueprint]

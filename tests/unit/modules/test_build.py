@@ -10,8 +10,8 @@ from pgstead.certificates import Authority
 from pgstead.errors import MissingSoftware, SpecError
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember
 from pgstead.modules.build import MODELS, Blueprint
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.registry import KINDS
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Build = Callable[..., Blueprint]

@@ -9,8 +9,8 @@ from pgstead.machine import Machine, OnChange
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.etcd_server.backup import SERVICE
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 

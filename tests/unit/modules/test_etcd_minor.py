@@ -12,9 +12,9 @@ from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, TlsClient
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.etcd_versions import minor_of, next_minor_cautions, refused_minor
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 

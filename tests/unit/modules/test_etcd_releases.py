@@ -11,7 +11,6 @@ from pgstead.machine import Machine
 from pgstead.membership import PatroniMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.etcd_versions import (
     asks_for_login,
     loses_promotions,
@@ -20,6 +19,7 @@ from pgstead.modules.parts.etcd_versions import (
 )
 from pgstead.modules.parts.software import numbers
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 ARCHIVE = "https://example.org/etcd-v3.5.30-linux-amd64.tar.gz"
 

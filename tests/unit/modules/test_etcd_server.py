@@ -10,8 +10,8 @@ from pgstead.errors import SpecError
 from pgstead.machine import File, Machine, OnChange
 from pgstead.membership import EtcdMember
 from pgstead.modules.build import Blueprint
-from pgstead.modules.fake import FakeMaterials
 from pgstead.platforms.software import attributes
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]

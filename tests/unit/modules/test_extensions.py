@@ -6,9 +6,9 @@ import pytest
 
 from pgstead.errors import MissingSoftware
 from pgstead.modules.base import Context, Facts
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.extensions import extension_packages, wanted_extensions, with_libraries
 from pgstead.spec.databases import DeclaredDatabase
+from support.materials import FakeMaterials
 
 DATABASES = {
     "shop": DeclaredDatabase(extensions=("vector", "pg_cron", "pg_trgm")),

@@ -10,9 +10,9 @@ import pytest
 from pgstead.errors import MissingSoftware
 from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.locales import Locale, chosen_locale
 from pgstead.modules.parts.postgresql import Data
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]

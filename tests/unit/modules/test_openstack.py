@@ -15,8 +15,8 @@ from pgstead.machine import Cloud, Machine, Port, path
 from pgstead.membership import EtcdMember
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Build = Callable[..., Blueprint]

@@ -18,7 +18,7 @@ from pgstead.machine import (
 )
 from pgstead.membership import Database, PatroniMember
 from pgstead.modules.build import Blueprint
-from pgstead.modules.fake import FakeMaterials
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]

@@ -20,9 +20,9 @@ from pgstead.modules.backups.pgbackrest import (
     backup_software,
 )
 from pgstead.modules.base import Backups, Context, Facts
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import backup
 from pgstead.spec.backup import Backup
+from support.materials import FakeMaterials
 
 S3 = {"bucket": "shop", "endpoint": "s3.example.org", "key": "a", "secret": "b"}
 

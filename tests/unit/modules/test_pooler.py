@@ -10,9 +10,9 @@ import pytest
 from pgstead import agent
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.scripts import script
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 RELEASES = [
     ("1.18.0", "1.18.0-1+deb12u2", "session"),

@@ -12,8 +12,8 @@ from pgstead.errors import SpecError
 from pgstead.machine import Machine, OnChange, Probe, path
 from pgstead.membership import LoadBalancer
 from pgstead.modules.build import Blueprint
-from pgstead.modules.fake import FakeMaterials
 from pgstead.timings.table import seconds
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]

@@ -9,8 +9,8 @@ from pgstead.errors import MissingSoftware, SpecError
 from pgstead.machine import Machine, OnChange, path
 from pgstead.membership import Database, StandaloneServer
 from pgstead.modules.build import Blueprint
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.postgres_server.variables import parse_parameters
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]

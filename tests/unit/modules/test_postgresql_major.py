@@ -12,9 +12,9 @@ from pgstead.errors import MissingSoftware
 from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.parts.postgresql import Data, installed_major, kept_major
 from pgstead.spec import from_tree
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import expand, from_tree, loads
+from support.materials import FakeMaterials
 
 FOLDER = Path("/nowhere")
 

@@ -23,7 +23,6 @@ from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, of_version, path, unmarked
 from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.registry import MODELS
 from pgstead.platforms.cloud_init import Access, conventional, whole_user_data
 from pgstead.platforms.hosts.places import Places
@@ -31,6 +30,7 @@ from pgstead.platforms.local.resources import with_real_paths
 from pgstead.platforms.software import attributes
 from pgstead.spec.cluster import Cluster
 from pgstead.spec.settings import StackSettings
+from support.materials import FakeMaterials
 
 Tree = dict[str, Any]
 Place = tuple[str | int, ...]

@@ -12,9 +12,9 @@ from pgstead.engine.plan import Action
 from pgstead.engine.resource import Resource
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.spec import Stack, expand, load, loads
+from support.materials import FakeMaterials
 
 EXAMPLES = {"quickstart": 7, "libvirt": 8, "openstack": 8}
 """The examples, with the number of their machines."""

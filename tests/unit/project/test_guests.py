@@ -17,11 +17,11 @@ pytest.importorskip("libvirt")
 from pgstead.machine import Machine
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.registry import KINDS
 from pgstead.platforms.cloud_init import Access, conventional, whole_user_data
 from pgstead.platforms.libvirt.domain_xml import Domain, DomainDisk, Wire, domain_xml
 from pgstead.spec import load
+from support.materials import FakeMaterials
 
 ACCESS = Access(("ssh-ed25519 BBBB pgstead",), ("PRIVATE\nKEY\n", "ssh-ed25519 CCCC"), ("agent",))
 PYTHON = "/usr/bin/python3"

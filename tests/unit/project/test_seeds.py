@@ -19,10 +19,10 @@ from pgstead.engine.plan import Action
 from pgstead.machine import Machine, Port
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.modules.registry import MODELS
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.spec import load
+from support.materials import FakeMaterials
 
 MACHINE = """
 name vcpus memory volume_id cloud_init_volume_pool cloud_init_volume_name ssh_admin_user

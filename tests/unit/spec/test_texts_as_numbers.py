@@ -11,7 +11,7 @@ from pgstead import spec
 from pgstead.errors import SpecError
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
+from support.materials import FakeMaterials
 
 
 def postgres(text: str, **environ: str) -> Any:

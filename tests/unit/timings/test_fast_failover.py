@@ -12,12 +12,12 @@ import pytest
 from pgstead.errors import SpecError
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import Blueprint, build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import expand, from_tree, loads
 from pgstead.timings.fast_failover import obstacle, with_agents
 from pgstead.timings.rules import unsafe
 from pgstead.timings.settings import Agent, Client, Settings
 from pgstead.timings.worst_case import worst_cases
+from support.materials import FakeMaterials
 
 Clock = Callable[..., Settings]
 

@@ -15,13 +15,13 @@ from hypothesis import strategies as st
 from pgstead.errors import SpecError
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
-from pgstead.modules.fake import FakeMaterials
 from pgstead.spec import Stack, expand, from_tree, loads
 from pgstead.spec.timings import Timings
 from pgstead.timings.rules import unsafe
 from pgstead.timings.settings import Settings
 from pgstead.timings.targets import LEAST_TTL, LONGEST_TTL, TARGETS, calmest, merged
 from pgstead.timings.worst_case import outage_of_a_dead_leader
+from support.materials import FakeMaterials
 
 Clock = Callable[..., Settings]
 

@@ -133,13 +133,14 @@ def wait_serving(
     deadline: float = STREAM_SECONDS,
     *,
     words: Callable[[], str] = str,
+    or_failed: bool = False,
 ) -> None:
     """Return once that member leads or streams; for `words` see `deciding.wait_until_decided`."""
 
     def decide() -> rolling_restart.Next:
         view = patroni_view.look(scope)
         node = view.node(name) if view else None
-        if node and node.serving:
+        if node and (node.serving or (or_failed and node.failed)):
             return rolling_restart.Next(rolling_restart.Do.DONE)
         return rolling_restart.Next(
             rolling_restart.Do.WAIT, "it does not stream yet" if view else "no answer"
@@ -235,19 +236,7 @@ def _api(scope: PatroniScope, name: str) -> PatroniClient:
 
 def _wait_back(scope: PatroniScope, name: str) -> None:
     """Return once a restarted member serves, or has failed to start."""
-
-    def decide() -> rolling_restart.Next:
-        view = patroni_view.look(scope)
-        node = view.node(name) if view else None
-        if node and (node.serving or node.failed):
-            return rolling_restart.Next(rolling_restart.Do.DONE)
-        return rolling_restart.Next(
-            rolling_restart.Do.WAIT, "it does not stream yet" if view else "no answer"
-        )
-
-    wait_until_decided(
-        decide, what=f"{name} of Patroni cluster {scope.name}", deadline=BOOTSTRAP_SECONDS
-    )
+    wait_serving(scope, name, BOOTSTRAP_SECONDS, or_failed=True)
 
 
 def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = frozenset()) -> Steps:

@@ -1,4 +1,4 @@
-"""Materials for tests and rehearsals: every text says what it stands for, and never changes."""
+"""Materials for tests: every text says what it stands for, and never changes."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
-
-__all__ = ["FakeMaterials"]
 
 
 class FakeMaterials:
@@ -31,7 +29,7 @@ class FakeMaterials:
             self._addresses[machine] = wanted or str(self._first + len(self._addresses))
         return self._addresses[machine]
 
-    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:  # noqa: ARG002 - tests choose others
+    def reserve(self, machines: Iterable[str], besides: Iterable[str] = ()) -> None:
         """Number those machines."""
         for machine in machines:
             self.reserved.append(machine)
