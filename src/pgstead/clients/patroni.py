@@ -225,11 +225,11 @@ class PatroniClient:
 
     def leads(self) -> bool:
         """Whether it is the primary and holds the leader lock."""
-        return self._yes("/primary")
+        return self._role_with_lock() == "primary"
 
-    def holds_lock(self) -> bool:
+    def has_taken_over(self) -> bool:
         """Whether it holds the leader lock, as the primary or as a standby leader."""
-        return self._yes("/leader")
+        return self._role_with_lock() in ("primary", STANDBY_LEADER)
 
     def config(self) -> dict[str, Any]:
         """The dynamic configuration."""
@@ -286,6 +286,18 @@ class PatroniClient:
         if not answer.ok:
             raise answer.error("refused with status")
         return answer.text.strip()
+
+    def _role_with_lock(self) -> str:
+        """Empty without the leader lock.
+
+        `/primary` and `/leader` say 200 from the moment of the lock, while PostgreSQL is still a
+        standby. Only the role in their answer is the server's own.
+        """
+        try:
+            answer = self._https().ask("GET", "/leader")
+        except Unreachable:
+            return ""
+        return str(answer.json().get("role", "")) if answer.ok else ""
 
     def _yes(self, path: str) -> bool:
         try:

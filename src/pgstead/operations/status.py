@@ -555,7 +555,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
     listed = view.member(member.name) if view else None
     own = None if listed else status_of(member)
     seen = listed if listed and api(member).answers() else None
-    if seen and seen.role == "leader" and seen.serves and not postgres.is_primary(member):
+    if seen and seen.role == "leader" and seen.serves and not api(member).leads():
         seen = replace(seen, state=NO_WRITES)
     alone = f"{own.state}, without etcd" if own else SILENT
     return MemberStatus(

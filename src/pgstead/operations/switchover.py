@@ -148,7 +148,7 @@ def _switch(
         with suppress(NotReady, ClientError):
             found = view_of(members).leader
             known = by_name.get(found.name) if found and found.name != leader else None
-            return known.name if known and api(known).holds_lock() else None
+            return known.name if known and api(known).has_taken_over() else None
         return None
 
     for step in slots.keep(scope):

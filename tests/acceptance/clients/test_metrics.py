@@ -185,7 +185,8 @@ def pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(stack: Stack) 
         def goes_on() -> None:
             count = "select count(*) from written"
             before = client.execute(count).fetchone()
-            eventually(lambda: client.execute(count).fetchone() != before, 60)
+            eventually(lambda: bench.poll() or client.execute(count).fetchone() != before, 60)
+            assert bench.poll() is None, "pgbench got an error"
 
         # Its only client, and so pgbench itself, ends at the first error.
         with subprocess.Popen(["pgbench", "-n", "-R30", "-T600", "-f", script, uri]) as bench:
@@ -201,7 +202,6 @@ def pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(stack: Stack) 
                 stack.up()
                 assert stack.leader() == first
                 goes_on()
-                assert bench.poll() is None
             finally:
                 bench.kill()
 

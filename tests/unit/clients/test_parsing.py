@@ -201,6 +201,22 @@ class TestPatroni:
         with pytest.raises(ClientError, match="412: leader name does not match"):
             client.switchover("a", "b")
 
+    @pytest.mark.parametrize(
+        ("status", "role", "leads", "has_taken_over"),
+        [
+            (200, "primary", True, True),
+            (200, "standby_leader", False, True),
+            (200, "replica", False, False),
+            (503, "primary", False, False),
+        ],
+    )
+    def test_the_lock_alone_makes_no_leader(
+        self, server: Server, status: int, role: str, *, leads: bool, has_taken_over: bool
+    ) -> None:
+        server(lambda *_: answer({"state": "running", "role": role}, status))
+        client = patroni.PatroniClient("127.9.0.1", 4443, TLS)
+        assert (client.leads(), client.has_taken_over()) == (leads, has_taken_over)
+
     def test_silence_is_not_ready(self, server: Server) -> None:
         def reply(*_: Any) -> Answer:
             raise Unreachable("refused")

@@ -13,17 +13,17 @@ from dataclasses import dataclass
 from pgstead.clients import pgbouncer
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.postgres import Login
-from pgstead.clusters.groups import PatroniScope
+from pgstead.clusters.groups import PatroniScope, api
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import POOLER, LoadBalancer
-from pgstead.parallel import together
+from pgstead.parallel import first_answer, together
 from pgstead.waiting import wait
 
 DRAIN_SECONDS = 2.0
 """For running transactions to end; all other clients wait meanwhile."""
 
 ROUTE_SECONDS = 10.0
-"""For HAProxy to find the new leader."""
+"""For HAProxy to find the new leader, and again for its promotion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class _Pooler:
 
 @contextmanager
 def paused(scope: PatroniScope) -> Iterator[None]:
-    """Hold the poolers' clients until the `with` has ended and HAProxy knows the new leader."""
+    """Hold the poolers' clients until the `with` has ended and the new leader takes them."""
     with ExitStack() as consoles:
 
         def reach(balancer: LoadBalancer) -> _Pooler | None:
@@ -53,6 +53,8 @@ def paused(scope: PatroniScope) -> Iterator[None]:
             together(_pause, poolers)
             yield
             together(_wait_routed, poolers)
+            if poolers:
+                _wait_promoted(scope)
         finally:
             together(_resume, poolers)
 
@@ -90,6 +92,17 @@ def _wait_routed(pooler: _Pooler) -> None:
         with suppress(NotReady):
             what = f"{pooler.balancer.name} to find the new leader"
             wait(routed, deadline=ROUTE_SECONDS, what=what, interval=(0.05, 0.1))
+
+
+def _wait_promoted(scope: PatroniScope) -> None:
+    """HAProxy sends clients to the holder of the lock, which is read-only until it is promoted."""
+
+    def promoted() -> bool | None:
+        return first_answer(lambda member: api(member).has_taken_over() or None, scope.members)
+
+    with suppress(NotReady):
+        what = "the new leader to be promoted"
+        wait(promoted, deadline=ROUTE_SECONDS, what=what, interval=(0.05, 0.1))
 
 
 def wait_left(balancer: LoadBalancer, leader: str) -> None:

@@ -8,7 +8,6 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from pgstead.clients.http import Unreachable
 from pgstead.clients.postgres import (
     CONNECT_SECONDS,
     Configuration,
@@ -565,21 +564,13 @@ def find_primary(target: Target) -> str | None:
     """The machine whose server accepts writes; None if none answers."""
     if target.scope is None:
         return next(iter(target.servers))
-    leads = together(is_primary, target.scope.members)
+    leads = together(lambda member: api(member).leads(), target.scope.members)
     return next((machine for machine, yes in leads.items() if yes), None)
 
 
 def is_following(target: Target) -> bool:
     """Whether it follows another site, so that nothing can be changed inside it."""
     return target.scope is not None and bool(sites.follows(target.scope))
-
-
-def is_primary(member: PatroniMember) -> bool:
-    """Whether it says itself that it holds the leader's lock and accepts writes."""
-    try:
-        return api(member).leads()
-    except Unreachable:
-        return False
 
 
 def wait_primary(target: Target, attempts: Attempts | None = None) -> str:
@@ -611,4 +602,4 @@ def _led(target: Target) -> str | None:
         return alone if answers(_login(target, alone, target.access.superuser.password)) else None
     name = patroni_view.leader(target.scope)
     machine = target.scope.machine_of(name) if name else None
-    return machine if machine and is_primary(target.scope.members[machine]) else None
+    return machine if machine and api(target.scope.members[machine]).leads() else None

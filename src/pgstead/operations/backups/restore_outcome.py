@@ -21,7 +21,6 @@ from pgstead.clusters.postgres.spared import Spared
 from pgstead.clusters.servers import Servers
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.session import Session
-from pgstead.waiting import wait
 
 if TYPE_CHECKING:
     from pgstead.operations.backups.restore_plan import Restoring
@@ -97,9 +96,6 @@ def settle(session: Session, target: Servers, planned: Restoring, notes: list[st
     declared = [one for one in access.slots if not one.drop]
     primary = postgres.wait_primary(_servers(session, target))
     with _connected(session, target, primary) as server:
-        # Patroni holds the leader lock a moment before PostgreSQL is promoted.
-        what = f"{primary} to take writes"
-        wait(lambda: not server.in_recovery(), deadline=postgres.SERVER_SECONDS, what=what)
         databases = server.databases()
         valid = [name for name, one in databases.items() if not one.invalid]
         kept = Spared.of(access, server.roles(), valid)
