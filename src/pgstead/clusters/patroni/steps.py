@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -112,8 +113,18 @@ def log_in_again(platform: Platform, scope: PatroniScope) -> None:
     for machine in sorted(
         stuck, key=lambda name: (name not in answers or answers[name].role != "primary", name)
     ):
-        platform.restart(machine, "patroni")
+        _restart_patroni_alone(platform, machine)
         wait_serving(scope, scope.members[machine].name)
+
+
+def _restart_patroni_alone(platform: Platform, machine: str) -> None:
+    """A Patroni that is asked to end stops PostgreSQL. One that is killed is started beside it."""
+    breaking = platform.breaking()
+    found = [one.identity for one in breaking.processes(machine) if one.name == "patroni"]
+    if found:
+        breaking.signal(machine, found, signal.SIGKILL)
+    else:
+        platform.restart(machine, "patroni")
 
 
 def _answers(scope: PatroniScope) -> dict[str, NodeStatus]:
