@@ -13,6 +13,7 @@ from support.stack import Stack
 
 pytestmark = [
     pytest.mark.real,
+    pytest.mark.exhaustive,
     pytest.mark.timeout(1800),
 ]
 
@@ -23,7 +24,7 @@ ONE = {
 }
 
 
-@pytest.fixture(params=["bookworm", pytest.param("trixie", marks=pytest.mark.exhaustive)])
+@pytest.fixture(params=["bookworm", "trixie"])
 def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     with hosts({"db1": request.param}) as made, made.inside():
         yield made

@@ -10,13 +10,16 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import psutil
 import yaml
 
 from pgstead.cli import main
+from pgstead.operations import status as status_module
 from support import warm
 from support.processes import living, those
 
@@ -155,7 +158,8 @@ class Stack:
 
     def roles(self) -> dict[str, str]:
         """The Patroni members' roles."""
-        return roles(self.status())
+        done = self.run("status", str(self.file), "--format", "json", code=None, program=_glance)
+        return roles(json.loads(done.stdout))
 
     def leader(self) -> str:
         """The machine that leads."""
@@ -207,6 +211,12 @@ def roles(status: Any) -> dict[str, str]:
     """The Patroni members' roles, of what `status` tells."""
     members = status["members"]
     return {m["machine"]: m["role"] for m in members if m["machine"].startswith("postgres-")}
+
+
+def _glance() -> None:
+    """The command line, whose `status` asks only for the members: that is a third of its work."""
+    with patch.object(status_module, "status", partial(status_module.status, conditions=False)):
+        main()
 
 
 def _inherited() -> dict[str, str]:

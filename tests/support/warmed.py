@@ -17,7 +17,12 @@ import pgstead
 from pgstead import agent
 from pgstead.operations.validate import validate
 
-STACK = {"name": "warm", "platform": {"kind": "local"}, "cluster": {}}
+STACK = {
+    "name": "warm",
+    "platform": {"kind": "local"},
+    "cluster": {"load_balancer": {"pooler": {}}},
+    "backup": {},
+}
 
 for found in walk_packages(pgstead.__path__, "pgstead."):
     if not found.name.endswith("__main__"):

@@ -27,6 +27,7 @@ def test_a_misspelt_extension_is_refused(stack: Stack) -> None:
     assert "has no extension pg_tgrm; did you mean pg_trgm?" in message
 
 
+@pytest.mark.exhaustive
 def test_a_running_cluster_gets_extensions_and_a_locale(stack: Stack, jobs: str) -> None:
     assert stack.plan() == {}
     with psycopg.connect(jobs) as client:

@@ -7,7 +7,7 @@ import pytest
 
 from pgstead.waiting import wait
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
 
 def test_a_scheduled_job_runs(jobs: str) -> None:
