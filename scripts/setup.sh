@@ -241,11 +241,10 @@ main() {
     [[ $1 == dev ]] || return 0
     install_packages virtual || say "tests with virtual machines are skipped where they lack something"
     install_bindings
-    install_s3
-    install_prometheus
-    install_node_pg
-    install_newer_postgresql
+    { install_s3 && install_newer_postgresql; } &
+    { install_prometheus && install_node_pg; } &
     install_openstack
+    wait
 }
 
 # One setup at a time for a checkout; `path` only reads. flock -o: nothing that is started keeps the lock.
