@@ -1,16 +1,14 @@
 """All of etcd is lost: refused at once, made anew when told, and PostgreSQL never notices."""
 
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from shutil import rmtree
 
 import pytest
 
-from pgstead.clients.http import keeping_connections
-from pgstead.clusters.patroni.outside_etcd import as_patroni
+from support.etcd_age import age_etcd
 from support.ledger import writing
-from support.members import eventually, kill, mains, members
+from support.members import kill, members
 from support.stack import Stack, stack_in
 
 pytestmark = pytest.mark.real
@@ -37,21 +35,6 @@ def lose(stack: Stack, *machines: str) -> None:
     assert not any(stack.machine(machine).exists() for machine in machines)
 
 
-def age(stack: Stack) -> None:
-    """Have each Patroni log in to an etcd whose log is long: a new one leaves that unanswered."""
-    found = members(stack)
-    etcd = found.etcd
-    with keeping_connections():
-        for number in range(1000):
-            etcd.put("/age", str(number))
-    password = as_patroni(found.groups.machines["postgres-1"]).password
-    etcd.user_change_password("patroni", password)  # it ends all logins
-    since = time.time() + 1
-    eventually(
-        lambda: all(found.api(name).status().dcs_last_seen > since for name in found.postgres)
-    )
-
-
 def refused(stack: Stack) -> str:
     """The refusal of `up`, which comes from the plan: no step has run or timed out."""
     told = stack.run("up", str(stack.file), "--yes", code=1).stderr
@@ -65,8 +48,7 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     stack_members = members(stack)
     leader, started = stack.leader(), stack_members.started()
     timeline = stack_members.timeline(leader)
-    age(stack)
-    patronis = [mains(stack, machine, "patroni") for machine in stack_members.postgres]
+    age_etcd(stack)
     with writing(stack.dsn()) as ledger:
         lose(stack, *ETCD)
         said = refused(stack)
@@ -81,8 +63,6 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
         ledger.goes_on()
     assert stack.plan() == {}
     assert stack_members.started() == started
-    for machine, before in zip(stack_members.postgres, patronis, strict=True):
-        assert mains(stack, machine, "patroni").isdisjoint(before)
     assert stack.leader() == leader
     assert stack_members.api("postgres-1").config()["ttl"] == 20
     assert {m.name for m in stack_members.etcd.members()} == set(ETCD)

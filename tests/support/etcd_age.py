@@ -1,0 +1,23 @@
+"""An etcd as it is after some time in production."""
+
+import time
+
+from pgstead.clients.http import keeping_connections
+from pgstead.clusters.patroni.outside_etcd import as_patroni
+from support.members import eventually, members
+from support.stack import Stack
+
+
+def age_etcd(stack: Stack) -> None:
+    """Have each Patroni log in to an etcd whose log is long: a new one leaves that unanswered."""
+    found = members(stack)
+    etcd = found.etcd
+    with keeping_connections():
+        for number in range(1000):
+            etcd.put("/age", str(number))
+    password = as_patroni(found.groups.machines["postgres-1"]).password
+    etcd.user_change_password("patroni", password)  # it ends all logins
+    since = time.time() + 1
+    eventually(
+        lambda: all(found.api(name).status().dcs_last_seen > since for name in found.postgres)
+    )
