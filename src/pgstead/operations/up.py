@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
+from pgstead.clusters.etcd.users import AUTHENTICATION
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.pooler.provider import await_logins
@@ -158,7 +159,7 @@ def _claim_addresses(session: Session) -> bool:
 
 
 def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> Up:
-    """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
+    """Apply the first plan, and wait for the first write if there is a new PostgreSQL."""
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
@@ -173,13 +174,14 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     for cluster in made.renewed:
         session.state.record(with_token(cluster))
     first = _first_write(session, made, began)
+    applied = [made]
     with first.trying() if first else nullcontext():
         changed = run_recorded(
-            session, "up", lambda journal: _rounds(session, made, asking, journal, first)
+            session, "up", lambda journal: _rounds(session, applied, asking, journal, first)
         )
         _settled(session, made)
         if _repairs(made) and session.platform.kind != "memory":
-            for scope in _with_new_etcd(session, made):
+            for scope in _with_new_etcd(session, applied):
                 patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
         if session.platform.kind != "memory":
@@ -254,16 +256,19 @@ def _repairs(made: Plan) -> bool:
 
 
 def _new_etcd(made: Plan) -> set[str]:
-    """The etcd clusters that lost their data, and are recreated."""
+    """The etcd clusters that lost their data: recreated, or found without their authentication."""
     return {
         change.address
         for change in made.pending
-        if change.kind == ETCD and change.action is Action.CREATE and change.recorded
+        if change.kind == ETCD and change.recorded
+        if change.action is Action.CREATE
+        or any(each.drift and each.key == AUTHENTICATION for each in change.differences)
     }
 
 
-def _with_new_etcd(session: Session, made: Plan) -> list[PatroniScope]:
-    groups, new = group(session.machines), _new_etcd(made)
+def _with_new_etcd(session: Session, applied: Sequence[Plan]) -> list[PatroniScope]:
+    """That a stopped etcd is empty shows only in the plan after its start."""
+    groups, new = group(session.machines), {name for made in applied for name in _new_etcd(made)}
     clusters = {name for name, one in groups.etcd.items() if one.address in new}
     return [one for one in groups.patroni.values() if one.first.etcd_cluster in clusters]
 
@@ -278,11 +283,13 @@ def _settled(session: Session, made: Plan) -> None:
 
 def _rounds(
     session: Session,
-    made: Plan,
+    plans: list[Plan],
     asking: Asking,
     journal: AppliedJournal,
     first: FirstWrite | None,
 ) -> tuple[str, ...]:
+    """Apply the plan, and what shows only afterwards. Each applied plan joins `plans`."""
+    made = plans[0]
     changed: list[str] = []
     with asking.watching() as shown:
         progress = Witness(shown, first, lambda: refresh_files(session))
@@ -291,6 +298,7 @@ def _rounds(
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
             apply(made, run)
+            plans.append(made)
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):
                 return tuple(changed)
