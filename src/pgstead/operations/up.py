@@ -159,7 +159,7 @@ def _claim_addresses(session: Session) -> bool:
 
 
 def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> Up:
-    """Apply the first plan, and wait for the first write if there is a new PostgreSQL."""
+    """Apply the plan, and wait for the first write if there is a new PostgreSQL."""
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
@@ -288,7 +288,7 @@ def _rounds(
     journal: AppliedJournal,
     first: FirstWrite | None,
 ) -> tuple[str, ...]:
-    """Apply the plan, and what shows only afterwards. Each applied plan joins `plans`."""
+    """Apply the first plan, and what shows only afterwards. Each applied plan joins `plans`."""
     made = plans[0]
     changed: list[str] = []
     with asking.watching() as shown:
