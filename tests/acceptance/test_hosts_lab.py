@@ -50,6 +50,8 @@ def test_packages_come_through_the_proxy_only(lab: Lab) -> None:
     host.ssh("python3", "-m", "venv", "venv")
     host.ssh("venv/bin/pip", f"--proxy={PROXY}", "install", "--quiet", "six")
     assert "pypi.org" in lab.proxy.led_to
+    host.fire_timers()
+    assert "dpkg.status.0" in host.run("ls", "/var/backups").stdout
     new = {path for path, _ in host.snapshot().items() ^ before.items()}
     assert "/home/admin/venv" in new
     assert all(path.startswith("/home/admin/") for path in new), new

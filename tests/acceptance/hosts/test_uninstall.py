@@ -18,4 +18,5 @@ def test_nothing_is_left_but_packages(
     for host in hosts_of(lab, stack):
         host.run("test", "-e", "/etc/needrestart", code=1)
     stack.file.unlink()
+    lab.hosts[BARE].fire_timers()
     assert dict(lab.hosts[BARE].snapshot().items() - first_snapshot.items()) == {}

@@ -354,6 +354,12 @@ class Host:
         for link in (self.name, f"{self.name}-2")[: 1 + self.lab.options.more_networks]:
             self._beside('ip link set "$1" "$2"', link, state)
 
+    def fire_timers(self) -> None:
+        """Run now, and to its end, what its timers would start at some hour of the day."""
+        listed = json.loads(self.run("systemctl", "list-timers", "--output=json").stdout)
+        for timer in listed:
+            self.run("systemctl", "start", timer["activates"])
+
     def snapshot(self) -> dict[str, str]:
         """Its files and units, but for those of Debian's packages (`support.hosts.snapshot`)."""
         told = self.run("python3", "-", given=Path(snapshot.__file__).read_text())

@@ -24,6 +24,9 @@ LEFT_OUT = re.compile(
     r"|/etc/ssl/(certs/(ssl-cert-snakeoil\.pem|.{8}\.\d)|private/ssl-cert-snakeoil\.key)"
     r"|/usr/lib/locale|/usr/share/(man|mime)"
     r"|/var/lib/(etcd|systemd/(catalog|deb-systemd-.*|linger|random-seed|timers)|ucf)"
+    # What Debian's timers write, at hours of their own (`Host.fire_timers`).
+    r"|/var/backups/(alternatives\.tar|apt\.extended_states|dpkg\.\w+)\.\d(\.gz)?"
+    r"|/var/lib/logrotate/status"
     r"|.*/__pycache__|/home/.*/\.sudo_as_admin_successful"
 )
 """Files, and folders with all that is in them."""
