@@ -36,7 +36,7 @@ class Etcd:
         self.timeout = timeout
         self.elections = 0
         """Raft's term at the last `read`."""
-        self._login, self._token = login, ""
+        self._login, self._token, self._failures = login, "", 0
         places = sorted(login.endpoints, key=lambda one: address_in(one) != near)
         self._links = [WebLink(one, login.tls) for one in places]
 
@@ -118,19 +118,32 @@ class Etcd:
         return _base64(self._login.prefix + name)
 
     def _call(self, path: str, body: object) -> Any:
+        """Gives up its login once every member has failed.
+
+        An etcd that was made anew does not refuse an old login: it leaves it unanswered until its
+        log is as long as the former one was (`indexWaiter` in its auth/simple_token.go).
+        """
         try:
-            try:
-                return self._post(path, body, self._token)
-            except EtcdError as error:
-                if not self._login.user or not any(one in str(error) for one in _LOGIN_ERRORS):
-                    raise
-            self._token = ""
-            login = {"name": self._login.user, "password": self._login.password}
-            self._token = self._post("auth/authenticate", login, "")["token"]
-            return self._post(path, body, self._token)
+            answer = self._post_logged_in(path, body)
         except OSError:
+            self._failures += 1
+            if self._failures >= len(self._links):
+                self._token = ""
             self._move_on()
             raise
+        self._failures = 0
+        return answer
+
+    def _post_logged_in(self, path: str, body: object) -> Any:
+        try:
+            return self._post(path, body, self._token)
+        except EtcdError as error:
+            if not self._login.user or not any(one in str(error) for one in _LOGIN_ERRORS):
+                raise
+        self._token = ""
+        login = {"name": self._login.user, "password": self._login.password}
+        self._token = self._post("auth/authenticate", login, "")["token"]
+        return self._post(path, body, self._token)
 
     def _post(self, path: str, body: object, token: str) -> Any:
         link, headers = self._links[0], {"Authorization": token} if token else {}
