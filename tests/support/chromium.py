@@ -95,6 +95,18 @@ class Chromium:
         self._writing.close()
 
 
+_CLICK = """(() => {
+  const element = document.querySelector(SELECTOR);
+  element.scrollIntoView({block: "center", behavior: "instant"});
+  const box = element.getBoundingClientRect();
+  const above = document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2);
+  if (element.disabled || !element.contains(above)) return false;
+  element.focus();
+  element.click();
+  return true;
+})()"""
+
+
 @dataclass
 class Page:
     """One page. `errors` are what its scripts did wrong, and what its policy forbade."""
@@ -148,18 +160,12 @@ class Page:
         )
 
     def click(self, selector: str) -> None:
-        """Click on an element as a mouse does: whatever lies above it gets the click."""
-        x, y = wait(
-            lambda: self.ask(
-                f"(() => {{ const one = document.querySelector({selector!r});"
-                " one.scrollIntoView({block: 'center'}); const box = one.getBoundingClientRect();"
-                " return box.width && [box.x + box.width / 2, box.y + box.height / 2]; })()"
-            ),
-            deadline=SECONDS,
-            what=f"{selector} to be there",
-        )
-        for kind in ("mousePressed", "mouseReleased"):
-            self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        """Click on an element, once it is shown and enabled, and nothing lies above it.
+
+        The check and the click are one step, since an update of the page may move the element.
+        """
+        click = _CLICK.replace("SELECTOR", repr(selector))
+        wait(lambda: self.ask(click), deadline=SECONDS, what=f"{selector} to take a click")
 
     def picture(self, file: Path, *, whole: bool = False) -> None:
         """Write what it looks like, as PNG; with `whole`, also what one would have to scroll to."""

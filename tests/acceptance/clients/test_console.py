@@ -201,6 +201,14 @@ def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
     page.shows("#plan", "haproxy.cfg")
     page.click("[data-ask=ask-up]")
     asked = page.text("#ask-up p")
+    good = stack.file.read_text()
+    stack.file.write_text(f"{good}clustre: {{}}\n")
+    try:  # the open question outlasts it
+        page.shows("#plan", "clustre")
+        page.shows("h1", "The stack file has a mistake")
+        assert page.text(LEADER)
+    finally:
+        stack.file.write_text(good)
     edit(stack, postgres={"parameters": {"work_mem": "9MB"}})
     page.shows("#plan", "work_mem")
     page.click("[data-start=up]")
@@ -213,14 +221,6 @@ def test_a_plan_is_confirmed_as_it_is_now_and_a_mistake_hides_nothing(
     page.shows("#log pre", "haproxy")
     page.shows(".chip", "up done")
     page.shows("#plan", "Nothing to do")
-    good = stack.file.read_text()
-    stack.file.write_text(f"{good}clustre: {{}}\n")
-    try:
-        page.shows("#plan", "clustre")
-        page.shows("h1", "The stack file has a mistake")
-        assert page.text(LEADER)
-    finally:
-        stack.file.write_text(good)
     page.shows("h1", "Everything works")
 
 

@@ -7,7 +7,6 @@ const live = document.getElementById("live");
 let events = null;
 let heard = 0;
 let again = null;
-const latest = {}; // the HTML of each part
 
 // Makes `old` like `fresh`, and leaves alone what is the same: focus, scrolling and selections stay.
 function morph(old, fresh) {
@@ -16,8 +15,6 @@ function morph(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
-  // What a question says does not change while somebody reads it.
-  if ("keep" in old.dataset || ("frozen" in old.dataset && old.open)) return;
   for (const { name, value } of fresh.attributes)
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   for (const { name } of [...old.attributes])
@@ -35,7 +32,6 @@ function children(old, fresh) {
 }
 
 function show(parts) {
-  Object.assign(latest, parts);
   for (const [id, html] of Object.entries(parts)) {
     const fresh = document.createElement("template");
     fresh.innerHTML = html;
@@ -89,11 +85,15 @@ setInterval(() => {
   if (events.readyState !== EventSource.CLOSED && Date.now() - heard > SILENT) lost();
 }, 1000);
 
-// A question may have missed changes while it was open the last time.
+// A question is shown as a copy outside the parts, so that no update changes or closes it.
 function ask(id) {
-  show(latest);
-  const dialog = document.getElementById(id);
-  dialog?.querySelector(".answer")?.replaceChildren();
+  document.querySelector("body > [data-frozen]")?.remove();
+  let dialog = document.getElementById(id);
+  if (dialog && "frozen" in dialog.dataset) {
+    dialog = dialog.cloneNode(true);
+    dialog.addEventListener("close", () => dialog.remove());
+    document.body.prepend(dialog);
+  }
   dialog?.showModal();
 }
 
