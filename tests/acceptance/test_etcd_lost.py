@@ -8,7 +8,7 @@ import pytest
 
 from support.etcd_age import age_etcd
 from support.ledger import writing
-from support.members import kill, members
+from support.members import eventually, kill, members
 from support.stack import Stack, stack_in
 
 pytestmark = pytest.mark.real
@@ -67,5 +67,7 @@ def test_lost_etcd_is_made_anew_and_no_row_is_lost(stack: Stack) -> None:
     assert stack_members.api("postgres-1").config()["ttl"] == 20
     assert {m.name for m in stack_members.etcd.members()} == set(ETCD)
     assert stack_members.etcd.authentication_enabled()
+    acting = f"/pgstead/sentinel/{stack.name}/acting"
+    eventually(lambda: bool(stack_members.etcd.range(acting)))
     assert stack_members.timeline(leader) == timeline
     assert ledger.interruptions <= 1

@@ -4,20 +4,20 @@ import time
 
 from pgstead.agent.daemon.keys import PRESENCE_KEYS
 from pgstead.clients.http import keeping_connections
-from pgstead.clusters.patroni.outside_etcd import as_patroni
 from support.members import eventually, members
 from support.stack import Stack
 
 
 def age_etcd(stack: Stack) -> None:
-    """Have Patroni and the agents log in to an etcd with a long log: a new one does not answer."""
+    """Have etcd's users log in while its log is long: a new etcd does not answer such a login."""
     found = members(stack)
     etcd = found.etcd
     with keeping_connections():
         for number in range(1000):
             etcd.put("/age", str(number))
-    password = as_patroni(found.groups.machines["postgres-1"]).password
-    etcd.user_change_password("patroni", password)  # it ends all logins
+    (cluster,) = found.groups.etcd.values()
+    for user in cluster.access.users:
+        etcd.user_change_password(user.name, user.password)  # it ends all logins
     since = time.time() + 1
     reports = {stored.key for stored in etcd.range("/") if PRESENCE_KEYS in stored.key}
     for key in reports:  # to put it back, an agent has to log in

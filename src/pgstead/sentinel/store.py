@@ -39,6 +39,8 @@ class LastingEtcd(EtcdClient):
             yield self._kept[endpoint].ask
             others = [one for one in self.endpoints if one != endpoint]
             self.endpoints = [*others, endpoint]  # we get here only if this one did not answer
+        # None answered. An etcd that was made anew leaves an old login unanswered, too.
+        self.token.text = None
 
     def close(self) -> None:
         """Close all connections."""
