@@ -12,21 +12,23 @@ from functools import partial
 from itertools import chain
 from random import Random
 
-from pgstead.agent.daemon.keys import EVENT_KEYS, FAILOVER_KEYS, HOLD_KEY, VOTE_KEYS
+from pgstead.agent.daemon.keys import FAILOVER_KEYS, HOLD_KEY, LAST_LEADER_KEY, VOTE_KEYS
 from pgstead.agent.failover import steps
 from pgstead.agent.failover.cluster import Member, Mode
 from pgstead.agent.failover.decision import FAILOVER_PERIOD, MOST_FAILOVERS, next_step
 from pgstead.agent.failover.gate import GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.observation import EtcdView, Observation, OwnServer, Promise
+from pgstead.agent.failover.succession import LeaderState, guard_step, leader_note, nominee
 from pgstead.sentinel import invariants
 from pgstead.sentinel.decision import judge
 from pgstead.sentinel.evidence import Evidence
 from pgstead.sentinel.observation import Dcs, Lease, Machine, Seen
 from pgstead.sentinel.steps import Forget, Note, PowerOff, Start, TakeKey
-from support.agent_world import ETCD, TTL, Process, Server, Violation, World
+from support.agent_world import ETCD, TTL, Guard, Process, Server, Violation, World
 
 STALL, VOTE_LEASE = 2, 10
+NEVER = 10**9
 ROUNDS = 6
 """Steps that a process can take in one tick."""
 
@@ -53,9 +55,10 @@ class Setup:
     late: float = 0.0
     gate: bool = True
     sentinel: bool = False
+    agents: bool = True
     decide: Callable[[Observation], steps.FailoverStep] = checked_step
+    guard: Guard | None = guard_step
     blocks: bool = True
-    rewrites_sync: bool = True
     blocks_at_boot: bool = True
 
 
@@ -111,13 +114,38 @@ class Agent:
             yield 0
             yield from self._act(step, view)
 
+    def succession(self) -> Process:
+        """The task of that name."""
+        world, server, led_at = self.model.world, self.server, self.model.world.now
+        while True:
+            yield 4
+            if not world.has_etcd(server):
+                continue
+            view = world.store.view
+            led_at = world.now if view.leader else led_at
+            yield 0
+            if server.primary:
+                flushed = {name: at for name, (at, _) in server.flushed.items()}
+                waits_for = server.waits if server.names else 0
+                state = LeaderState(world.end_of(server), waits_for, server.names, flushed)
+                note = leader_note(server.name, view, world.roster, state)
+                if note and note != view.last_leader:
+                    put = {LAST_LEADER_KEY: note.to_json()}
+                    unchanged = view.revisions("leader", "sync", LAST_LEADER_KEY)
+                    yield 0
+                    self.model.request(server, partial(world.store.write, put, unchanged=unchanged))
+            elif world.now - led_at > 6 and (
+                name := nominee(view, world.roster, world.reports(server))
+            ):
+                yield 0
+                self.model.request(server, partial(world.give_key, name, view.revisions("leader")))
+
     def _own_server(self) -> OwnServer:
         world, server = self.model.world, self.server
         sender = world.servers[server.sender].address if server.sender else ""
         standby, replays = not server.primary, world.now < server.replays
-        if replays and self.promise is None:
-            self.model.replaying.add(server.name)
-        return OwnServer(server.primary, standby, standby and not replays, sender)
+        position = world.member(server).position
+        return OwnServer(server.primary, standby, standby and not replays, sender, position)
 
     def _observation(self, view: EtcdView | None, asked: int, own: OwnServer) -> Observation:
         now, server = self.model.world.now, self.server
@@ -129,11 +157,10 @@ class Agent:
             server.name,
             view,
             own,
-            silent=self.heard is not None and now - max(self.heard, self.awake) > STALL,
+            leader_failed=self.heard is not None and now - max(self.heard, self.awake) > STALL,
             promise=self.promise,
             blocks=bool(server.refuses) or not self.model.setup.blocks,
             overdue=now - self.promised > 3 * STALL,
-            listened=now - self.awake,
         )
 
     def _act(self, step: steps.FailoverStep, view: EtcdView | None) -> Process:
@@ -147,7 +174,9 @@ class Agent:
             server.refuses = promise.address
         elif isinstance(step, steps.CastVote) and view:
             key, lease = VOTE_KEYS + me, self.lease
-            vote = {key: json.dumps({"state": step.state, "term": view.term})}
+            vote = {
+                key: json.dumps({"state": step.state, "term": view.term, "position": step.position})
+            }
             model.request(server, lambda: store.write(vote, (), {key: lease}, step.unchanged))
         elif isinstance(step, steps.Depose) and view:
             model.request(server, lambda: model.depose(me, step, view))
@@ -171,25 +200,19 @@ class Running:
 
 
 class Model:
-    """`upon` is called after each notable step, so that a fault can strike just then.
-
-    Patroni lets a standby into a race before it has replayed its own WAL. The agents prevent that
-    for one that they saw `replaying` before their promise; any other is spared here.
-    """
+    """`upon` is called after each notable step, so that a fault can strike just then."""
 
     def __init__(self, seed: int, setup: Setup) -> None:
         self.chance, self.setup = Random(seed), setup
         self.world = World(self.chance, setup.members, setup.mode, setup.node_count)
-        self.world.patience = setup.patience
+        self.world.patience, self.world.guard = setup.patience, setup.guard
         self.disks: dict[str, Promise | None] = dict.fromkeys(self.world.servers)
         self.running: dict[tuple[str, str], Running] = {}
         self.pending: list[tuple[int, Callable[[], object]]] = []
         self.upon: Callable[[], object] = lambda: None
-        self.replaying: set[str] = set()
         self._news = self._schedule()
         self.rough, self.promises, self.deposed, self.fenced = False, 0, 0, 0
-        for name, server in self.world.servers.items():
-            self.world.store.write({EVENT_KEYS + name: "[]"})
+        for server in self.world.servers.values():
             self._start(server)
         if setup.sentinel:
             self.running["sentinel", ""] = Running(self._sentinel())
@@ -254,15 +277,11 @@ class Model:
     def depose(self, me: str, step: steps.Depose, view: EtcdView) -> None:
         world, record = self.world, f"{FAILOVER_KEYS}{view.term}"
         store, before = world.store, world.store.view
-        put = {
-            record: me,
-            **({"sync": view.keys["sync"].value} if self.setup.rewrites_sync else {}),
-        }
+        put = {record: me, **view.sync_rewritten()}
         lease = store.renewed(0, world.now + FAILOVER_PERIOD)
-        if not store.write(put, ["leader"], {record: lease}, step.unchanged):
+        if not world.give_key(step.successor, step.unchanged, put=put, leases={record: lease}):
             return
         self.deposed += 1
-        world.hasty = set(self.replaying)
         if before.held or before.cluster.paused:
             raise Violation("a leader was deposed during a hold or a pause")
         if self.deposed > MOST_FAILOVERS:
@@ -282,13 +301,13 @@ class Model:
         server.refuses = promise.address if promise and self.setup.blocks else ""
         server.closed = False
         agent = Agent(self, server, promise)
+        due = due if self.setup.agents else NEVER
         self.running["threads", server.name] = Running(agent.threads(), server, due)
         self.running["agent", server.name] = Running(agent.process(), server, due)
+        self.running["succession", server.name] = Running(agent.succession(), server, due)
 
     def restart_postgres(self, server: Server, replay: int) -> None:
         server.primary, server.sender, server.replays = False, "", self.world.now + replay
-        self.world.hasty.discard(server.name)
-        self.replaying.discard(server.name)
         self.running["patroni", server.name] = Running(self.world.patroni(server), server)
 
     def power_off(self, server: Server) -> None:
@@ -315,7 +334,7 @@ class Model:
         self.world.configure(paused=False)
         self.world.store.write({}, [HOLD_KEY])
         for server in self.world.servers.values():
-            server.frozen = False
+            server.frozen, server.lags = False, 0
             self.boot(server)
         for one in self.running.values():
             one.due = 0
@@ -377,7 +396,6 @@ class Model:
             self.power_off(server)
         elif isinstance(step, TakeKey) and not server.on and step.key == world.store.cluster.leader:
             world.store.write({}, ["leader"])
-            world.hasty.clear()
             self.fenced += 1
 
 
@@ -428,7 +446,8 @@ def agent_crashes(model: Model, server: Server, ticks: int) -> None:
 
 def agent_hangs(model: Model, server: Server, ticks: int) -> None:
     """Its lease is renewed all the same."""
-    model.running["agent", server.name].due = model.world.now + ticks
+    process = model.running["agent", server.name]
+    process.due = model.world.now + ticks if model.setup.agents else NEVER
 
 
 def patroni_hangs(model: Model, server: Server, ticks: int) -> None:
@@ -437,6 +456,21 @@ def patroni_hangs(model: Model, server: Server, ticks: int) -> None:
 
 def postgres_restarts(model: Model, server: Server, ticks: int) -> None:
     model.restart_postgres(server, ticks)
+
+
+def standby_lags(model: Model, server: Server, ticks: int) -> None:
+    server.lags = model.world.now + 4 * ticks
+
+
+def standby_is_rebuilt(model: Model, server: Server, ticks: int) -> None:
+    """From an old backup. That needs a leader, and it is not its disk that is lost."""
+    world = model.world
+    leader = world.servers.get(world.store.view.leader)
+    leads = leader is world.elected and leader.primary
+    if leads and server is not leader and world.connects(server, leader):
+        model.restart_postgres(server, 1)
+        server.wal, server.timeline, server.copied_at = leader.wal[:1], 1, world.end_of(leader)
+        standby_lags(model, server, ticks)
 
 
 def command_holds(model: Model, server: Server, ticks: int) -> None:
@@ -471,6 +505,8 @@ FAULTS: Sequence[Fault] = (
     agent_hangs,
     patroni_hangs,
     postgres_restarts,
+    standby_lags,
+    standby_is_rebuilt,
     command_holds,
     patroni_is_paused,
     network_returns,

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from pgstead.agent.daemon.etcd import EtcdValue
-from pgstead.agent.daemon.keys import VOTE_KEYS
+from pgstead.agent.daemon.keys import PRESENCE_KEYS, VOTE_KEYS
 from pgstead.agent.failover.observation import EtcdView, Observation, OwnServer, Promise, etcd_view
 
 TERM, LEASE = 10, 7
@@ -45,9 +45,13 @@ def member(name: str, revision: int = 15, **changes: object) -> Keys:
     return {f"members/{name}": stored({**said, **changes}, revision)}
 
 
-def votes(revision: int = 30, term: int = TERM, **states: str) -> Keys:
+def unfit(name: str) -> Keys:
+    return {PRESENCE_KEYS + name: stored({"tasks": {"failover": {"unfit": "its disk hangs"}}})}
+
+
+def votes(revision: int = 30, term: int = TERM, position: int = 0, **states: str) -> Keys:
     return {
-        VOTE_KEYS + name: stored({"state": state, "term": term}, revision)
+        VOTE_KEYS + name: stored({"state": state, "term": term, "position": position}, revision)
         for name, state in states.items()
     }
 
@@ -62,7 +66,7 @@ def view(*changes: Keys) -> EtcdView:
 
 def seen(*changes: Keys, **facts: Any) -> Observation:
     """By the standby b, to which the leader is silent."""
-    usual = {"me": "b", "view": view(*changes), "server": STANDBY, "silent": True}
+    usual = {"me": "b", "view": view(*changes), "server": STANDBY, "leader_failed": True}
     return Observation(**{**usual, **facts})
 
 

@@ -4,31 +4,46 @@ Each process is a generator that may be held up, or ended, wherever it yields. I
 ticks it sleeps; a tick is about half a second. The world knows what nobody in it does: which writes
 were confirmed. It raises `Violation` as soon as one is lost, or a replaced leader confirms one.
 
-Patroni is that of 4.1, granted what it assumes itself: a loop takes less than `ttl`, a leader whose
-lease expires has stopped, and a standby is dropped from `sync` only when the others have caught up.
+Patroni is that of 4.1, with its own code for the key `sync`, and the real promotion guard.
+Standbys lag, and report too little WAL after a restart. A leader goes on after its lease has
+expired, until its Patroni notices. Patroni is granted only that a loop takes less than `ttl`.
 Failsafe mode is left out.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Generator, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from functools import cache
 from random import Random
+from typing import Any
 
 from patroni.collections import CaseInsensitiveSet
 from patroni.quorum import QuorumError, QuorumStateResolver
 
+from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.failover.cluster import ClusterState, Member, Mode, Sync, cluster_state
+from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.promotion import _wins
+from pgstead.agent.failover.proof import Roster, WalReport
+from pgstead.agent.failover.succession import (
+    FetchWal,
+    HandOver,
+    Promote,
+    guard_step,
+    promotion_record,
+)
 
 Process = Iterator[int]
+Guard = Callable[..., object]
+"""As `guard_step`."""
 
 TTL = 24
 ETCD = "etcd"
+NO_WAL = WalEnd(0, 0)
 _PATRONIS_KEYS = {"leader", "sync", "config", "history"}
 
 
@@ -99,7 +114,9 @@ class Server:
 
     `source` is whom it is told to follow, `sender` whom it does. A commit waits for `waits` of
     `names`, or of anybody if there are none. `flushed` is what its standbys said, and when. Until
-    `replays`, it has not replayed its own WAL. `refuses` is the address in its packet filter.
+    `replays`, it has not replayed its own WAL; until `lags`, it streams but gets nothing. A new
+    copy has not caught up before its WAL ends at `copied_at`. `refuses` is the address in its
+    packet filter.
     """
 
     name: str
@@ -115,7 +132,12 @@ class Server:
     waits: int = 1
     names: frozenset[str] = frozenset()
     flushed: dict[str, tuple[int, int]] = field(default_factory=dict)
+    names_at: int = 0
+    ready: frozenset[str] = frozenset()
     replays: int = 0
+    lags: int = 0
+    copied_at: WalEnd = NO_WAL
+    loop_began: int = 0
     lease: int = 0
     refuses: str = ""
     closed: bool = False
@@ -128,9 +150,9 @@ class Server:
 class World:
     """`cuts` are pairs of who cannot connect to whom, each with the time at which it can again.
 
-    `elected` is the last to have taken the leader's key, `confirmer` the last to confirm a write.
-    A server that still replays its own WAL takes part in a race only if it is `hasty`. A primary
-    counts a standby that has gone for `patience` ticks.
+    `elected` is the last to have become the leader, `confirmer` the last to confirm a write. A
+    primary counts a standby that has gone for `patience` ticks. `guard` decides before a promotion;
+    without one, it is plain Patroni.
     """
 
     def __init__(self, chance: Random, members: int, mode: Mode, node_count: int) -> None:
@@ -141,7 +163,9 @@ class World:
             for number, name in enumerate("abcde"[:members], 1)
         }
         self.cuts: dict[tuple[str, str], int] = {}
-        self.hasty, self.patience = set[str](), 10
+        self.patience, self.timelines = 10, {0: 1}
+        self.guard: Guard | None = guard_step
+        self.roster = Roster({name: server.address for name, server in self.servers.items()})
         self.confirmed: tuple[int, ...] = ()
         self.elected, self._records = self.servers["a"], 0
         self.confirmer = self.elected
@@ -149,6 +173,7 @@ class World:
         first, *others = self.servers.values()
         voters = [one.name for one in others][: node_count if mode is Mode.SYNCHRONOUS else None]
         first.primary, first.waits, first.names = True, node_count, frozenset(voters)
+        first.ready = first.names
         self._take_key(first)
         self._write_sync(Sync("a", tuple(voters), len(voters) - node_count), 0)
         for one in others:
@@ -178,8 +203,6 @@ class World:
         for lease in [one for one, until in self.store.leases.items() if until <= self.now]:
             if key and key.lease == lease:
                 self.tell(f"the key of {key.member} expires")
-                self.servers[key.member].primary = False
-                self.hasty.clear()
             self.store.revoke(lease)
 
     def has_etcd(self, server: Server) -> bool:
@@ -198,12 +221,35 @@ class World:
         return Member(
             server.name,
             answers=True,
-            running=not replays or server.name in self.hasty,
+            running=True,
             primary=server.primary,
             streams=bool(server.sender),
             position=1 if replays else len(server.wal),
             timeline=server.timeline,
         )
+
+    def end_of(self, server: Server) -> WalEnd:
+        return WalEnd(self.timelines[server.wal[-1]], len(server.wal))
+
+    def reports(self, asker: Server) -> dict[str, WalReport]:
+        """What the servers that it reaches say of their WAL."""
+        reached = (s for s in self.servers.values() if s is asker or self.connects(asker, s))
+        return {server.name: self._report(server) for server in reached}
+
+    def _report(self, server: Server) -> WalReport:
+        replayed = self.now >= server.replays
+        end = self.end_of(server) if replayed else WalEnd(1, 1)
+        source = self.servers[server.source].address if server.source else ""
+        return WalReport(end, server.primary, replayed, end < server.copied_at, source)
+
+    def give_key(self, name: str, unchanged: Mapping[str, int], **also: Any) -> bool:
+        """`give_leader_key`."""
+        lease = self.store.renewed(0, self.now + 2 * TAKE_OVER_SECONDS)
+        leases = {**also.get("leases", {}), "leader": lease}
+        done = self.store.write({**also.get("put", {}), "leader": name}, (), leases, unchanged)
+        if done:
+            self.tell(f"{name} is given the key")
+        return done
 
     # -- PostgreSQL ------------------------------------------------------------------------------
 
@@ -215,9 +261,9 @@ class World:
             if server.primary:
                 self._append(server)
             elif source and self.now >= server.replays and self._can_stream(server, source):
-                server.sender, server.timeline = source.name, source.timeline
-                if self.chance.random() < 0.7:
-                    server.wal = source.wal
+                server.sender = source.name
+                if self.now >= server.lags and self.chance.random() < 0.7:
+                    server.wal, server.timeline = source.wal, source.timeline
                 source.flushed[server.name] = (len(server.wal), self.now)
                 self._confirm(source)
             yield 1
@@ -225,6 +271,7 @@ class World:
     def _append(self, server: Server) -> None:
         self._records += 1
         server.wal += (self._records,)
+        self.timelines[self._records] = server.timeline
 
     def _can_stream(self, server: Server, source: Server) -> bool:
         follows = server.timeline <= source.timeline and source.wal[: len(server.wal)] == server.wal
@@ -235,7 +282,8 @@ class World:
         if not server.primary or len(said) < server.waits:
             return
         safe = server.wal[: sorted(said)[-server.waits]]
-        if safe != self.confirmed[: len(safe)]:
+        # A client gets its answer only for a commit on the leader's own timeline.
+        if self.timelines[safe[-1]] == server.timeline and safe != self.confirmed[: len(safe)]:
             if server is not self.elected:
                 raise Violation(f"{server.name} confirms a write after {self.elected.name} won")
             self.confirmed, self.confirmer = safe, server
@@ -244,10 +292,10 @@ class World:
 
     def patroni(self, server: Server) -> Process:
         while True:
-            began = self.now
+            server.loop_began = self.now
             for ticks in self._loop(server):
                 yield ticks
-                if self.now - began >= TTL - 1:
+                if self.now - server.loop_began >= TTL - 1:
                     server.primary = False
                     break
             yield 1
@@ -274,6 +322,8 @@ class World:
             self.tell(f"{server.name} finds itself the best")
             yield from self._etcd(server)
             if self._take_key(server):
+                if server.primary:
+                    self._elect(server)
                 yield from self._lead(server, self.store.cluster, self.store.revision_of("sync"))
         else:
             yield 0
@@ -285,11 +335,13 @@ class World:
         if "leader" in self.store.keys:
             return False
         self._put_key(server)
-        self.elected = server
         self.tell(f"{server.name} takes the key")
-        if not self.has_all(server):
-            raise Violation(f"{server.name} wins without a confirmed write")
         return True
+
+    def _elect(self, server: Server) -> None:
+        self.elected = server
+        if not self.has_all(server):
+            raise Violation(f"{server.name} leads without a confirmed write")
 
     def _put_key(self, server: Server) -> None:
         server.lease = self.store.renewed(server.lease, self.now + TTL)
@@ -326,8 +378,9 @@ class World:
         leader = self.servers.get(name)
         if not (leader and leader.primary and self.connects(server, leader)):
             return
-        while server.timeline <= leader.timeline and leader.wal[: len(server.wal)] != server.wal:
+        while leader.wal[: len(server.wal)] != server.wal:
             server.wal = server.wal[:-1]  # pg_rewind
+            server.timeline = self.end_of(server).timeline
 
     def _touch(self, server: Server) -> None:
         server.lease = self.store.renewed(server.lease, self.now + TTL)
@@ -355,8 +408,10 @@ class World:
             name for name, (_, at) in server.flushed.items() if self.now - at <= self.patience
         )
         plan = _quorum_changes if self.mode is Mode.QUORUM else _synchronous_changes
-        ready = (one for one in active & server.names if self.has_all(self.servers[one]))
-        state = (server.waits, server.names, active, frozenset(ready), self.node_count)
+        # `SyncHandler`: a standby is ready once it has reached the position of the last change.
+        caught_up = (name for name in active if server.flushed[name][0] >= server.names_at)
+        server.ready = (server.ready | frozenset(caught_up)) & server.names
+        state = (server.waits, server.names, active, server.ready & active, self.node_count)
         for change in plan(server.name, sync, *state):
             if isinstance(change, Sync):
                 self.tell(f"{server.name} prepares {change}")
@@ -366,30 +421,63 @@ class World:
                 version = self.store.revision
             else:
                 yield 0
-                server.waits, server.names = change
+                (server.waits, server.names), server.names_at = change, len(server.wal)
+                server.ready &= server.names
                 self.tell(f"{server.name} waits for {server.waits} of {sorted(server.names)}")
 
     def _promote(self, server: Server, sync: Sync, version: int) -> Process:
         """`Ha.process_sync_replication_prepromote`, and what follows it."""
-        if self.mode is Mode.QUORUM and sync.standbys:
+        former = sync
+        if self.mode is Mode.QUORUM:
             server.names = sync.members - {server.name}
-            server.waits = len(server.names) - sync.quorum
+            server.waits = max(len(server.names) - sync.quorum, 1)  # `require_a_standby`
         else:
             yield from self._etcd(server)
             if not self._write_sync(Sync(server.name), version):
                 return
             server.waits, server.names = 1, frozenset()
+        timeline = (yield from self._guard(server, former)) if self.guard else server.timeline + 1
+        if not timeline:
+            return
         yield 0
         self.tell(f"{server.name} is promoted")
         server.primary, server.source, server.sender, server.flushed = True, "", "", {}
-        server.timeline, server.replays = server.timeline + 1, 0
+        server.timeline, server.replays = timeline, 0
+        server.names_at, server.ready = len(server.wal), frozenset()
         self._append(server)
-        if server is self.elected:
-            self.store.write({"history": json.dumps([[server.timeline - 1]])})
+        self._elect(server)
+        yield 0
+        if self.store.view.leader == server.name:
+            self.store.write({"history": json.dumps([[timeline - 1]])})
+
+    def _guard(self, server: Server, former: Sync) -> Generator[int, None, int]:
+        """`PromotionGuard`, beside which Patroni keeps the key. Gives the new timeline, or 0."""
+        assert self.guard
+        began, me = self.now, server.name
+        while True:
+            yield from self._etcd(server)
+            view, server.loop_began = self.store.view, self.now
+            if view.leader != me:
+                return 0
+            self._touch(server)
+            if self.mode is Mode.SYNCHRONOUS:
+                view = replace(view, cluster=replace(view.cluster, sync=former))
+            yield 0
+            reports = self.reports(server)
+            step = self.guard(me, view, self.roster, reports, patient=self.now - began < 2)
+            yield from self._etcd(server)
+            if isinstance(step, HandOver):
+                self.give_key(step.member, view.revisions("leader"))
+            elif isinstance(step, FetchWal):
+                ahead = self.servers[step.member].wal
+                server.wal = ahead if ahead[: len(server.wal)] == server.wal else server.wal
+            elif isinstance(step, Promote):
+                timeline, put, unchanged = promotion_record(me, view, reports[me].end, step)
+                if self.store.write(put, unchanged=unchanged):
+                    return timeline
+            yield 1
 
     def _write_sync(self, sync: Sync, version: int) -> bool:
-        if sum(not self.has_all(self.servers[one]) for one in sync.standbys) > sync.quorum:
-            return False
         names = ",".join(sync.standbys)
         text = json.dumps({"leader": sync.leader, "sync_standby": names, "quorum": sync.quorum})
         done = self.store.write({"sync": text}, unchanged={"sync": version})

@@ -23,6 +23,7 @@ from pgstead.cli import (
     doctor,
     drill,
     etcd,
+    failover,
     history,
     image,
     imports,
@@ -83,6 +84,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
     },
     "Operate": {
         "switchover": switchover.switchover,
+        "failover": failover.failover,
         "promote": promote.promote,
         "stop": power.stop,
         "start": power.start,

@@ -240,6 +240,17 @@ class PostgresClient:
         except psycopg.Error as error:
             raise self._error(error) from None
 
+    def texts(self, statement: str) -> list[str]:
+        """The one row of a statement as the server sends it; NULL is an empty text."""
+        import psycopg  # noqa: PLC0415 - heavy, and loaded by now
+
+        try:
+            result = self._connection.execute(statement.encode(), prepare=False).pgresult
+        except psycopg.Error as error:
+            raise self._error(error) from None
+        assert result is not None  # noqa: S101 - the statement has run
+        return [(result.get_value(0, column) or b"").decode() for column in range(result.nfields)]
+
     def last_value(self, statements: str) -> Any:
         """The one value that the last of several statements gives; they are one transaction."""
         import psycopg  # noqa: PLC0415 - heavy, and loaded by now
@@ -687,14 +698,19 @@ def prepare() -> None:
 
 
 @contextmanager
-def connect(login: Login, *, seconds: int = CONNECT_SECONDS) -> Iterator[PostgresClient]:
-    """A connection for the length of a `with`.
+def connect(
+    login: Login, *, seconds: int = CONNECT_SECONDS, as_wal_sender: bool = False
+) -> Iterator[PostgresClient]:
+    """A connection for the length of a `with`; `as_wal_sender` also takes replication commands.
 
     Raises `Denied` if the server refuses the login, `WrongPassword` where that is for the
     password, `ClientError` if it cannot be reached, its certificate is not the one expected,
     or a statement fails.
     """
-    with pem_file(login.ca) as ca, _opened(login, ca, seconds) as connection:
+    with (
+        pem_file(login.ca) as ca,
+        _opened(login, ca, seconds, as_wal_sender=as_wal_sender) as connection,
+    ):
         yield PostgresClient(connection, login)
 
 
@@ -738,7 +754,9 @@ def verified(login: Login, ca: str, seconds: int) -> dict[str, Any]:
     }
 
 
-def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
+def _opened(
+    login: Login, ca: str, seconds: int, *, as_wal_sender: bool = False
+) -> psycopg.Connection[Any]:
     """A connection; a server that is still starting up is asked again, within the same time.
 
     One that has no connection left is asked for a WAL sender's slot.
@@ -747,7 +765,8 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
 
     said: list[str] = []
     major = 0
-    crowded: dict[str, Any] = {}
+    simple = {"cursor_factory": psycopg.ClientCursor, "prepare_threshold": None}
+    crowded: dict[str, Any] = {**AS_WAL_SENDER, **simple} if as_wal_sender else {}
 
     def attempt() -> psycopg.Connection[Any] | None:
         nonlocal major
@@ -764,10 +783,9 @@ def _opened(login: Login, ca: str, seconds: int) -> psycopg.Connection[Any]:
             if crowded and isinstance(_refusal(login, error), WrongPassword):
                 raise _refusal(login, error) from None
             if crowded:
-                raise ClientError(f"{login}: {said[0]}") from None
+                raise ClientError(f"{login}: {said[0] if said else first_line(error)}") from None
             if NO_CONNECTION_LEFT in str(error):
                 said[:] = [first_line(error)]
-                simple = {"cursor_factory": psycopg.ClientCursor, "prepare_threshold": None}
                 crowded.update(AS_WAL_SENDER, **simple)
                 return attempt()
             if not any(words in str(error) for words in STARTING):

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from pgstead.agent.daemon.keys import AGENT_KEYS, EVENT_KEYS, PRESENCE_KEYS
+from pgstead.agent.failover.observation import takeover_problems
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.patroni.outside_etcd import as_patroni
@@ -22,7 +23,7 @@ from pgstead.redaction import redact
 
 FAILOVER = "failover"
 
-ACTING = frozenset({FAILOVER, "repair"})
+ACTING = frozenset({FAILOVER, "repair", "succession"})
 """The tasks that change a cluster, and that a command has to hold still."""
 
 
@@ -31,7 +32,8 @@ class AgentStatus:
     """One machine's agent. `running` is None if that cannot be seen.
 
     `errors` are those of the tasks that keep failing. `fast_failover` tells whether it could take
-    part in one now, and `reason` why not.
+    part in one now, and `reason` why not. `takeover_problems` would keep its member from taking
+    over as the leader.
     """
 
     running: bool | None
@@ -39,6 +41,7 @@ class AgentStatus:
     errors: Mapping[str, str] = field(default_factory=dict)
     fast_failover: bool = False
     reason: str = ""
+    takeover_problems: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +111,16 @@ def status_from(presence: str) -> AgentStatus:
     try:
         tasks: dict[str, dict[str, Any]] = json.loads(presence)["tasks"]
         errors = {name: _line(one["error"]) for name, one in tasks.items() if one.get("error")}
+        problems = tuple(map(_line, takeover_problems(tasks)))
     except (ValueError, KeyError, TypeError, AttributeError):
         return AgentStatus(True, reason="its report cannot be read")
     facts = tasks.get(FAILOVER)
     if facts is None:
-        return AgentStatus(True, tuple(tasks), errors)
-    ready = bool(facts.get("ready")) and FAILOVER not in errors
-    reason = errors.get(FAILOVER) or _line(facts.get("reason") or "it is starting")
-    return AgentStatus(True, tuple(tasks), errors, ready, "" if ready else reason)
+        return AgentStatus(True, tuple(tasks), errors, takeover_problems=problems)
+    ready = bool(facts.get("ready")) and FAILOVER not in errors and not problems
+    reason = errors.get(FAILOVER) or _line(facts.get("reason") or "; ".join(problems))
+    reason = "" if ready else reason or "it is starting"
+    return AgentStatus(True, tuple(tasks), errors, ready, reason, problems)
 
 
 def events_from(text: str, machine: str) -> Iterator[AgentEvent]:

@@ -17,7 +17,7 @@ from pgstead.connection import host_port
 from pgstead.errors import SpecError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, PatroniMember
-from pgstead.modules.agent.software import agent_software, left_out
+from pgstead.modules.agent.software import agent_software, hook_settings, left_out
 from pgstead.modules.agent.tasks import Site
 from pgstead.modules.authorities import shared_with_roles, with_internal
 from pgstead.modules.base import Context
@@ -298,7 +298,7 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
         if not isinstance(variables, PatroniServer | PostgresServer):
             return one
         site = Site(stack, replace(context, module=one.module.key), variables, machine, machines)
-        software = combine(machine.software, agent_software(site))
+        software = combine(machine.software, hook_settings(site), agent_software(site))
         if without := left_out(site):
             warning = (
                 f"the agent runs without {' and '.join(without)}: with platform.delivery user_data,"

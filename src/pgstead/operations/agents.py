@@ -150,6 +150,9 @@ def _problems(session: Session, seen: Seen, machines: Collection[str]) -> Iterat
     for name, one in seen.agents.items():
         for task, error in one.errors.items() if name in machines else ():
             yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
+        if one.takeover_problems and name in machines:
+            words = f"{name} could not take over as the leader: {'; '.join(one.takeover_problems)}"
+            yield Problem(words, f"{name} takeover")
 
 
 def _readiness(session: Session, seen: Seen, *, follows: bool = False) -> Iterator[str]:

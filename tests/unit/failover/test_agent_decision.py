@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from pgstead.agent.daemon.keys import EVENT_KEYS, FAILOVER_KEYS, HOLD_KEY
+from pgstead.agent.daemon.keys import FAILOVER_KEYS, HOLD_KEY
 from pgstead.agent.failover.decision import hindrance, next_step
 from pgstead.agent.failover.invariants import check_step
 from pgstead.agent.failover.observation import REVOKED, SUSPECTS, WITHDRAWN, Observation, OwnServer
-from pgstead.agent.failover.steps import CastVote, MakePromise
+from pgstead.agent.failover.steps import CastVote, Depose, MakePromise
 from pgstead.agent.failover.watch import FailoverAges
 from support.agent_views import (
     ADDRESSES,
@@ -24,6 +24,7 @@ from support.agent_views import (
     seen,
     stored,
     sync,
+    unfit,
     view,
     votes,
 )
@@ -37,13 +38,12 @@ HINDRANCES: dict[str, Keys] = {
     "pgstead up is changing the cluster": {HOLD_KEY: stored("pgstead up")},
     "a command is changing the cluster": {HOLD_KEY: stored("")},
     "too few standbys run for a new leader to write": member("c", state="stopped"),
-    "there is no synchronous standby": sync(""),
     "a switchover or failover is requested": {"failover": stored({"leader": "a"})},
     "the leader is starting or stopping": member("a", state="stopping"),
     "there were 3 failovers within 10 minutes": {
         f"{FAILOVER_KEYS}{term}": stored("b") for term in (1, 2, 3)
     },
-    "Patroni needs 2 of b, c; running standbys: b, c": member("c", tags={"nofailover": True}),
+    "no synchronous standby can lead": member("c", tags={"nofailover": True}) | unfit("b"),
 }
 SUSPECTED, REFUSED = votes(b=SUSPECTS, c=SUSPECTS), votes(b=REVOKED, c=REVOKED)
 ONE_VOTER = config(synchronous_mode=True) | sync("b")
@@ -70,7 +70,7 @@ def test_a_hindrance_is_named_and_stops_a_failover_at_every_stage(reason: str) -
     [
         ({"config": None}, "there is no leader"),
         (config(synchronous_node_count=2), "too few standbys run for a new leader to write"),
-        (sync("ac", 1, of="b"), "there is no synchronous standby"),
+        (sync(""), ""),
         (member("a", role="replica"), "the leader is starting or stopping"),
         ({"members/a": None}, "the leader is starting or stopping"),
         ({"failover": stored({})}, ""),
@@ -82,7 +82,7 @@ def test_what_else_hinders_and_what_does_not(keys: Keys, reason: str) -> None:
 
 
 def test_a_failover_from_its_first_step_to_its_last() -> None:
-    assert does(seen(silent=False)) == "Wait"
+    assert does(seen(leader_failed=False)) == "Wait"
     assert does(seen()) == SUSPECTS
     assert does(seen(votes(b=SUSPECTS))) == "Wait"
     assert next_step(seen(votes(20, b=SUSPECTS, c=SUSPECTS))) == MakePromise(PROMISE)
@@ -111,18 +111,27 @@ def test_who_cannot_take_part_does_not_suspect(observation: Observation) -> None
     assert does(observation) == "Wait"
 
 
-@pytest.mark.parametrize(
-    "keys",
-    [member("c", revision=5), {f"{EVENT_KEYS}d": stored([])}],
-    ids=["has not written since", "has lost its key"],
-)
-def test_a_new_leader_stays_while_a_patroni_may_still_be_in_the_race(keys: Keys) -> None:
-    assert does(seen(keys, listened=20)) == "Wait"
-    assert does(seen(keys, listened=21)) == SUSPECTS
+def test_the_voter_with_most_wal_that_may_lead_gets_the_key() -> None:
+    def successor(*changes: Keys) -> str:
+        step = next_step(promised(votes(b=REVOKED), votes(position=1, c=REVOKED), *changes))
+        assert isinstance(step, Depose)
+        return step.successor
+
+    assert successor() == "c"
+    assert successor(member("c", tags={"nofailover": True})) == "b"
+    assert successor(unfit("c")) == "b"
+    assert successor(sync("")) == "c"
+
+
+def test_after_many_failovers_a_leader_is_deposed_once_it_has_failed_for_long() -> None:
+    assert (
+        does(seen(HINDRANCES["there were 3 failovers within 10 minutes"], failed_long=True))
+        == SUSPECTS
+    )
 
 
 def test_a_suspicion_is_withdrawn_when_the_leader_answers() -> None:
-    assert does(seen(SUSPECTED, silent=False)) == WITHDRAWN
+    assert does(seen(SUSPECTED, leader_failed=False)) == WITHDRAWN
 
 
 def test_votes_of_another_term_do_not_count() -> None:
@@ -148,9 +157,8 @@ def test_a_revocation_from_before_the_own_suspicion_does_not_count() -> None:
         promised(votes(b=REVOKED, c=WITHDRAWN)),
         promised(REFUSED, blocks=False, trouble="no packet filter"),
         promised(REFUSED, server=OwnServer(standby=True)),
-        promised(REFUSED, leader("a", lease=8)),
     ],
-    ids=["overdue", "vote expired", "another gave up", "no block", "restarted", "another lease"],
+    ids=["overdue", "vote expired", "another gave up", "no block", "restarted"],
 )
 def test_giving_up_begins_in_etcd(observation: Observation) -> None:
     assert does(observation) == WITHDRAWN
@@ -173,10 +181,10 @@ def test_a_new_leader_alone_lifts_no_block(sender: str) -> None:
         promised(votes(b=WITHDRAWN)),
         promised(leader("a", 40)),
         promised(leader("b", 40), promise=ENDED, server=OwnServer(primary=True)),
-        promised(leader("c", 40), member("a", role="replica", replication_state="streaming")),
+        promised(leader("c", 40), member("a", role="replica")),
         promised(leader("d", 40), member("d", conn_url=f"postgres://{ADDRESSES['a']}:5432")),
     ],
-    ids=["withdrawn", "leads again", "promoted", "streams with its lease", "address reused"],
+    ids=["withdrawn", "leads again", "promoted", "demoted", "address reused"],
 )
 def test_when_a_block_is_lifted(observation: Observation) -> None:
     assert does(observation) == "Lift"

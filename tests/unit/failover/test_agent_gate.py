@@ -67,10 +67,9 @@ def test_a_pause_opens_it(keys: Keys) -> None:
         config(pause=True),
         config(synchronous_mode=False),
         config(synchronous_mode_strict=False),
-        sync(""),
         {"members/c": None},
     ],
-    ids=["paused", "asynchronous", "not strict", "no voters", "one standby"],
+    ids=["paused", "asynchronous", "not strict", "one standby"],
 )
 def test_a_primary_that_no_agent_would_depose_stays_open(keys: Keys) -> None:
     assert gate(tenure(keys), 200) == GATE_OPEN

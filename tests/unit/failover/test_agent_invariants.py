@@ -27,7 +27,6 @@ from support.agent_views import (
     promised,
     seen,
     stored,
-    sync,
     view,
     votes,
 )
@@ -44,9 +43,9 @@ BROKEN: dict[str, list[tuple[FailoverStep, Observation]]] = {
     "nothing is decided without etcd's quorum": [(Lift(), promised(view=None))],
     "every commit waits for a standby": [
         (PROMISES, seen(config(synchronous_mode=False))),
-        (Depose(GUARDS), promised(REFUSED, config(synchronous_mode_strict=False))),
+        (Depose("b", GUARDS), promised(REFUSED, config(synchronous_mode_strict=False))),
     ],
-    "the leader's voters are known": [(Depose(GUARDS), promised(REFUSED, sync("")))],
+    "the successor is a voter that may lead": [(Depose("a", GUARDS), promised(REFUSED))],
     "nothing is done while Patroni is paused": [(PROMISES, seen(config(pause=True)))],
     "nothing is done while a command changes the cluster": [
         (PROMISES, seen({HOLD_KEY: stored("up")}))
@@ -55,7 +54,7 @@ BROKEN: dict[str, list[tuple[FailoverStep, Observation]]] = {
         (PROMISES, seen({"failover": stored({"member": "c"})}))
     ],
     "one promise at a time": [(PROMISES, promised())],
-    "a leader that answers is not cut off": [(PROMISES, seen(silent=False))],
+    "a leader that works is not cut off": [(PROMISES, seen(leader_failed=False))],
     "only a standby promises": [(PROMISES, seen(me="a")), (PROMISES, seen(server=OwnServer()))],
     "a late vote cannot replace a newer one": [
         (CastVote(SUSPECTS, {key: one}), seen()) for key, one in VOTE.items()
@@ -65,9 +64,12 @@ BROKEN: dict[str, list[tuple[FailoverStep, Observation]]] = {
         (REVOKES, promised(blocks=False)),
         (REVOKES, promised(promise=replace(PROMISE, term=9))),
     ],
-    "every voter has revoked": [(Depose(GUARDS), promised(votes(b=REVOKED, c=SUSPECTS)))],
+    "every voter has revoked": [(Depose("b", GUARDS), promised(votes(b=REVOKED, c=SUSPECTS)))],
     "all that it relies on is unchanged": [
-        (Depose({key: one for key, one in GUARDS.items() if key != left_out}), promised(REFUSED))
+        (
+            Depose("b", {key: one for key, one in GUARDS.items() if key != left_out}),
+            promised(REFUSED),
+        )
         for left_out in GUARDS
     ],
     "a lease is ended once another member leads": [

@@ -67,6 +67,7 @@ def weather_storms(setup: Setup, seeds: range) -> None:
             late=chance.choice((0, 0.05, 0.2)),
             gate=chance.random() < 0.3,  # it would hide what the standbys let through
             sentinel=chance.random() < 0.25,
+            agents=chance.random() < 0.8,
         )
         with running(seed, rough) as model:
             kinds = chance.sample(FAULTS, chance.choice((2, 4, len(FAULTS))))
@@ -94,8 +95,6 @@ def test_a_lost_leader_is_replaced_long_before_its_lease_ends(setup: Setup, faul
         old = model.world.elected
         strike(model, fault, old, 3 * TTL)
         assert model.run_to("is deposed", FAST // 2)
-        if old.lives and model.world.has_etcd(old):
-            strike(model, faults.patroni_hangs, old, 2)  # or it might win the race for its key
         assert is_replaced(model, old, FAST // 2)
         assert old.closed or not (old.lives and old.primary)
 
@@ -151,7 +150,7 @@ def test_no_failover_without_need(setup: Setup) -> None:
             assert not model.promises
 
 
-# -- Controls: the model finds the loss when a step is left out, and at the stated limits ----------
+# -- Controls: the model finds the loss when a step of the agents is left out ---------------------
 
 
 def lifts_before_withdrawing(seen: Observation) -> FailoverStep:
@@ -168,10 +167,6 @@ def lifts_for_any_new_leader(seen: Observation) -> FailoverStep:
 
 def votes_before_replaying(seen: Observation) -> FailoverStep:
     return next_step(replace(seen, server=replace(seen.server, streamed=seen.server.standby)))
-
-
-def deposes_during_the_last_race(seen: Observation) -> FailoverStep:
-    return next_step(replace(seen, listened=float("inf")))
 
 
 def old_leader_returns(model: Model, meanwhile: Callable[[Server], None] = lambda _: None) -> None:
@@ -196,29 +191,16 @@ def standby_boots_and_old_leader_returns(model: Model) -> None:
 def agent_gives_up_and_hangs(model: Model) -> None:
     """Then the other one, which was slow to promise, finds its vote."""
     a, b, c = model.world.servers.values()
+    model.cut(TTL, ("b", "a"))
+    model.run(TTL, until=lambda: len(c.wal) > len(b.wal))
     strike(model, faults.patroni_hangs, b, TTL)
     strike(model, faults.host_is_unplugged, a, TTL)
     model.run_to("c: suspects")
     strike(model, faults.agent_hangs, c, 5 * STALL)
     model.run_to("b refuses nobody")
     strike(model, faults.agent_hangs, b, TTL)
-    model.run_to("c takes the key")
+    model.run_to("c is promoted")
     strike(model, faults.network_returns, a, 0)
-
-
-def old_leader_drops_its_voter(model: Model) -> None:
-    """It prepared that before it was deposed; c, which has not blocked it, could confirm then."""
-    a, b, c = model.world.servers.values()
-    model.world.patience = 1
-    strike(model, faults.patroni_hangs, c, TTL)
-    strike(model, faults.peers_are_cut, a, TTL)
-    model.run_to("a prepares")
-    strike(model, faults.etcd_is_cut, a, TTL)
-    model.run_to("c: suspects")
-    strike(model, faults.agent_hangs, c, TTL)
-    model.run_to("b takes the key")
-    strike(model, faults.patroni_hangs, b, TTL)
-    model.world.cuts.clear()
 
 
 def only_b_gets_a_write(model: Model) -> None:
@@ -233,33 +215,14 @@ def standby_restarts_and_leader_dies(model: Model) -> None:
     model.power_off(a)
 
 
-def leader_is_deposed_twice_in_one_race(model: Model) -> None:
-    """It takes its key again, while the request of c for that key is on its way."""
-    a, b, c = model.world.servers.values()
-    c.wal = a.wal
-    strike(model, faults.patroni_hangs, b, TTL)
-    strike(model, faults.host_freezes, a, TTL)
-    model.run_to("c finds itself the best")
-    strike(model, faults.patroni_hangs, c, TTL - 4)
-    a.frozen = False
-    model.run(5)
-    only_b_gets_a_write(model)
-    model.power_off(a)
-    model.run_to("a is deposed", 8)
-    strike(model, faults.patroni_hangs, c, 0)
-
-
 Story = Callable[[Model], None]
-PLAIN = Setup(gate=False)
+PLAIN = Setup(gate=False, guard=None)
+"""Without the guard, which would hide what the agents let through."""
 CONTROLS: dict[str, tuple[Story, Setup]] = {
     "no block": (old_leader_returns, replace(PLAIN, blocks=False)),
     "no block at boot": (
         standby_boots_and_old_leader_returns,
         replace(PLAIN, blocks_at_boot=False),
-    ),
-    "sync is not written again": (
-        old_leader_drops_its_voter,
-        replace(PLAIN, mode=Mode.SYNCHRONOUS, rewrites_sync=False),
     ),
     **{
         decide.__name__: (story, replace(PLAIN, decide=decide))
@@ -267,7 +230,6 @@ CONTROLS: dict[str, tuple[Story, Setup]] = {
             (agent_gives_up_and_hangs, lifts_before_withdrawing),
             (old_leader_returns, lifts_for_any_new_leader),
             (standby_restarts_and_leader_dies, votes_before_replaying),
-            (leader_is_deposed_twice_in_one_race, deposes_during_the_last_race),
         )
     },
 }
@@ -290,34 +252,3 @@ def test_a_write_is_lost_only_if_a_step_is_left_out(control: str) -> None:
     story, setup = CONTROLS[control]
     assert losses(story, setup)
     assert not losses(story, replace(PLAIN, mode=setup.mode))
-
-
-@pytest.mark.parametrize("control", ["no block", "lifts_for_any_new_leader"])
-def test_storms_find_a_loss_without_a_story(control: str) -> None:
-    with pytest.raises(Violation):
-        weather_storms(CONTROLS[control][1], range(200))
-
-
-def filter_is_flushed_and_old_leader_returns(model: Model) -> None:
-    def flush(server: Server) -> None:
-        server.refuses = ""
-        strike(model, faults.agent_hangs, server, 3)
-
-    old_leader_returns(model, flush)
-
-
-def standby_restarts_in_the_race(model: Model) -> None:
-    """Patroni believes the position of one that has not replayed its own WAL, with no agent too."""
-    a, b, _ = model.world.servers.values()
-    only_b_gets_a_write(model)
-    model.power_off(a)
-    model.run_to("a is deposed")
-    strike(model, faults.postgres_restarts, b, 8)
-    model.world.hasty.add("b")
-
-
-@pytest.mark.parametrize(
-    "story", [filter_is_flushed_and_old_leader_returns, standby_restarts_in_the_race]
-)
-def test_the_limits_that_the_manual_states_are_real(story: Story) -> None:
-    assert losses(story, PLAIN)

@@ -48,7 +48,9 @@ def test_every_member_gets_it_and_no_other_machine(postgres: dict[str, Any]) -> 
 
 
 def test_it_is_told_the_stall_limit() -> None:
-    assert {"stall": 2.5} in map(settings, machines(timings={"stall": 2.5}))
+    assert 2.5 in (
+        task["stall"] for task in map(settings, machines(timings={"stall": 2.5})) if task
+    )
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,7 @@ RULES = {
             "agent/daemon/main.py": "the rounds of a service",
             "agent/daemon/tasks.py": "the rounds of a service",
             "agent/drills/local_clients.py": "the pace of a workload",
+            "agent/failover/guard.py": "it waits for as long as the proof is missing",
             "agent/failover/probes.py": "the rounds of a service",
             "agent/failover/watch.py": "the rounds of a service",
         },

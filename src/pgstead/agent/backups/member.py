@@ -37,6 +37,7 @@ from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.pgdata import data_version
 from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.wal import parse_lsn
+from pgstead.agent.postgres.wal_positions import COPIED_AT
 
 
 def copy_member(server: Server) -> str:
@@ -75,6 +76,7 @@ def copy_member(server: Server) -> str:
     server.touch("copying")
     maps = (f"--tablespace-map={oid}={homes[oid]}" for oid in backed_up)
     server.backrest("--type=standby", f"--set={backup.label}", *maps, "restore")
+    write_durably(f"{server.data}/{COPIED_AT}", f"{timeline} {parse_lsn(at)}\n")
     if disk := _wal_folder_for_copy(server, own, details.links.get(PG_WAL)):
         wal = f"{server.data}/pg_wal"
         for name in os.listdir(wal):

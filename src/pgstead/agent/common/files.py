@@ -67,6 +67,16 @@ def sync_folder(folder: str | os.PathLike[str]) -> None:
             raise
 
 
+def probe_disk(folder: str) -> None:
+    """Write one block to the disk of a folder, in a file without a name. Raises `OSError`."""
+    descriptor = os.open(folder, os.O_TMPFILE | os.O_WRONLY, _PRIVATE)
+    try:
+        os.write(descriptor, bytes(4096))
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def remove_file(path: str | os.PathLike[str]) -> None:
     """Remove a file or a link, if it is there."""
     with suppress(FileNotFoundError):

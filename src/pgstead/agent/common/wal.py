@@ -1,9 +1,17 @@
 """Positions in the WAL (LSNs) as numbers of bytes, and the names of WAL files."""
 
 import re
+from typing import NamedTuple
 
 WAL_FILE_NAME = re.compile(r"[0-9A-F]{24}")
 """The name of a segment: its timeline, the upper half of its position, and its number in that."""
+
+
+class WalEnd(NamedTuple):
+    """Where a server's WAL ends: the timeline of its last record, and a position in bytes."""
+
+    timeline: int
+    position: int
 
 
 def parse_lsn(text: str) -> int:

@@ -50,11 +50,12 @@ class Etcd:
         if self.address == address and len(self._links) > 1:
             self._move_on()
 
-    def read(self, below: str = "") -> dict[str, EtcdValue]:
-        """All keys that begin so, as a quorum has them at one revision."""
+    def read(self, below: str = "", revision: int = 0) -> dict[str, EtcdValue]:
+        """All keys that begin so, as a quorum has them at one revision; 0 is the latest."""
         start = self._login.prefix + below
         end = start[:-1] + chr(ord(start[-1]) + 1)
-        found = self._call("kv/range", {"key": _base64(start), "range_end": _base64(end)})
+        asked = {"key": _base64(start), "range_end": _base64(end), "revision": str(revision)}
+        found = self._call("kv/range", asked)
         self.elections = int(found["header"].get("raft_term", 0))
         return {
             _from_base64(one["key"])[len(self._login.prefix) :]: EtcdValue(

@@ -17,6 +17,12 @@ VOTE_KEYS = f"{AGENT_KEYS}votes/"
 FAILOVER_KEYS = f"{AGENT_KEYS}failovers/"
 """For each term that the agents ended a short while ago, on a lease of its own."""
 
+LAST_LEADER_KEY = f"{AGENT_KEYS}last-leader"
+"""Written before each promotion, and then by the leader's agent (`observation.LastLeader`)."""
+
+ACCEPTED_LOSS_KEY = f"{AGENT_KEYS}accepted-loss"
+"""On a short lease, with the name of a member that may be promoted without proof."""
+
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
 

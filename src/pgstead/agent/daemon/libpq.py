@@ -132,7 +132,8 @@ class SqlSession:
         self._handle = pq.PQconnectdbParams(*_libpq_arrays(options))
         if pq.PQstatus(self._handle) != _CONNECTION_OK:
             raise self._failure()
-        if pins := pin_newer(pq.PQserverVersion(self._handle) // 10000):
+        takes_sql = options.get("replication") != "true"
+        if takes_sql and (pins := pin_newer(pq.PQserverVersion(self._handle) // 10000)):
             self.rows(pins)
 
     def ping(self) -> bool | None:

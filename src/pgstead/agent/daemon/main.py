@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from pgstead.agent.daemon.keys import EVENT_KEYS, PRESENCE_KEYS
-from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
+from pgstead.agent.daemon.member import member_from
 from pgstead.agent.daemon.tasks import AGENT_TASKS, Agent, AgentTask
 
 AGENT_LEASE = 10
@@ -32,11 +32,7 @@ _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 
 def load_agent(settings: Mapping[str, Any]) -> Agent:
     """The agent that `modules/agent/software.py` describes."""
-    given = dict(settings["member"])
-    given["tls"] = Tls(**given["tls"])
-    if etcd := given.get("etcd"):
-        given["etcd"] = EtcdLogin(**{**etcd, "tls": Tls(**etcd["tls"])})
-    return Agent(LocalMember(**given), settings["folder"])
+    return Agent(member_from(settings["member"]), settings["folder"])
 
 
 def _supervise(agent: Agent, one: AgentTask, settings: Mapping[str, Any]) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -49,6 +51,14 @@ class LocalMember:
     @property
     def addresses(self) -> list[str]:
         return [one for one in (self.address, self.public_address) if one]
+
+
+def member_from(settings: Mapping[str, Any]) -> LocalMember:
+    """The member that `modules/agent/software.py` describes."""
+    given = {**settings, "tls": Tls(**settings["tls"])}
+    if etcd := given.get("etcd"):
+        given["etcd"] = EtcdLogin(**{**etcd, "tls": Tls(**etcd["tls"])})
+    return LocalMember(**given)
 
 
 def endpoint_of(address: str, port: int) -> str:

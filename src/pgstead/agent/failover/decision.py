@@ -1,12 +1,16 @@
-"""Decides an agent's next step in a failover. Pure: no I/O, no clock.
+"""Decides an agent's next step in a fast failover. Pure: no I/O, no clock.
 
-Standbys suspect a silent leader. When all that may confirm its commits do, each cuts itself off
-from it and says so. From then on it can confirm no write, so its key may go, and Patroni elects.
+1. Each standby *suspects* a leader that is silent, or that completes no commits.
+2. When all voters and most members do, each *revokes* it: it promises on disk to acknowledge
+   nothing to that leader, blocks it in its packet filter, and says so in etcd with its position.
+3. When all voters have revoked, the leader cannot complete a commit. One agent *deposes* it, by
+   giving the leader key to the voter with most WAL. The guard checks that member (`proof.py`).
+4. Each agent *lifts* its block when its server can no longer follow the old leader.
 """
 
 from __future__ import annotations
 
-from pgstead.agent.daemon.keys import HOLD_KEY, VOTE_KEYS
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, VOTE_KEYS
 from pgstead.agent.failover.cluster import FOLLOWS, Mode
 from pgstead.agent.failover.observation import (
     REVOKED,
@@ -16,7 +20,6 @@ from pgstead.agent.failover.observation import (
     Observation,
     Promise,
 )
-from pgstead.agent.failover.promotion import promotion_obstacle
 from pgstead.agent.failover.steps import (
     Block,
     CastVote,
@@ -31,7 +34,8 @@ from pgstead.agent.failover.steps import (
 TOO_FEW_STANDBYS = "too few standbys run for a new leader to write"
 
 MOST_FAILOVERS, FAILOVER_PERIOD = 3, 600
-"""After so many in so many seconds, the next one is left to Patroni's lease."""
+"""After so many failovers in so many seconds, a leader is deposed only once it has failed for as
+long as Patroni's lease lasts."""
 
 
 def next_step(seen: Observation) -> FailoverStep:
@@ -40,7 +44,7 @@ def next_step(seen: Observation) -> FailoverStep:
     if promise is not None and not seen.blocks and not seen.trouble:
         return Block()
     if view is None:
-        return Wait(closely=promise is not None or seen.silent)
+        return Wait(closely=promise is not None or seen.leader_failed)
     if promise is None:
         return _without_promise(seen, view)
     if view.term == promise.term:
@@ -48,19 +52,19 @@ def next_step(seen: Observation) -> FailoverStep:
     return _after_promised_term(seen, view, promise)
 
 
-def hindrance(view: EtcdView) -> str:
-    """Why no agent may depose this leader, whatever it does; empty if they may."""
+def hindrance(view: EtcdView, *, failed_long: bool = False) -> str:
+    """Why no agent may depose this leader now; empty if they may."""
     leader = view.members.get(view.leader)
     reasons = (
         (view.cluster.failover, "a switchover or failover is requested"),
         (not (leader and leader.running and leader.primary), "the leader is starting or stopping"),
         (
-            len(view.failovers) >= MOST_FAILOVERS,
+            len(view.failovers) >= MOST_FAILOVERS and not failed_long,
             f"there were {MOST_FAILOVERS} failovers within {FAILOVER_PERIOD // 60} minutes",
         ),
+        (not any(map(view.may_lead, view.voters)), "no synchronous standby can lead"),
     )
-    passing = next((reason for holds, reason in reasons if holds), "")
-    return lasting_hindrance(view) or passing or promotion_obstacle(view.cluster, view.standbys)
+    return lasting_hindrance(view) or next((reason for holds, reason in reasons if holds), "")
 
 
 def lasting_hindrance(view: EtcdView) -> str:
@@ -74,69 +78,62 @@ def lasting_hindrance(view: EtcdView) -> str:
         (cluster.paused, "Patroni is paused"),
         (view.held, f"{view.held} is changing the cluster"),
         (len(view.standbys) <= cluster.node_count, TOO_FEW_STANDBYS),
-        (not view.voters, "there is no synchronous standby"),
     )
     return next((reason for holds, reason in reasons if holds), "")
 
 
 def _without_promise(seen: Observation, view: EtcdView) -> FailoverStep:
-    own, server = view.says(seen.me), seen.server
-    able = server.standby and server.streamed and not seen.trouble and view.leader != seen.me
-    if not (seen.silent and able and race_is_over(seen, view) and not hindrance(view)):
-        return _vote(seen, view, WITHDRAWN) if own in (SUSPECTS, REVOKED) else Wait()
-    if own != SUSPECTS:
+    """Suspect a leader that has failed, and make the promise once the others agree."""
+    own_vote, server = view.vote_of(seen.me), seen.server
+    can_vote = server.standby and server.streamed and not seen.trouble and view.leader != seen.me
+    if not (seen.leader_failed and can_vote) or hindrance(view, failed_long=seen.failed_long):
+        return _vote(seen, view, WITHDRAWN) if own_vote in (SUSPECTS, REVOKED) else Wait()
+    if own_vote != SUSPECTS:
         return _vote(seen, view, SUSPECTS)
-    if not _agree(view) or view.cluster.leader is None:
+    if not _enough_agree(view) or view.cluster.leader is None:
         return Wait(closely=True)
     lease, after = view.cluster.leader.lease, view.votes[seen.me].revision
     return MakePromise(Promise(view.leader, view.address, view.term, lease, after))
 
 
-def race_is_over(seen: Observation, view: EtcdView) -> bool:
-    """Whether no Patroni still acts on what it saw before this term.
-
-    One that found itself the best takes the key whenever that is free, with no second look at what
-    was confirmed meanwhile. Each of its loops ends within `ttl`, by writing its member's key.
-    """
-    others = view.revisions(*(f"members/{one}" for one in view.known if one != view.leader))
-    return seen.listened > view.cluster.ttl or all(one > view.term for one in others.values())
-
-
-def _agree(view: EtcdView) -> bool:
-    """All voters, and most members: one synchronous standby may only have lost its own link."""
-    against = {one for one in view.members if view.says(one) in (SUSPECTS, REVOKED)}
+def _enough_agree(view: EtcdView) -> bool:
+    """All voters must agree, and most members: a single voter may only have lost its own link."""
+    against = {name for name in view.members if view.vote_of(name) in (SUSPECTS, REVOKED)}
     return against.issuperset(view.voters) and 2 * len(against) > len(view.members)
 
 
 def _in_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> FailoverStep:
-    """Depose the leader, or give up: first in etcd, where others count on the vote."""
-    own = view.says(seen.me)
-    if own == WITHDRAWN:
+    """Depose the leader, or give up. The vote goes before the block, since others rely on it."""
+    own_vote = view.vote_of(seen.me)
+    if own_vote == WITHDRAWN:
         return Lift()
-    # With another lease, its Patroni has started again, and `EndLease` would miss it.
-    able = seen.blocks and seen.server.streamed and view.keys["leader"].lease == promise.lease
-    if not own or not able or seen.overdue or hindrance(view) or not _agree(view):
+    keeps_promise = bool(own_vote) and seen.blocks and seen.server.streamed and not seen.overdue
+    is_hindered = hindrance(view, failed_long=seen.failed_long) or not _enough_agree(view)
+    if not keeps_promise or is_hindered:
         return _vote(seen, view, WITHDRAWN)
-    if own == SUSPECTS:
+    if own_vote == SUSPECTS:
         return _vote(seen, view, REVOKED)
     # A vote from before this agent's own suspicion may be that of an agent which has died since.
     if any(
-        view.says(one) != REVOKED or view.votes[one].revision <= promise.after
-        for one in view.voters
+        view.vote_of(name) != REVOKED or view.votes[name].revision <= promise.after
+        for name in view.voters
     ):
         return Wait(closely=True)
-    votes = (VOTE_KEYS + one for one in (seen.me, *view.voters))
-    return Depose(view.revisions("leader", "sync", "config", "failover", HOLD_KEY, *votes))
+    successor = view.best_of({name: view.votes[name].position for name in view.voters})
+    votes = (VOTE_KEYS + name for name in (seen.me, *view.voters))
+    relied_on = ("leader", "sync", "config", "failover", HOLD_KEY, LAST_LEADER_KEY, *votes)
+    return Depose(successor, view.revisions(*relied_on))
 
 
 def _after_promised_term(seen: Observation, view: EtcdView, promise: Promise) -> FailoverStep:
     """A new leader is not enough to lift the block: this server may still follow the old one."""
-    if not view.leader:
-        return Wait(closely=not seen.overdue)
     old, server = view.members.get(promise.leader), seen.server
     leads_again = view.leader == promise.leader or view.address == promise.address
-    if leads_again or (old is not None and old.streams):
+    is_demoted = old is not None and old.running and not old.primary
+    if leads_again or is_demoted:
         return Lift()
+    if not view.leader:
+        return Wait(closely=not seen.overdue)
     if promise.lease:
         return EndLease()
     if server.primary or server.sender not in ("", promise.address):
@@ -145,4 +142,4 @@ def _after_promised_term(seen: Observation, view: EtcdView, promise: Promise) ->
 
 
 def _vote(seen: Observation, view: EtcdView, state: str) -> CastVote:
-    return CastVote(state, view.revisions("leader", VOTE_KEYS + seen.me))
+    return CastVote(state, view.revisions("leader", VOTE_KEYS + seen.me), seen.server.position)

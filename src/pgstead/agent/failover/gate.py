@@ -34,7 +34,9 @@ class Tenure:
 
     def after(self, view: EtcdView, me: str, asked: float) -> Tenure:
         if view.leader == me:
-            revoked = bool(view.voters) and all(view.says(one) == REVOKED for one in view.voters)
+            revoked = bool(view.voters) and all(
+                view.vote_of(name) == REVOKED for name in view.voters
+            )
             return Tenure(view, asked, doubted=revoked)
         if self.view is None:
             return self

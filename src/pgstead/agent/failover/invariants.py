@@ -42,7 +42,7 @@ def _safety_rules(step: FailoverStep, seen: Observation) -> Iterator[tuple[str, 
         yield from _fencing_rules(view)
     if isinstance(step, MakePromise):
         yield "one promise at a time", promise is None
-        yield "a leader that answers is not cut off", seen.silent
+        yield "a leader that works is not cut off", seen.leader_failed
         yield "only a standby promises", seen.server.standby and seen.me != view.leader
     if isinstance(step, CastVote):
         guards = view.revisions("leader", VOTE_KEYS + seen.me)
@@ -53,8 +53,12 @@ def _safety_rules(step: FailoverStep, seen: Observation) -> Iterator[tuple[str, 
             step.state != REVOKED or kept,
         )
     if isinstance(step, Depose):
-        yield "every voter has revoked", all(view.says(one) == REVOKED for one in view.voters)
-        votes = (VOTE_KEYS + one for one in view.voters)
+        yield "every voter has revoked", all(view.vote_of(name) == REVOKED for name in view.voters)
+        yield (
+            "the successor is a voter that may lead",
+            (step.successor in view.voters and view.may_lead(step.successor)),
+        )
+        votes = (VOTE_KEYS + name for name in view.voters)
         guards = view.revisions("leader", "sync", "config", "failover", HOLD_KEY, *votes)
         yield "all that it relies on is unchanged", guards.items() <= step.unchanged.items()
     if isinstance(step, EndLease) and promise is not None:
@@ -68,18 +72,18 @@ def _lifting_rules(
 ) -> Iterator[tuple[str, bool]]:
     old = view.members.get(promise.leader)
     follows_another = seen.server.sender not in ("", promise.address)
-    left = seen.server.primary or follows_another or bool(old and old.streams)
+    has_left = bool(view.leader) and (seen.server.primary or follows_another)
+    is_demoted = bool(old and old.running and not old.primary)
     if view.term == promise.term:
-        yield "a vote is withdrawn before its block goes", view.says(seen.me) == WITHDRAWN
+        yield "a vote is withdrawn before its block goes", view.vote_of(seen.me) == WITHDRAWN
     elif view.leader != promise.leader and view.address != promise.address:
-        yield "a deposed leader gets no confirmation again", bool(view.leader) and left
+        yield "a deposed leader gets no confirmation again", has_left or is_demoted
 
 
 def _fencing_rules(view: EtcdView) -> Iterator[tuple[str, bool]]:
     cluster = view.cluster
     waits = cluster.mode is not Mode.ASYNCHRONOUS and cluster.strict
     yield "every commit waits for a standby", waits
-    yield "the leader's voters are known", bool(view.voters)
     yield "nothing is done while Patroni is paused", not cluster.paused
     yield "nothing is done while a command changes the cluster", not view.held
     yield "nothing is done during a switchover", not cluster.failover

@@ -1,14 +1,23 @@
-"""What an agent knows at one moment. Pure."""
+"""What an agent knows at one moment: the cluster's keys in etcd, and its own server. Pure."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
-from pgstead.agent.daemon.keys import EVENT_KEYS, FAILOVER_KEYS, HOLD_KEY, VOTE_KEYS
+from pgstead.agent.daemon.keys import (
+    ACCEPTED_LOSS_KEY,
+    FAILOVER_KEYS,
+    HOLD_KEY,
+    LAST_LEADER_KEY,
+    PRESENCE_KEYS,
+    VOTE_KEYS,
+)
 from pgstead.agent.failover.cluster import (
     ClusterState,
     Member,
@@ -18,24 +27,46 @@ from pgstead.agent.failover.cluster import (
 )
 
 SUSPECTS, REVOKED, WITHDRAWN = "suspects", "revoked", "withdrawn"
+"""A standby finds that the leader has failed; it has also cut itself off; it takes that back."""
 
 
 @dataclass(frozen=True)
 class Vote:
-    """What a standby says of the leader of a term, and the revision in which it said so."""
+    """What a standby says of the leader of a term, and the etcd revision that stored it.
+
+    `position` is how much WAL the standby had then, in bytes.
+    """
 
     state: str
     term: int
     revision: int
+    position: int = 0
+
+
+class LastLeader(NamedTuple):
+    """The last member that was allowed to lead, and the highest timeline that was taken.
+
+    `standbys` may have acknowledged commits; some may have left the stack file since. The key
+    `sync` describes every commit after the position `since`. That is None if it is not known.
+    """
+
+    member: str
+    timeline: int
+    standbys: tuple[str, ...] = ()
+    since: WalEnd | None = None
+
+    def to_json(self) -> str:
+        return json.dumps(self._asdict())
 
 
 @dataclass(frozen=True)
 class EtcdView:
-    """What etcd held at one revision, read through its quorum.
+    """The cluster's keys at one revision, read through etcd's quorum.
 
-    A `term` lasts as long as the leader's key: it is the revision that created it, or 0. `held`
-    names the command that is changing the cluster. `failovers` are the terms that were ended
-    lately, each with the member whose agent did it. `keys` is all of it as it was stored.
+    The `term` is the revision that last wrote the leader key, or 0 without one. `held` names the
+    command that is changing the cluster. `failovers` are the terms that the agents ended recently,
+    each with the member whose agent did it. `unfit` are the members that their agents find unable
+    to lead, each with the reason. `keys` has all values as they are stored.
     """
 
     cluster: ClusterState
@@ -46,49 +77,68 @@ class EtcdView:
     held: str = ""
     failovers: Mapping[int, str] = field(default_factory=dict)
     keys: Mapping[str, EtcdValue] = field(default_factory=dict)
+    last_leader: LastLeader | None = None
+    unfit: Mapping[str, str] = field(default_factory=dict)
+    loss_accepted_for: str = ""
 
     @property
     def leader(self) -> str:
+        """The member in the leader key; it may not be promoted yet."""
         return self.cluster.leader.member if self.cluster.leader else ""
 
     @property
     def address(self) -> str:
-        """The leader's; empty if it is not known."""
+        """The leader's address; empty if it is not known."""
         return self.addresses.get(self.leader, "")
 
     @property
     def standbys(self) -> list[Member]:
-        """Those that run."""
-        return [one for one in self.members.values() if one.name != self.leader and one.running]
-
-    @property
-    def known(self) -> set[str]:
-        """The members, with those whose key has gone with their lease: their events stay."""
-        told = (key[len(EVENT_KEYS) :] for key in self.keys if key.startswith(EVENT_KEYS))
-        return {*self.members, *told}
+        """The other members whose PostgreSQL runs."""
+        others = (member for member in self.members.values() if member.name != self.leader)
+        return [member for member in others if member.running]
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The standbys that may confirm the leader's commits."""
+        """The standbys that may acknowledge the leader's commits: any, if `sync` names none."""
         sync = self.cluster.sync
-        return sync.standbys if sync and sync.leader == self.leader else ()
+        named = sync.standbys if sync and sync.leader == self.leader else ()
+        return named or tuple(member.name for member in self.standbys)
 
-    def says(self, member: str) -> str:
+    def vote_of(self, member: str) -> str:
         """The member's vote in this term; empty if there is none."""
         vote = self.votes.get(member)
         return vote.state if vote and vote.term == self.term else ""
 
+    def may_lead(self, name: str) -> bool:
+        """Whether that member's Patroni runs, its tags allow it to lead, and it is not sick."""
+        member = self.members.get(name)
+        return bool(member and member.running and member.eligible and name not in self.unfit)
+
+    def best_of(self, ends: Mapping[str, Any]) -> str:
+        """Of those members that may lead, the one with most WAL; empty if there is none."""
+        able = sorted(filter(self.may_lead, ends))
+        return max(able, key=lambda name: (ends[name], self.members[name].priority), default="")
+
     def revisions(self, *names: str) -> dict[str, int]:
-        """For a transaction that needs those keys unchanged."""
-        return {one: self.keys[one].revision if one in self.keys else 0 for one in names}
+        """The revisions of those keys, for a transaction that needs them unchanged."""
+        return {name: self.keys[name].revision if name in self.keys else 0 for name in names}
+
+    def sync_rewritten(self) -> dict[str, str]:
+        """Values that write `sync` again, so that a change that the old leader has prepared fails.
+
+        The leader's note is written with it if it is valid, so that it stays valid.
+        """
+        noted = self.last_leader is not None and self.last_leader.since is not None
+        names = ("sync", LAST_LEADER_KEY) if noted else ("sync",)
+        return {name: self.keys[name].value for name in names if name in self.keys}
 
 
 @dataclass(frozen=True)
 class Promise:
-    """This standby confirms nothing to the leader of that term. It is on disk before it counts.
+    """This standby acknowledges nothing to the leader of that term. It is on disk before it counts.
 
-    `lease` is the leader's, 0 once it was ended. `after` is the revision of the suspicion that led
-    to it.
+    `lease` is the leader's lease, or 0 once it was ended. `after` is the revision of the suspicion
+    that led to the promise.
     """
 
     leader: str
@@ -100,36 +150,38 @@ class Promise:
 
 @dataclass(frozen=True)
 class OwnServer:
-    """The agent's own PostgreSQL; it is neither `primary` nor `standby` while it is down.
+    """The agent's own PostgreSQL. It is neither `primary` nor `standby` while it is down.
 
     `streamed` is whether it has streamed since its start: only then has it replayed all WAL on
-    its disk, so that it reports its true position. `sender` is the address that it streams from.
+    its disk, so that `position` is its true end of WAL. `sender` is the address it streams from.
     """
 
     primary: bool = False
     standby: bool = False
     streamed: bool = False
     sender: str = ""
+    position: int = 0
 
 
 @dataclass(frozen=True)
 class Observation:
-    """`view` is None without an answer from etcd. `silent` is about the leader of its term.
+    """All that `decision.next_step` depends on. `view` is None without an answer from etcd.
 
-    `blocks` is whether the packet filter keeps the promise. That is `overdue` once the others had
-    enough time to make theirs, or if an earlier process made it. `trouble` is why this agent
-    cannot take part. It has `listened` to this term's leader for so many seconds.
+    `leader_failed` is whether the leader of the view's term is silent or completes no commits;
+    `failed_long` is whether that has lasted for Patroni's `ttl`. `blocks` is whether the packet
+    filter keeps the promise. The promise is `overdue` once the others have had enough time to make
+    theirs, or if an earlier process made it. `trouble` is why this agent cannot take part.
     """
 
     me: str
     view: EtcdView | None
     server: OwnServer
-    silent: bool = False
+    leader_failed: bool = False
+    failed_long: bool = False
     promise: Promise | None = None
     blocks: bool = False
     overdue: bool = False
     trouble: str = ""
-    listened: float = 0.0
 
 
 def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:
@@ -141,22 +193,52 @@ def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:
 
     def documents(prefix: str) -> dict[str, dict[str, Any]]:
         found = {name: stored_json(keys, key) for name, key in below(prefix).items()}
-        return {name: one for name, one in found.items() if isinstance(one, dict)}
+        return {name: document for name, document in found.items() if isinstance(document, dict)}
 
     members = documents("members/")
     return EtcdView(
         cluster,
-        term=keys["leader"].created if cluster.leader else 0,
-        members={name: member_in_etcd(name, one) for name, one in members.items()},
+        term=cluster.leader.revision if cluster.leader else 0,
+        members={name: member_in_etcd(name, said) for name, said in members.items()},
         addresses={
-            name: urlsplit(one.get("conn_url") or "").hostname or ""
-            for name, one in members.items()
+            name: urlsplit(said.get("conn_url") or "").hostname or ""
+            for name, said in members.items()
         },
         votes={
-            name: Vote(one["state"], one["term"], keys[VOTE_KEYS + name].revision)
-            for name, one in documents(VOTE_KEYS).items()
+            name: Vote(
+                vote["state"],
+                vote["term"],
+                keys[VOTE_KEYS + name].revision,
+                vote.get("position", 0),
+            )
+            for name, vote in documents(VOTE_KEYS).items()
         },
         held=(keys[HOLD_KEY].value or "a command") if HOLD_KEY in keys else "",
         failovers={int(term): keys[key].value for term, key in below(FAILOVER_KEYS).items()},
         keys=keys,
+        last_leader=_last_leader(keys),
+        unfit={
+            name: facts["unfit"]
+            for name, presence in documents(PRESENCE_KEYS).items()
+            for facts in presence.get("tasks", {}).values()
+            if facts.get("unfit")
+        },
+        loss_accepted_for=keys[ACCEPTED_LOSS_KEY].value if ACCEPTED_LOSS_KEY in keys else "",
     )
+
+
+def takeover_problems(tasks: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """What keeps a member from taking over, by the reports of its agent's tasks."""
+    found = ((facts.get("unfit"), *facts.get("problems", ())) for facts in tasks.values())
+    return list(dict.fromkeys(problem for problems in found for problem in problems if problem))
+
+
+def _last_leader(keys: Mapping[str, EtcdValue]) -> LastLeader | None:
+    """The note's position counts only if `sync` was not written after it."""
+    note = stored_json(keys, LAST_LEADER_KEY)
+    try:
+        is_current = "sync" in keys and keys["sync"].revision <= keys[LAST_LEADER_KEY].revision
+        since = WalEnd(*note["since"]) if is_current and note["since"] else None
+        return LastLeader(note["member"], int(note["timeline"]), tuple(note["standbys"]), since)
+    except (KeyError, TypeError, ValueError):
+        return None

@@ -1,34 +1,54 @@
-"""Threads that keep asking PostgreSQL servers. A frozen server holds up only its own."""
+"""Threads that keep asking one server, or one disk. A server that hangs holds up only its own."""
 
 from __future__ import annotations
 
+import errno
 import socket
 import threading
 import time
 from contextlib import closing, suppress
 
+from pgstead.agent.common.files import probe_disk
+from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.observation import OwnServer
 
 _OWN_QUERY = """
-SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), sender_host,
+SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), sender_host,
   extract(epoch FROM clock_timestamp() - last_msg_receipt_time)
 FROM (SELECT) AS one LEFT JOIN pg_stat_get_wal_receiver() ON true"""
 
 _FOLLOWER_QUERY = """
 SELECT current_setting('primary_conninfo'), host(inet_client_addr()) WHERE pg_is_in_recovery()"""
 
+_SESSIONS_WAIT = """
+SELECT FROM pg_stat_get_activity(NULL)
+WHERE NOT pg_is_in_recovery() AND backend_type = 'client backend'
+  AND (wait_event_type = 'IO' OR wait_event IN ('SyncRep', 'BufferIO', 'WALWrite', 'WALInsert'))
+LIMIT 1"""
+
+_TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
+"""The least that makes a commit wait for the disk and for a standby."""
+
+_LARGE_QUERY = f"SELECT '{'x' * 10000}'"
+"""The question and the answer each need full packets, also with jumbo frames."""
+
 _STALLED = 3.5
 """Intervals between two answers of the agent's own server that count as a stall."""
 
-_RETRY_SECONDS = 2.0
-"""Between logins to a server that refuses them: each is a line in its log."""
+_RETRY_SECONDS, _QUICK_RETRIES = 2.0, 50
+"""Each refused login is a line in the server's log, so after so many they come more slowly."""
+
+SLOW_DISK_SECONDS = 3.0
 
 
 class Probe(threading.Thread):
-    """Asks every `interval`. `waiting` is since when there is no answer; None if there is one."""
+    """Asks a server every `interval`, until it is `ended`; without an `address`, the own one.
+
+    `waiting` is since when there has been no answer, or None. `answered` is whether one ever came.
+    """
 
     def __init__(self, member: LocalMember, address: str | None, interval: float) -> None:
         super().__init__(daemon=True)
@@ -37,6 +57,7 @@ class Probe(threading.Thread):
         self.answered = self.ended = False
 
     def silence(self, now: float) -> float:
+        """Seconds for which it has waited for an answer."""
         waiting = self.waiting
         return 0.0 if waiting is None else now - waiting
 
@@ -50,27 +71,27 @@ class Probe(threading.Thread):
                     self._ask(session, asked)
                     alive, failures = True, 0
                 except SqlError:
-                    alive, failures = self._failed(session), failures + 1
+                    alive, failures = self._is_alive_despite_error(session), failures + 1
                 if alive:
                     self.waiting, self.answered = None, True
-                time.sleep(_RETRY_SECONDS if failures > 50 else self.interval)  # noqa: PLR2004
+                time.sleep(_RETRY_SECONDS if failures > _QUICK_RETRIES else self.interval)
 
     def _ask(self, session: SqlSession, asked: float) -> None:
         raise NotImplementedError
 
-    def _failed(self, session: SqlSession) -> bool:
-        """Whether there is a sign of life all the same, such as "too many clients"."""
+    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+        """A refusal such as "too many clients" is a sign of life."""
         return session.ping() is not None
 
 
 class LeaderProbe(Probe):
-    """A server that is down while its Patroni runs is not silent: Patroni knows what to do."""
+    """Finds a silent leader. One whose server is down while its Patroni runs is left to Patroni."""
 
     def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
         session.rows("SELECT")
 
-    def _failed(self, session: SqlSession) -> bool:
-        if super()._failed(session):
+    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+        if super()._is_alive_despite_error(session):
             return True
         member, address = self.member, str(self.address)
         with suppress(OSError):
@@ -83,11 +104,48 @@ class LeaderProbe(Probe):
         return False
 
 
-class FollowerProbe(Probe):
-    """`followed` is when this standby was last asked and said that it follows this server.
+class CommitProbe(Probe):
+    """Finds a leader that answers, but completes no commits.
 
-    One that has revoked this server does not answer it; unless this host sends from another
-    address than its own, so that such an answer does not count.
+    It tries a commit only when this standby gets no WAL while sessions on the leader wait for its
+    disk or for a standby. So it writes nothing in a cluster that is idle, or that works.
+    """
+
+    def __init__(self, member: LocalMember, address: str, own: OwnProbe) -> None:
+        super().__init__(member, address, 1.0)
+        self._own = own
+
+    def _ask(self, session: SqlSession, asked: float) -> None:
+        if asked - self._own.advanced > self.interval and session.rows(_SESSIONS_WAIT):
+            session.rows(_TRIAL_COMMIT)
+
+
+class PeerProbe(Probe):
+    """Whether replication from another standby would work: `answered` once it has been shown to.
+
+    If it would not, the trouble is shared by all members, and another leader would not help.
+    """
+
+    def __init__(self, member: LocalMember, address: str, replicator: dict[str, str]) -> None:
+        super().__init__(member, address, 1.0)
+        self._replication = SqlSession(
+            member, address, crowded=False, replication="true", **replicator
+        )
+
+    def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
+        session.rows(_LARGE_QUERY)
+        with closing(self._replication):
+            self._replication.rows("IDENTIFY_SYSTEM")
+
+    def _is_alive_despite_error(self, session: SqlSession) -> bool:  # noqa: ARG002
+        return False
+
+
+class FollowerProbe(Probe):
+    """On a leader: `followed` is when this standby was last asked, and said that it follows.
+
+    A standby that has revoked this server does not answer it. Its block does not work if this host
+    sends from another address than its own, so an answer counts only with the right address.
     """
 
     followed = 0.0
@@ -99,24 +157,72 @@ class FollowerProbe(Probe):
 
 
 class OwnProbe(Probe):
-    """`received` is when the server last got a message from the one that it streams from."""
+    """Watches the agent's own server.
+
+    `received` is when it last got any message from the server that it streams from, and `advanced`
+    when it last received or replayed WAL.
+    """
 
     server = OwnServer()
-    received = _began = _last = 0.0
+    received = advanced = _steady_since = _last_answer = 0.0
+    _positions = ("", "")
 
     def steady(self, now: float) -> float:
-        """For how long neither it nor this agent has stalled: only then was another one silent."""
-        return 0.0 if now - self._last > _STALLED * self.interval else now - self._began
+        """Seconds since this server or the agent last stalled.
+
+        The leader's silence counts only within that time, because a stalled agent hears nothing
+        either.
+        """
+        is_stalled = now - self._last_answer > _STALLED * self.interval
+        return 0.0 if is_stalled else now - self._steady_since
 
     def _ask(self, session: SqlSession, asked: float) -> None:
-        ((recovering, position, sender, age),) = session.rows(_OWN_QUERY)
+        ((recovering, received, replayed, sender, age),) = session.rows(_OWN_QUERY)
         standby, now = recovering == "t", time.monotonic()
-        self._began, self._last = now - self.steady(now), now
-        self.server = OwnServer(not standby, standby, standby and bool(position), sender)
+        self._steady_since, self._last_answer = now - self.steady(now), now
+        if (received, replayed) != self._positions:
+            self._positions, self.advanced = (received, replayed), now
+        position = max(parse_lsn(text or "0/0") for text in (received, replayed))
+        self.server = OwnServer(not standby, standby, standby and bool(received), sender, position)
         if age:
             self.received = asked - max(float(age), 0.0)
 
-    def _failed(self, session: SqlSession) -> bool:
+    def _is_alive_despite_error(self, session: SqlSession) -> bool:
         serves = session.ping()
         self.server = OwnServer(primary=self.server.primary and bool(serves))
         return False
+
+
+class DiskProbe(threading.Thread):
+    """Writes to the disk of the member's data every two seconds, until it is `ended`."""
+
+    def __init__(self, member: LocalMember) -> None:
+        super().__init__(daemon=True)
+        self.ended = False
+        self._data, self._error = member.data, ""
+        self._waiting: float | None = None
+        self._good_since = time.monotonic()
+
+    def good_for(self, now: float) -> float:
+        """Seconds since a write last failed or was slow."""
+        return 0.0 if self.trouble(now, SLOW_DISK_SECONDS) else now - self._good_since
+
+    def trouble(self, now: float, limit: float) -> str:
+        """Why the disk is of no use, in words; empty if its writes take less than the limit."""
+        waiting = self._waiting
+        hangs = waiting is not None and now - waiting > limit
+        return "its disk does not complete writes" if hangs else self._error
+
+    def run(self) -> None:
+        while not self.ended:
+            began = self._waiting = time.monotonic()
+            try:
+                probe_disk(self._data)
+                self._error = ""
+            except OSError as error:  # a full disk and missing data have their own alerts
+                is_broken = error.errno in (errno.EIO, errno.EROFS)
+                self._error = f"its disk refuses writes ({error.strerror})" if is_broken else ""
+            if self._error or time.monotonic() - began > SLOW_DISK_SECONDS:
+                self._good_since = time.monotonic()
+            self._waiting = None
+            time.sleep(2.0)

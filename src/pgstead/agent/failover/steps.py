@@ -9,7 +9,7 @@ from pgstead.agent.failover.observation import Promise
 
 
 class FailoverStep:
-    """One of those below."""
+    """The base class of the steps below."""
 
 
 @dataclass(frozen=True)
@@ -25,6 +25,7 @@ class CastVote(FailoverStep):
 
     state: str
     unchanged: Mapping[str, int]
+    position: int = 0
 
 
 @dataclass(frozen=True)
@@ -41,11 +42,12 @@ class Block(FailoverStep):
 
 @dataclass(frozen=True)
 class Depose(FailoverStep):
-    """Delete the leader's key, if those keys still have those revisions.
+    """Give the leader key to the `successor`, if those keys still have those revisions.
 
     The same transaction writes `sync` again, so that a change that the leader has prepared fails.
     """
 
+    successor: str
     unchanged: Mapping[str, int]
 
 

@@ -16,9 +16,11 @@ from pgstead.agent.daemon.keys import FAILOVER_KEYS, FENCED_NOTE, PRESENCE_KEYS,
 from pgstead.agent.daemon.member import address_in
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
-from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step, race_is_over
+from pgstead.agent.failover.decision import FAILOVER_PERIOD, hindrance, next_step
 from pgstead.agent.failover.gate import GATE_HELD, GATE_OPEN, Tenure, gate_state
 from pgstead.agent.failover.invariants import check_step
+from pgstead.agent.failover.leader_health import COMMIT_SECONDS, LeaderHealth
+from pgstead.agent.failover.leader_key import give_leader_key
 from pgstead.agent.failover.observation import (
     REVOKED,
     SUSPECTS,
@@ -28,7 +30,7 @@ from pgstead.agent.failover.observation import (
     etcd_view,
 )
 from pgstead.agent.failover.packet_filter import PacketFilter
-from pgstead.agent.failover.probes import FollowerProbe, LeaderProbe, OwnProbe
+from pgstead.agent.failover.probes import DiskProbe, FollowerProbe, OwnProbe
 from pgstead.agent.failover.steps import (
     Block,
     CastVote,
@@ -119,27 +121,31 @@ class FailoverAges:
 
 
 class FailoverWatch:
-    """`stall` is how long a leader may be silent; all other times are in proportion to it."""
+    """`stall` is how long a leader may be silent; most other times are in proportion to it.
 
-    def __init__(self, agent: Agent, stall: float) -> None:
+    `replicator` is the login with which the members replicate.
+    """
+
+    def __init__(self, agent: Agent, stall: float, replicator: dict[str, str]) -> None:
         self._agent, self._member, self._stall = agent, agent.member, stall
+        self._replicator = replicator
         self._etcd = agent.etcd(timeout=max(stall, 1.0))
         self._packets = _own_filter(agent)
-        self._own = OwnProbe(self._member, None, stall / 5)
+        self._own, self._disk = OwnProbe(self._member, None, stall / 5), DiskProbe(self._member)
         self._gate = Gatekeeper(agent, self._own, self._packets, stall)
-        self._leader: LeaderProbe | None = None
+        self._leader: LeaderHealth | None = None
         self._ages = FailoverAges()
         self._promise, self._promised = _kept_promise(agent), float("-inf")
         self._packets.revoked = self._promise.address if self._promise else ""
-        self._awake = time.monotonic()
-        """Since when this agent has listened to the current leader."""
         self._term = self._told = self._calm_elections = 0
         self._check_filter_at = self._check_lease_at = 0.0
         self._lease_ends, self._filter_trouble, self._explained = False, "", False
+        self._failure = ""
+        """How the leader has failed, in words; empty while it works."""
 
     def run(self) -> None:
-        self._own.start()
-        self._gate.start()
+        for thread in (self._own, self._disk, self._gate):
+            thread.start()
         while True:
             seen = self._observe()
             step = next_step(seen)
@@ -155,10 +161,10 @@ class FailoverWatch:
                 time.sleep(0.1)
 
     def close(self) -> None:
-        """The block stays for the next one; a gate that nobody keeps is open."""
-        for one in (self._own, self._gate, self._leader):
-            if one is not None:
-                one.ended = True
+        """The block stays for the next watch. A gate that nobody keeps is opened."""
+        self._own.ended = self._disk.ended = self._gate.ended = True
+        if self._leader is not None:
+            self._leader.end()
         self._etcd.close()
         if self._gate.is_alive():
             self._gate.join()
@@ -166,7 +172,7 @@ class FailoverWatch:
             self._packets.set_gate(GATE_OPEN)
 
     def _wait(self, seconds: float) -> None:
-        """At most so long: less as soon as the leader, or this leader's voters, are late."""
+        """Wait so long, or until the leader, or this leader's voters, are late with an answer."""
         until, tick = time.monotonic() + seconds, min(self._stall / 10, seconds)
         if self._silence(time.monotonic()) > 5 * self._stall:  # the others still hear it
             time.sleep(self._stall / 4)
@@ -182,17 +188,12 @@ class FailoverWatch:
         return late if self._gate.tenure.is_exposed(now) else 0.0
 
     def _silence(self, now: float) -> float:
-        """A leader that never answered this agent is not silent: a firewall may be between."""
-        probe = self._leader
-        if probe is None or not probe.answered:
-            return 0.0
-        own = self._own
-        return min(probe.silence(now), now - own.received, now - self._awake, own.steady(now))
+        return self._leader.silent_for(now) if self._leader else 0.0
 
     def _observe(self) -> Observation:
         self._check_filter()
         if self._leader is not None and self._silence(time.monotonic()) > self._stall / 3:
-            self._etcd.avoid(str(self._leader.address))
+            self._etcd.avoid(self._leader.address)
         asked = time.monotonic()
         try:
             view = etcd_view(self._etcd.read())
@@ -200,23 +201,34 @@ class FailoverWatch:
         except OSError:
             view = None
         now, promise = time.monotonic(), self._promise
+        stalled = self._leader.stalled_for(now) if self._leader else 0.0
+        failures = (
+            (self._silence(now) > self._stall, f"has been silent for {self._stall:g} s"),
+            (self._lease_ends, "does not renew its lease"),
+            (stalled > self._commit_limit, f"has completed no commit for {self._commit_limit:g} s"),
+        )
+        self._failure = next((words for holds, words in failures if holds), "")
         return Observation(
             self._member.name,
             view,
             self._own.server,
-            silent=self._silence(now) > self._stall or self._lease_ends,
+            leader_failed=bool(self._failure),
+            failed_long=view is not None and max(stalled, self._silence(now)) > view.cluster.ttl,
             promise=promise,
             blocks=promise is not None and self._packets.blocks(promise.address),
             overdue=now - self._promised > 3 * self._stall,
             trouble=self._filter_trouble,
-            listened=now - self._awake,
         )
+
+    @property
+    def _commit_limit(self) -> float:
+        return self._stall + COMMIT_SECONDS
 
     def _follow(self, view: EtcdView, asked: float) -> None:
         """Turn to the leader of this view."""
         me = self._member.name
         self._gate.learn(view, asked)
-        if self._leader is None or self._leader.silence(time.monotonic()) < self._stall / 5:
+        if self._leader is None or self._leader.unanswered_for(time.monotonic()) < self._stall / 5:
             self._calm_elections = self._etcd.elections
         self._packets.seconds = 2 * view.cluster.ttl + 20
         if view.failovers.get(self._term) == me and self._told != self._term and self._promise:
@@ -225,12 +237,14 @@ class FailoverWatch:
         address = view.addresses.get(view.leader) if view.leader != me else None
         if view.term != self._term or address != (self._leader and self._leader.address):
             if self._leader is not None:
-                self._leader.ended = True
-            self._term, self._awake, self._leader = view.term, asked, None
+                self._leader.end()
+            self._term, self._leader = view.term, None
             self._lease_ends, self._check_lease_at = False, 0.0
             if address:
-                self._leader = LeaderProbe(self._member, address, self._stall / 10)
-                self._leader.start()
+                self._leader = LeaderHealth(address, self._own, self._disk, self._stall, asked)
+        if self._leader is not None:
+            peers = [view.addresses[member.name] for member in view.standbys if member.name != me]
+            self._leader.ask_peers(self._member, peers, self._replicator, asked)
         if address and view.cluster.leader and asked >= self._check_lease_at:
             left = self._etcd.seconds_left(view.cluster.leader.lease)
             self._check_lease_at = asked + max(left - _LAST_SECONDS - 1, 0)
@@ -268,24 +282,24 @@ class FailoverWatch:
         )
 
     def _report(self, seen: Observation) -> None:
-        reason = seen.trouble or self._unreadiness(seen)
-        self._agent.report("failover", ready=not reason, reason=reason)
-        if not seen.silent:
+        unfit = self._disk.trouble(time.monotonic(), self._commit_limit)
+        reason = seen.trouble or unfit or self._unreadiness(seen)
+        self._agent.report("failover", ready=not reason, reason=reason, unfit=unfit or None)
+        if not seen.leader_failed:
             self._explained = False
         elif reason and not (self._explained or seen.promise or (seen.view and seen.view.held)):
             self._explained = True
-            self._agent.event("seen", f"the leader is silent, but {reason}")
+            self._agent.event("seen", f"the leader {self._failure}, but {reason}")
 
     def _unreadiness(self, seen: Observation) -> str:
         view = seen.view
         if view is None:
             return "etcd does not answer"
-        lacking = ", ".join(one for one in view.voters if PRESENCE_KEYS + one not in view.keys)
-        leads, heard = view.leader == seen.me, self._leader and self._leader.answered
+        lacking = ", ".join(name for name in view.voters if PRESENCE_KEYS + name not in view.keys)
+        leads, heard = view.leader == seen.me, self._leader and self._leader.has_answered
         reasons = (
             (lacking, f"no agent runs on {lacking}"),
             (seen.promise, f"{seen.me} still refuses the former leader"),
-            (not leads and not race_is_over(seen, view), "a member has yet to see the new leader"),
             (leads and not self._gate.followed, "no standby has answered yet"),
             (not leads and not seen.server.streamed, f"{seen.me} has not streamed yet"),
             (not leads and not heard, f"{view.leader} has not answered yet"),
@@ -304,20 +318,19 @@ class FailoverWatch:
             self._cast(step, view)
         elif isinstance(step, Depose) and view:
             record = f"{FAILOVER_KEYS}{view.term}"
-            self._etcd.write(
-                {"sync": view.keys["sync"].value, record: seen.me},
-                delete=["leader"],
-                leases={record: self._etcd.grant(FAILOVER_PERIOD)},
-                unchanged=step.unchanged,
-            )
+            also = {**view.sync_rewritten(), record: seen.me}
+            leases = {record: self._etcd.grant(FAILOVER_PERIOD)}
+            give_leader_key(self._etcd, step.successor, step.unchanged, also, leases)
         elif isinstance(step, EndLease) and promise:
             self._etcd.revoke(promise.lease)
             self._promise = replace(promise, lease=0)
         elif isinstance(step, Lift) and promise and view:
             self._keep(None)
             self._packets.lift()
-            self._awake = time.monotonic()
-            self._agent.event("decided", f"no longer refuses {promise.leader}; {view.leader} leads")
+            if self._leader is not None:  # it could not be heard through the block
+                self._leader.since = time.monotonic()
+            leads = f"; {view.leader} leads" if view.leader else ""
+            self._agent.event("decided", f"no longer refuses {promise.leader}{leads}")
 
     def _keep(self, promise: Promise | None) -> None:
         self._agent.keep("promise", promise and asdict(promise))
@@ -341,13 +354,11 @@ class FailoverWatch:
         key, lease = VOTE_KEYS + self._member.name, self._agent.lease
         if not lease:
             raise OSError("the agent has no lease in etcd")
-        vote = json.dumps({"state": step.state, "term": view.term})
+        vote = json.dumps({"state": step.state, "term": view.term, "position": step.position})
         if not self._etcd.write({key: vote}, leases={key: lease}, unchanged=step.unchanged):
             return
         if step.state == SUSPECTS:
-            silence = f"has been silent for {self._stall:g} s"
-            sign = "does not renew its lease" if self._lease_ends else silence
-            self._agent.event("seen", f"the leader {view.leader} {sign}")
+            self._agent.event("seen", f"the leader {view.leader} {self._failure}")
         elif step.state == REVOKED:
             self._agent.event("decided", f"refuses to confirm the commits of {view.leader}")
         else:
@@ -374,5 +385,5 @@ def restore_filter(agent: Agent, _settings: Mapping[str, Any]) -> None:
 
 @task("failover", before=restore_filter, after=restore_filter, filters=True)
 def run_failover(agent: Agent, settings: Mapping[str, Any]) -> None:
-    with closing(FailoverWatch(agent, settings["stall"])) as watch:
+    with closing(FailoverWatch(agent, settings["stall"], settings["replicator"])) as watch:
         watch.run()

@@ -26,7 +26,7 @@ def drop_configuration(data: Path) -> None:
         (data / name).touch(0o600)
 
 
-def rewind(command: list[str]) -> int:
+def rewind_to_any_site(command: list[str]) -> int:
     """Run pg_rewind, which copies the source's configuration too, and put the own one back.
 
     With the other site's patroni.dynamic.json, this one would take writes after a loss of etcd.
@@ -60,4 +60,4 @@ def copy() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(rewind(sys.argv[2:]) if sys.argv[1:2] == ["rewind"] else copy())
+    sys.exit(copy())

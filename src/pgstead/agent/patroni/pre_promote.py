@@ -1,6 +1,9 @@
-"""lost_slots.py DATA URL CA CERTIFICATE KEY: Patroni's `pre_promote`.
+"""pre_promote.py SETTINGS: what Patroni runs before it promotes its server.
 
-It skips the other site's timelines, and gives up the guarded slots of which it has no copy.
+It waits for the promotion guard, skips the timelines that are taken, and gives up the guarded slots
+of which it has no copy. Patroni promotes only after exit code 0.
+
+Where something is left to do after the promotion, it starts itself again with `TIMELINE [reload]`.
 """
 
 from __future__ import annotations
@@ -8,27 +11,89 @@ from __future__ import annotations
 import json
 import os
 import sys
+from contextlib import closing, suppress
 
+from pgstead.agent.common.process import start_program
+from pgstead.agent.common.wait import ask_all, wait_for_zero
+from pgstead.agent.daemon.libpq import SqlError
+from pgstead.agent.daemon.member import LocalMember, member_from
+from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.guard import PromotionGuard, PromotionRefused, require_a_standby
+from pgstead.agent.failover.proof import Roster, roster_from
+from pgstead.agent.failover.wal_reports import END_READERS, read_wal_report, wal_session
 from pgstead.agent.patroni.lost_slots import BY_FAILOVER, give_up_slots, guarded
 from pgstead.agent.patroni.skipped_timelines import skip_timelines
 
+_STALLED_SECONDS = 60
+"""`after_promotion` leaves a member alone once its replay has not advanced for so long."""
 
-def before_promotion(data: str, *api: str) -> None:
+
+def before_promotion(member: LocalMember, roster: Roster) -> None:
+    """Raises `PromotionRefused`."""
+    guard = PromotionGuard(member, roster)
+    guard.wait_for_proof()
+    patched = bool(guard.timeline) and require_a_standby(member)
+    try:
+        _give_up_missing_slots(member)
+    except Exception as error:  # noqa: BLE001 - no reason to prevent the promotion
+        print(f"cannot check the replication slots: {error}", file=sys.stderr)
+    if patched or guard.backlog:
+        argv = [sys.executable, "-IS", *sys.argv, str(guard.timeline), *["reload"] * patched]
+        start_program(argv, stdout=None, stderr=None)
+    try:
+        skip_timelines(member.data, guard.timeline - 1)
+    except Exception as error:  # noqa: BLE001 - as above
+        print(f"cannot skip timelines: {error}", file=sys.stderr)
+
+
+def _give_up_missing_slots(member: LocalMember) -> None:
     def lacks(name: str) -> bool:
-        return not os.path.isdir(f"{data}/pg_replslot/{name}")
+        return not os.path.isdir(f"{member.data}/pg_replslot/{name}")
 
-    with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
+    with open(f"{member.data}/patroni.dynamic.json", encoding="utf-8") as file:
         slots = guarded(json.load(file))
+    api = (str(member.api), member.tls.ca, member.tls.certificate or "", member.tls.key or "")
     if any(map(lacks, slots)) and (said := give_up_slots(lacks, BY_FAILOVER, *api)):
         print(said, file=sys.stderr)
 
 
+def after_promotion(member: LocalMember, roster: Roster, timeline: int, *, reload: bool) -> None:
+    """End the readers that hold up a member, until it is promoted or on the new timeline.
+
+    With `reload`, Patroni then adopts the setting that `require_a_standby` has added.
+    """
+
+    def clear_the_way(name: str) -> None:
+        address = None if name == member.name else roster.addresses[name]
+        with suppress(SqlError), closing(wal_session(member, address)) as session:
+
+            def unreplayed() -> int:
+                session.rows(END_READERS)
+                report = read_wal_report(session)
+                is_done = report.primary or (address and report.end.timeline >= timeline)
+                return 0 if is_done else report.backlog + 1
+
+            wait_for_zero(unreplayed, _STALLED_SECONDS)
+        if reload and address is None:
+            web_request(f"{member.api}/reload", member.tls, "POST", {})
+
+    ask_all(clear_the_way, list({*roster.addresses, member.name}), 24 * 3600)
+
+
+def _main(file: str, *words: str) -> int:
+    with open(file, "rb") as stream:
+        settings = json.load(stream)
+    member, roster = member_from(settings["member"]), roster_from(settings["roster"])
+    if words:
+        after_promotion(member, roster, int(words[0]), reload="reload" in words)
+        return 0
+    try:
+        before_promotion(member, roster)
+    except (PromotionRefused, OSError) as error:
+        print(f"promotion guard: {member.name} is not promoted: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
 if __name__ == "__main__":
-    try:
-        skip_timelines(sys.argv[1])
-    except Exception as error:  # noqa: BLE001 - any other exit code would prevent the promotion
-        print(f"cannot skip timelines: {error}", file=sys.stderr)
-    try:
-        before_promotion(*sys.argv[1:])
-    except Exception as error:  # noqa: BLE001 - as above
-        print(f"cannot check the replication slots: {error}", file=sys.stderr)
+    os._exit(_main(*sys.argv[1:]))  # threads may be waiting in libpq

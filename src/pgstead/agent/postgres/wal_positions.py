@@ -1,5 +1,8 @@
 """SQL about the WAL that a server has."""
 
+COPIED_AT = "pgstead.copied"
+"""In data that was copied from a backup: the leader's timeline and position at that time."""
+
 # A file's name ends with the upper half of its position, and its number within that half.
 SLOT_LACKS_WAL = (
     "restart_lsn - '0/0' < (select min("

@@ -10,22 +10,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from pgstead.agent.failover.wal_reports import END_READERS
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.errors import PgsteadError
 
 LOOKS = 0.5
 """Seconds."""
-
-_END_READERS = """
-SELECT pg_terminate_backend(reader.pid) FROM pg_stat_activity AS reader, pg_stat_activity AS replay
-WHERE replay.backend_type = 'startup' AND reader.backend_type = 'client backend'
-  AND reader.xact_start < now() - interval '1 second'
-  AND CASE WHEN replay.wait_event_type = 'Lock' THEN reader.pid IN (
-      SELECT held.pid FROM pg_locks AS held JOIN pg_locks AS wanted USING (database, relation)
-      WHERE wanted.pid = replay.pid AND NOT wanted.granted)
-    ELSE replay.wait_event ~ '^(RecoveryConflict|BufferPin)' END"""
-"""pg_blocking_pids does not know the startup process."""
 
 
 @contextmanager
@@ -37,7 +28,7 @@ def unhindered(scope: PatroniScope) -> Iterator[None]:
         while not ended.is_set():
             with suppress(PgsteadError), as_superuser(scope, scope.members[machine]) as server:
                 while not ended.wait(LOOKS):
-                    server.rows(_END_READERS)
+                    server.rows(END_READERS)
             ended.wait(LOOKS)
 
     for machine in scope.members:  # a member that is down must not delay the command's end

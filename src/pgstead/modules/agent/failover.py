@@ -1,9 +1,14 @@
-"""The agent's task that fences a silent leader through its standbys."""
+"""The agent's tasks that replace a failed leader, and that keep a member able to take over."""
 
 from __future__ import annotations
 
-from pgstead.machine import Package, Software
+import posixpath
+
+from pgstead.machine import Package, Software, binary, directory_of, path
+from pgstead.membership import PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
+from pgstead.modules.patroni_server.machine import FOLDER
+from pgstead.modules.patroni_server.settings import is_strict, own_roles
 from pgstead.modules.patroni_server.variables import PatroniServer
 from pgstead.timings.fast_failover import obstacle
 from pgstead.timings.settings import Settings
@@ -20,5 +25,54 @@ def failover_task(site: Site) -> Task | None:
     if obstacle(Settings(replication=patroni.replication(len(members)), agent=agent)):
         return None
     packages = (Package("nftables"), Package("iproute2")) if variables.install_dependencies else ()
-    settings = {"stall": float(agent.stall)}
+    role = next(role for role in own_roles(variables.postgres) if role.replication)
+    replicator = {"user": role.name, "password": role.password}
+    settings = {"stall": float(agent.stall), "replicator": replicator}
     return Task("failover", "failover/watch.py", settings, Software(packages), filters=True)
+
+
+def succession_task(site: Site) -> Task | None:
+    """On one computer, `pgstead failover` is at hand."""
+    variables = site.variables
+    if not isinstance(variables, PatroniServer) or site.context.facts.shares_kernel:
+        return None
+    if not is_strict(variables.patroni) or len(_members(site)) == 1:
+        return None
+    return Task("succession", "failover/succession_task.py", {"roster": roster(site)})
+
+
+def readiness_task(site: Site) -> Task | None:
+    """OpenStack's user data has no room for it."""
+    context = site.context
+    if not isinstance(site.variables, PatroniServer):
+        return None
+    if context.facts.shares_kernel or context.in_user_data:
+        return None
+    service = next(
+        service for service in site.machine.software.services if service.name == "patroni"
+    )
+    program = service.command[0]
+    is_packaged = program == binary("patroni")
+    python = f"{directory_of('patroni') if is_packaged else posixpath.dirname(program)}/python3"
+    settings = {"python": python, "configuration": path(FOLDER), "roster": roster(site)}
+    return Task("readiness", "failover/readiness.py", settings)
+
+
+def roster(site: Site) -> dict[str, object]:
+    """The members of the machine's cluster, for `agent.failover.proof.roster_from`."""
+    members = _members(site)
+    return {
+        "addresses": {member.name: address for address, member in members.items()},
+        "never_lead": [member.name for member in members.values() if member.never_leads],
+    }
+
+
+def _members(site: Site) -> dict[str, PatroniMember]:
+    """By the address at which the others reach them."""
+    own = site.machine.membership
+    assert isinstance(own, PatroniMember)  # noqa: S101 - by its variables
+    return {
+        machine.peer_address: machine.membership
+        for machine in site.machines
+        if isinstance(machine.membership, PatroniMember) and machine.membership.prefix == own.prefix
+    }

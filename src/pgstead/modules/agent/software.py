@@ -22,7 +22,7 @@ from pgstead.machine import (
 from pgstead.membership import AGENT, PatroniMember, StandaloneServer
 from pgstead.modules.agent import upkeep
 from pgstead.modules.agent.alerts import CHECKS_TASK, alerts_task, checks_task
-from pgstead.modules.agent.failover import failover_task
+from pgstead.modules.agent.failover import failover_task, readiness_task, roster, succession_task
 from pgstead.modules.agent.repair import repair_task
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.parts.model import reveal
@@ -41,6 +41,8 @@ NOTES = AGENT_NOTES
 
 TASKS: Sequence[Callable[[Site], Task | None]] = (
     failover_task,
+    succession_task,
+    readiness_task,
     alerts_task,
     checks_task,
     upkeep.backup_task,
@@ -85,11 +87,8 @@ def agent_software(site: Site) -> Software:
     tasks = [one for one in _tasks(site) if one.name not in without]
     if not tasks:
         return Software()
-    member = asdict(_member(site))
-    if not member["public_address"]:
-        del member["public_address"]
     settings = {
-        "member": member,
+        "member": _member_settings(site),
         "folder": path(NOTES),
         "tasks": {one.name: one.settings for one in tasks},
     }
@@ -132,6 +131,28 @@ def agent_software(site: Site) -> Software:
         ),
     )
     return combine(*(one.software for one in tasks), own)
+
+
+def hook_settings(site: Site) -> Software:
+    """The settings of the programs that Patroni runs. They do not depend on the agent."""
+    if not any(file.path in patroni.HOOKS for file in site.machine.software.files):
+        return Software()
+    settings = {
+        "member": _member_settings(site),
+        "roster": roster(site),
+        "has_site": site.context.other_site is not None,
+    }
+    text = json.dumps(settings, indent=1) + "\n"
+    reloaded = OnChange.RELOAD
+    file = File(patroni.HOOK_SETTINGS, text, 0o600, "postgres", secret=True, on_change=reloaded)
+    return Software(files=(file,))
+
+
+def _member_settings(site: Site) -> dict[str, object]:
+    member = asdict(_member(site))
+    if not member["public_address"]:
+        del member["public_address"]
+    return member
 
 
 def _member(site: Site) -> LocalMember:

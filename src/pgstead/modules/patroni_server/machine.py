@@ -65,7 +65,14 @@ from pgstead.modules.patroni_server.release import (
     requirement,
     venv_cautions,
 )
-from pgstead.modules.patroni_server.settings import access, dynamic, is_logical, own_roles, shared
+from pgstead.modules.patroni_server.settings import (
+    access,
+    dynamic,
+    is_logical,
+    is_strict,
+    own_roles,
+    shared,
+)
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.upgrades import way_back_software
 from pgstead.passwords import unambiguous
@@ -84,7 +91,8 @@ HOME = "/var/lib/postgresql"
 
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
-SLOT_CHECK = f"{SCRIPTS}/lost_slots.py"
+PRE_PROMOTE, BEFORE_DISCARD = HOOKS = f"{SCRIPTS}/pre_promote.py", f"{SCRIPTS}/before_discard.py"
+HOOK_SETTINGS = f"{FOLDER}/hooks.json"
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
@@ -141,6 +149,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         ),
         _watchdog(variables, context),
         _first_copy(context),
+        _before_discard(context),
         _pre_promote(variables, context),
         _never_leading(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
@@ -267,11 +276,39 @@ def _has_site(context: Context) -> bool:
     return bool(context.other_site and context.other_site.stack_id)
 
 
+def _has_pre_promote(variables: PatroniServer, context: Context) -> bool:
+    return is_strict(variables.patroni) or _has_site(context) or is_logical(variables.postgres)
+
+
 def _pre_promote(variables: PatroniServer, context: Context) -> Software:
-    if not (_has_site(context) or is_logical(variables.postgres)):
+    if not _has_pre_promote(variables, context):
         return Software()
-    files = installed_program(context, SLOT_CHECK, "patroni/pre_promote.py")
+    files = installed_program(context, PRE_PROMOTE, "patroni/pre_promote.py")
     return Software(directories=folders(), files=files)
+
+
+def _has_before_discard(context: Context) -> bool:
+    """OpenStack's user data has room for it only where another site needs it."""
+    return not context.in_user_data or context.other_site is not None
+
+
+def _before_discard(context: Context) -> Software:
+    """Patroni often runs `pg_rewind --help`, which must stay quick."""
+    if not _has_before_discard(context):
+        return Software()
+    files = installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
+    program = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
+    text = (
+        f'#!/bin/sh\n[ $# != 1 ] || exec {program} "$1"\n'
+        f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {program} "$@"\n'
+    )
+    rewind = File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
+    return Software(directories=folders(), files=(*files, rewind))
+
+
+def _hook(context: Context, program: str, *words: str) -> str:
+    """The command line of a program that Patroni runs."""
+    return shlex.join((python(context.facts), "-IS", path(program), path(HOOK_SETTINGS), *words))
 
 
 def _first_copy(context: Context) -> Software:
@@ -279,10 +316,7 @@ def _first_copy(context: Context) -> Software:
         return Software()
     place = f"{SCRIPTS}/{FIRST_COPY}.py"
     files = installed_program(context, place, "patroni/first_copy.py")
-    program = f"{directory_of('postgresql')}/pg_rewind"
-    words = shlex.join((python(context.facts), "-IS", path(place), "rewind", program))
-    rewind = File(REWIND, f'#!/bin/sh\nexec {words} "$@"\n', mode=0o755, on_change=OnChange.RELOAD)
-    return Software(directories=folders(), files=(*files, rewind))
+    return Software(directories=folders(), files=files)
 
 
 def _first_copy_command(context: Context) -> str | None:
@@ -303,12 +337,6 @@ def _never_leading(variables: PatroniServer) -> Software:
         f"{FOLDER}/never-leads", text, mode=0o644, on_change=OnChange.RESTART, service="patroni"
     )
     return Software(files=(file,))
-
-
-def _slot_command(context: Context, address: str, tls: Credentials) -> tuple[str, ...]:
-    """The command that notes which subscribers' slots a promotion loses."""
-    program = (python(context.facts), "-IS", path(SLOT_CHECK))
-    return (*program, path(DATA), *_own_api(address, tls))
 
 
 def _own_api(address: str, tls: Credentials) -> tuple[str, ...]:
@@ -373,7 +401,7 @@ def _local_values(
     variables: PatroniServer, context: Context, address: str, tls: Credentials
 ) -> dict[str, object]:
     patroni, listen = variables.patroni, context.facts.listen_addresses(address)
-    peer = context.facts.peer_address(address)
+    peer, keeps_wal = context.facts.peer_address(address), _has_before_discard(context)
     return {
         "api": host_port(peer, API_PORT),
         "api_listen": host_port(_one_for_all(listen), API_PORT),
@@ -393,12 +421,11 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "first_copy": _first_copy_command(context),
-        "rewind": path(REWIND) if context.other_site else None,
-        "pre_promote": (
-            shlex.join(_slot_command(context, peer, tls))
-            if is_logical(variables.postgres) or _has_site(context)
-            else None
-        ),
+        "rewind": path(REWIND) if keeps_wal else None,
+        "keep_wal": _hook(context, BEFORE_DISCARD, "copy") if keeps_wal else None,
+        "pre_promote": _hook(context, PRE_PROMOTE)
+        if _has_pre_promote(variables, context)
+        else None,
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
         "sites_sslmode": context.other_site.sslmode if context.other_site else "verify-full",

@@ -14,7 +14,7 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres, Synchronous
 from pgstead.modules.upgrades import LOGICAL
 
-__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "is_logical", "own_roles", "shared"]
+__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "is_logical", "is_strict", "own_roles", "shared"]
 
 REQUIRED_PARAMETERS = {"password_encryption": "scram-sha-256"}
 """pg_hba.conf requires it."""
@@ -62,6 +62,11 @@ def _slots(postgres: Postgres, other: OtherSite | None) -> dict[str, Any]:
 def is_logical(postgres: Postgres) -> bool:
     """Whether its parameters allow logical slots."""
     return str(_parameters(postgres).get("wal_level")).lower() == "logical"
+
+
+def is_strict(patroni: Patroni) -> bool:
+    """Whether every commit waits for a standby."""
+    return patroni.is_synchronous and patroni.synchronous_settings.strict
 
 
 def own_roles(postgres: Postgres) -> tuple[Role, ...]:

@@ -1,0 +1,225 @@
+"""The promotion guard: holds a promotion back until it is proved that no commit is lost.
+
+Patroni runs it as `pre_promote`, after it has taken the leader key, and keeps that key meanwhile.
+It needs no agent. `succession.guard_step` decides, and this file observes and acts.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from dataclasses import replace
+
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.wait import wait_until
+from pgstead.agent.common.wal import WalEnd, format_lsn, segment_at
+from pgstead.agent.daemon.etcd import Etcd, EtcdError
+from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.failover.cluster import Mode, Sync
+from pgstead.agent.failover.leader_key import give_leader_key
+from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import Roster, WalReport, addresses_of
+from pgstead.agent.failover.succession import (
+    AwaitProof,
+    FetchWal,
+    HandOver,
+    Promote,
+    guard_step,
+    promotion_record,
+)
+from pgstead.agent.failover.wal_reports import END_READERS, read_wal_report, wal_session
+
+_PATIENT_SECONDS = 1.0
+"""For the other members to report, before the key is given to one that is ahead."""
+
+_SERVER_DOWN_SECONDS = 10.0
+"""Patroni starts no server while this program runs."""
+
+_SEGMENT_SIZE = "SELECT setting FROM pg_settings WHERE name = 'wal_segment_size'"
+
+
+class PromotionRefused(Exception):
+    """This server must not be promoted now."""
+
+
+def _pause(began: float) -> float:
+    """Seconds between two questions: short while a clean failover waits for them."""
+    return 0.01 if time.monotonic() - began < 2 * _PATIENT_SECONDS else 0.25
+
+
+def _say(text: str) -> None:
+    print(f"promotion guard: {text}", file=sys.stderr, flush=True)
+
+
+class _Peer(threading.Thread):
+    """Keeps asking another member, so that one that hangs holds up no other."""
+
+    def __init__(self, member: LocalMember, address: str) -> None:
+        super().__init__(daemon=True)
+        self.report: WalReport | None = None
+        self._session, self._began = wal_session(member, address), time.monotonic()
+        self.start()
+
+    def run(self) -> None:
+        while True:
+            try:
+                self.report = read_wal_report(self._session)
+                if self.report.backlog:
+                    self._session.rows(END_READERS)
+                time.sleep(_pause(self._began))
+            except SqlError:
+                self.report = None
+                time.sleep(0.25)
+
+
+class PromotionGuard:
+    """`timeline` is the one that the promotion must take, or 0 where nothing is guarded.
+
+    `backlog` is whether a member has yet to replay WAL, so that its readers may delay writes.
+    """
+
+    def __init__(self, member: LocalMember, roster: Roster) -> None:
+        assert member.etcd is not None  # noqa: S101 - only Patroni members are promoted
+        self.timeline, self.backlog = 0, False
+        self._member, self._roster = member, roster
+        self._etcd = Etcd(member.etcd, member.address, timeout=1.0)
+        self._own = wal_session(member)
+        self._peers: dict[str, _Peer] = {}
+        self._began = self._answered = time.monotonic()
+        self._view: EtcdView | None = None
+        self._view_at, self._said = 0.0, ""
+
+    def wait_for_proof(self) -> None:
+        """Return when this server may be promoted. Raises `PromotionRefused`."""
+        patroni = os.getppid()
+        self._ask(self._roster.addresses)
+        while os.getppid() == patroni:
+            try:
+                if self._round():
+                    return
+            except OSError as error:
+                self._view = None
+                self._say_once(f"cannot check yet: {error}")
+                if isinstance(error, SqlError) and self._is_down():
+                    raise PromotionRefused("its PostgreSQL does not answer") from error
+            time.sleep(_pause(self._began))
+        raise PromotionRefused("its Patroni has ended")
+
+    def _is_down(self) -> bool:
+        return time.monotonic() - self._answered > _SERVER_DOWN_SECONDS
+
+    def _round(self) -> bool:
+        view, me = self._read_view(), self._member.name
+        if not view.cluster.is_strict:
+            return True
+        if view.leader != me:
+            # Patroni ends this program when it sees that, unless it is paused. After a refusal it
+            # would stay out of elections for `ttl`.
+            if time.monotonic() - self._answered > view.cluster.ttl:
+                raise PromotionRefused("it has lost the leader key")
+            return False
+        self._ask(addresses_of(view, self._roster))
+        # The own report is the last, since the others may stream from this server.
+        reports = {name: report for name, peer in self._peers.items() if (report := peer.report)}
+        own = reports[me] = read_wal_report(self._own)
+        self._answered = time.monotonic()
+        if own.backlog:
+            self._own.rows(END_READERS)
+        self.backlog = any(report.backlog or not report.replayed for report in reports.values())
+        patient = self._answered - self._began < _PATIENT_SECONDS
+        step = guard_step(me, view, self._roster, reports, patient=patient)
+        if isinstance(step, AwaitProof):
+            if not patient:
+                self._say_once(f"waiting for {', '.join(step.members) or 'its own replay'}")
+            return False
+        self._view = None
+        if isinstance(step, HandOver) and give_leader_key(
+            self._etcd, step.member, view.revisions("leader")
+        ):
+            _say(f"{step.member} is the better candidate, and gets the leader key")
+        elif isinstance(step, FetchWal):
+            self._fetch(addresses_of(view, self._roster)[step.member], own.end)
+        return isinstance(step, Promote) and self._record(view, own.end, step)
+
+    def _ask(self, addresses: Mapping[str, str]) -> None:
+        for name, address in addresses.items():
+            if name != self._member.name and name not in self._peers:
+                self._peers[name] = _Peer(self._member, address)
+
+    def _read_view(self) -> EtcdView:
+        """The view may be a moment old: every step writes only if its keys are unchanged."""
+        if self._view is None or time.monotonic() - self._view_at > 0.25:  # noqa: PLR2004
+            self._view_at, view = time.monotonic(), etcd_view(self._etcd.read())
+            if "config" not in view.keys:
+                raise OSError("Patroni's configuration is not in etcd")
+            self._view = self._with_former_sync(view)
+        return self._view
+
+    def _with_former_sync(self, view: EtcdView) -> EtcdView:
+        """In the mode "on", Patroni has emptied `sync` just before. etcd has the former value."""
+        cluster = view.cluster
+        if cluster.mode is not Mode.SYNCHRONOUS or cluster.sync != Sync(self._member.name):
+            return view
+        former = None
+        with suppress(EtcdError):  # etcd may have compacted its history
+            keys = self._etcd.read(revision=view.keys["sync"].revision - 1)
+            former = etcd_view(keys).cluster.sync
+        return replace(view, cluster=replace(cluster, sync=former))
+
+    def _record(self, view: EtcdView, end: WalEnd, step: Promote) -> bool:
+        """Note the promotion in etcd before it happens; False if the view is out of date."""
+        timeline, put, unchanged = promotion_record(self._member.name, view, end, step)
+        written = self._etcd.write(put, delete=[ACCEPTED_LOSS_KEY], unchanged=unchanged)
+        if written:
+            self.timeline = timeline
+            how = (
+                "it has every acknowledged commit"
+                if step.proved
+                else "a possible loss was accepted"
+            )
+            _say(f"promoting at {format_lsn(end.position)} on timeline {end.timeline}: {how}")
+        return written
+
+    def _fetch(self, address: str, end: WalEnd) -> None:
+        """Copy the next segment that this server lacks, wholly or in part, into its pg_wal."""
+        size = int(self._own.rows(_SEGMENT_SIZE)[0][0])
+        with closing(wal_session(self._member, address)) as source:
+            theirs = read_wal_report(source).end
+            # The next record may go on in the segment after the one in which this WAL ends.
+            for position in range(end.position // size * size, theirs.position, size)[:4]:
+                name = segment_at(end.timeline, position, size)
+                query = f"SELECT encode(pg_read_binary_file('pg_wal/{name}'), 'hex')"
+                content = bytes.fromhex(source.rows(query)[0][0])
+                write_durably(f"{self._member.data}/pg_wal/{name}", content, only_writer=True)
+        self._own.rows("SELECT pg_reload_conf()")  # it wakes the startup process
+        wait_until(lambda: read_wal_report(self._own).end > end, 2.0)
+
+    def _say_once(self, text: str) -> None:
+        if text != self._said:
+            self._said = text
+            _say(text)
+
+
+def require_a_standby(member: LocalMember) -> bool:
+    """Make sure that commits will wait for a standby. Returns whether that had to be added.
+
+    Patroni 4.1 promotes a former leader without `synchronous_standby_names` if the key `sync` names
+    no standby, also in strict mode (`process_sync_replication_prepromote` in patroni.ha).
+    """
+    file = f"{member.data}/postgresql.conf"
+    with open(file, encoding="utf-8", errors="surrogateescape") as stream:
+        text = stream.read()
+    if "\nsynchronous_standby_names" in text:
+        return False
+    write_durably(file, f"{text}\nsynchronous_standby_names = '*'\n", only_writer=True)
+    with closing(SqlSession(member, crowded=True)) as session:
+        session.rows("SELECT pg_reload_conf()")
+        if not wait_until(lambda: session.rows("SHOW synchronous_standby_names")[0][0], 10, 0.02):
+            raise PromotionRefused("its commits would not wait for a standby")
+    return True

@@ -1,0 +1,150 @@
+"""Who leads next, when Patroni's election chooses the wrong member or none. Pure.
+
+Safety rests on `guard_step` alone, which runs before every promotion. So it is always safe to put
+a member's name into the leader key: its Patroni then tries to promote it, and the guard checks.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from pgstead.agent.common.wal import WalEnd
+from pgstead.agent.daemon.keys import LAST_LEADER_KEY
+from pgstead.agent.failover.cluster import Mode, stored_json
+from pgstead.agent.failover.observation import EtcdView, LastLeader
+from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
+
+
+@dataclass(frozen=True)
+class Promote:
+    """Let Patroni promote this server. `proved` is false where a person has accepted a loss."""
+
+    proved: bool = True
+
+
+@dataclass(frozen=True)
+class HandOver:
+    """Give the leader key to a member that is a better candidate."""
+
+    member: str
+
+
+@dataclass(frozen=True)
+class FetchWal:
+    """Copy the missing WAL from a member that has it, but cannot lead."""
+
+    member: str
+
+
+@dataclass(frozen=True)
+class AwaitProof:
+    """Keep the leader key, and wait for these members."""
+
+    members: tuple[str, ...]
+
+
+def guard_step(
+    me: str, view: EtcdView, roster: Roster, reports: Mapping[str, WalReport], *, patient: bool
+) -> Promote | HandOver | FetchWal | AwaitProof:
+    """The next step of the member that has the leader key, and is not promoted yet.
+
+    While it is `patient`, it keeps the key: reports that complete the proof may be on their way.
+    """
+    if view.loss_accepted_for == me:
+        return Promote(proved=False)
+    proof, own = prove(me, view, roster, reports), reports[me]
+    best = furthest_candidate(view, reports)
+    is_better = own.replayed and best in proof.ahead
+    if (best and me in view.unfit) or (is_better and reports[best].end.timeline > own.end.timeline):
+        return HandOver(best)
+    if proof.holds:
+        return Promote()
+    if is_better and not patient:
+        return HandOver(best)
+    sources = [name for name in proof.ahead if reports[name].end.timeline == own.end.timeline]
+    if sources and own.replayed and not patient:
+        return FetchWal(sources[0])
+    return AwaitProof(proof.ahead + proof.awaited)
+
+
+def furthest_candidate(view: EtcdView, reports: Mapping[str, WalReport]) -> str:
+    """Of the standbys that may lead, the one with most WAL; empty if there is none."""
+    ends = {name: report.end for name, report in reports.items() if not report.primary}
+    return view.best_of(ends)
+
+
+def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> Proof:
+    """Whether the standbys that answer have every acknowledged commit between them."""
+    standbys = [name for name, report in reports.items() if not report.primary]
+    if not standbys:
+        return Proof(holds=False, awaited=tuple(sorted(roster.addresses.keys() - reports.keys())))
+    furthest = max(standbys, key=lambda name: (reports[name].end, name))
+    return prove(furthest, view, roster, reports, fenced=False)
+
+
+def nominee(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> str:
+    """The member that gets the leader key after Patroni has elected nobody; empty for none.
+
+    A standby that is alone could not acknowledge a commit, so nothing is gained by promoting it.
+    """
+    cluster = view.cluster
+    is_agents_turn = cluster.is_strict and not (view.leader or view.held or cluster.paused)
+    has_primary = any(report.primary for report in reports.values())
+    if not is_agents_turn or has_primary or len(reports) < 2:  # noqa: PLR2004
+        return ""
+    return furthest_candidate(view, reports) if predicted_proof(view, roster, reports).holds else ""
+
+
+def promotion_record(
+    me: str, view: EtcdView, end: WalEnd, step: Promote
+) -> tuple[int, dict[str, str], dict[str, int]]:
+    """The new timeline; what to write to etcd before the promotion; the keys that it relies on.
+
+    The timeline is one that no earlier promotion has taken, also none that nobody followed. With it
+    in Patroni's history, a former leader that still runs steps down. It would otherwise take a free
+    leader key without any check.
+    """
+    last, history = view.last_leader, stored_json(view.keys, "history")
+    timeline = max(end.timeline, view.cluster.timeline, last.timeline if last else 0) + 1
+    history = [*(history if isinstance(history, list) else ()), [timeline - 1, end.position, ""]]
+    note = LastLeader(me, timeline, last.standbys if last and step.proved else ())
+    put = {**view.sync_rewritten(), LAST_LEADER_KEY: note.to_json(), "history": json.dumps(history)}
+    return timeline, put, view.revisions("leader", "sync", LAST_LEADER_KEY)
+
+
+@dataclass(frozen=True)
+class LeaderState:
+    """What a primary says: a commit waits for `waits_for` of the standbys in `names`.
+
+    `end` is the end of its WAL, and `flushed` how much of that each standby has on disk.
+    """
+
+    end: WalEnd
+    waits_for: int
+    names: frozenset[str]
+    flushed: Mapping[str, int]
+
+
+def leader_note(me: str, view: EtcdView, roster: Roster, state: LeaderState) -> LastLeader | None:
+    """What the leader should have noted in etcd; None if it is not the leader in this view.
+
+    The `state` must have been read after the view, and the note is valid only if `sync` has not
+    changed since that view.
+    """
+    sync, last = view.cluster.sync, view.last_leader
+    if view.leader != me or sync is None or sync.leader != me:
+        return None
+    voters = frozenset(sync.standbys)
+    since = last.since if last and last.member == me else None
+    in_force = state.waits_for - len(state.names - voters) >= len(voters) - sync.quorum
+    if since is None and voters and in_force and view.cluster.mode is Mode.QUORUM:
+        since = state.end
+    standbys = voters | frozenset(last.standbys if last else ())
+    # A member that has left counts until one that stays has all that it may have acknowledged.
+    staying = (state.flushed.get(name, 0) for name in voters & roster.addresses.keys())
+    if voters and max(staying, default=0) >= (since or state.end).position:
+        standbys &= voters | roster.addresses.keys()
+    timeline = max(state.end.timeline, last.timeline if last else 0)
+    return LastLeader(me, timeline, tuple(sorted(standbys)), since)

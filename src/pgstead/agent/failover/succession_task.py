@@ -1,0 +1,116 @@
+"""The task `succession`: sees to it that a member can take over, and that one does.
+
+On the leader, it keeps the note that lets the guard do with fewer witnesses. Without a leader, it
+nominates a member that provably has every commit, or reports for whom the cluster waits.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from typing import Any
+
+from pgstead.agent.common.wal import WalEnd, parse_lsn, timeline_of
+from pgstead.agent.daemon.etcd import Etcd
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY
+from pgstead.agent.daemon.libpq import SqlSession
+from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.failover.leader_key import give_leader_key
+from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import addresses_of, awaited_words, roster_from
+from pgstead.agent.failover.succession import LeaderState, leader_note, nominee, predicted_proof
+from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports
+
+_ROUND_SECONDS = 2.0
+
+_LEADER_QUERY = """
+SELECT pg_walfile_name(at), at, current_setting('synchronous_standby_names'), application_name,
+  flush_lsn
+FROM pg_current_wal_flush_lsn() AS at LEFT JOIN pg_stat_replication ON flush_lsn IS NOT NULL"""
+
+
+@task("succession")
+def run_succession(agent: Agent, settings: Mapping[str, Any]) -> None:
+    with closing(agent.etcd()) as etcd:
+        succession = _Succession(agent, etcd, settings)
+        while True:
+            with suppress(OSError):  # `status` and the alerts name an etcd or a server that is down
+                succession.round()
+            agent.pause(_ROUND_SECONDS)
+
+
+class _Succession:
+    def __init__(self, agent: Agent, etcd: Etcd, settings: Mapping[str, Any]) -> None:
+        self._agent, self._member, self._etcd = agent, agent.member, etcd
+        self._roster = roster_from(settings["roster"])
+        self._led_at = time.monotonic()
+        """When a member last had the leader key."""
+        self._awaited: tuple[str, ...] = ()
+
+    def round(self) -> None:
+        view, now = etcd_view(self._etcd.read()), time.monotonic()
+        leader, own = view.members.get(view.leader), view.members.get(self._member.name)
+        if view.leader:
+            self._led_at = now
+        if not view.cluster.is_strict:
+            self._wait_for(())
+        elif leader is None or not leader.primary:
+            self._without_leader(
+                view, patronis_turn=now - self._led_at < 3 * view.cluster.loop_wait
+            )
+        else:
+            self._wait_for(())
+            if leader is own:
+                self._note(view)
+            elif own and own.running and not (own.streams and own.timeline == leader.timeline):
+                with closing(SqlSession(self._member, crowded=True)) as session:
+                    session.rows(END_READERS)
+
+    def _without_leader(self, view: EtcdView, *, patronis_turn: bool) -> None:
+        reports = read_wal_reports(self._member, addresses_of(view, self._roster))
+        proof = predicted_proof(view, self._roster, reports)
+        is_led = any(report.primary for report in reports.values())
+        self._wait_for(() if proof.holds or is_led else proof.awaited)
+        member = "" if patronis_turn else nominee(view, self._roster, reports)
+        if member and give_leader_key(
+            self._etcd, member, view.revisions("leader", "config", HOLD_KEY)
+        ):
+            self._agent.event(
+                "done",
+                f"gave the leader key to {member}: Patroni elected nobody, and the members that"
+                " answer have every acknowledged commit",
+            )
+
+    def _wait_for(self, members: tuple[str, ...]) -> None:
+        """The event waits for a second look, since a clean failover passes through this state."""
+        lasts = members == self._awaited
+        self._awaited = members
+        if lasts and list(members) != self._agent.reports["succession"].get("awaits", []):
+            self._agent.report("succession", awaits=list(members) or None)
+            if members:
+                self._agent.event("seen", f"no member can be promoted: {awaited_words(members)}")
+
+    def _note(self, view: EtcdView) -> None:
+        last = view.last_leader
+        if last and last.since and self._roster.addresses.keys() >= set(last.standbys):
+            return
+        note = leader_note(self._member.name, view, self._roster, self._leader_state())
+        if note and note != last:
+            unchanged = view.revisions("leader", "sync", LAST_LEADER_KEY)
+            self._etcd.write({LAST_LEADER_KEY: note.to_json()}, unchanged=unchanged)
+
+    def _leader_state(self) -> LeaderState:
+        with closing(SqlSession(self._member, crowded=True)) as session:
+            rows = session.rows(_LEADER_QUERY)
+        segment, position, setting = rows[0][:3]
+        quorum = re.fullmatch(r"ANY (\d+) \((.+)\)", setting)
+        return LeaderState(
+            WalEnd(timeline_of(segment), parse_lsn(position)),
+            waits_for=int(quorum[1]) if quorum and quorum[2] != "*" else 0,
+            names=frozenset(name.strip('" ') for name in quorum[2].split(","))
+            if quorum
+            else frozenset(),
+            flushed={name: parse_lsn(flushed) for *_, name, flushed in rows if flushed},
+        )

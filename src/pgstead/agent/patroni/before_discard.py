@@ -1,0 +1,69 @@
+"""What Patroni runs in place of pg_rewind, and before it copies its server again.
+
+    before_discard.py SETTINGS rewind PG_REWIND -D DATA --source-server DSN
+    before_discard.py SETTINGS copy --connstring=DSN
+
+Both keep the WAL that is about to be discarded. `copy` is the first of Patroni's
+`create_replica_methods`, and always fails, so that Patroni goes on to the next one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+from contextlib import closing
+
+from pgstead.agent.common.process import run_attached
+from pgstead.agent.common.wait import ask_all
+from pgstead.agent.daemon.libpq import SqlSession
+from pgstead.agent.daemon.member import LocalMember, member_from
+from pgstead.agent.patroni.discarded_wal import keep_discarded_wal
+from pgstead.agent.patroni.first_copy import rewind_to_any_site
+from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
+
+_ANSWER_SECONDS = 30
+
+
+def _leaders_wal(member: LocalMember, dsn: str) -> LeaderWal | None:
+    given = dict(word.partition("=")[::2] for word in shlex.split(dsn))
+    route = {name: given[name] for name in ("port", "sslmode", "sslrootcert") if name in given}
+
+    def ask(host: str) -> LeaderWal:
+        with closing(SqlSession(member, host, crowded=True, **route)) as session:
+            return LeaderWal.of(session.rows(LEADER_WAL_QUERY)[0])
+
+    (answer,) = ask_all(ask, [given.get("host", "")], _ANSWER_SECONDS)
+    return answer if isinstance(answer, LeaderWal) else None
+
+
+def _keep(member: LocalMember, dsn: str, cause: str) -> None:
+    """A failure stops nothing: Patroni would remove the data all the same."""
+    if not os.path.isdir(f"{member.data}/pg_wal"):
+        return
+    try:
+        leader = _leaders_wal(member, dsn)
+        words = keep_discarded_wal(member.programs, member.data, leader, cause)
+    except OSError as error:
+        words = f"{cause} discards WAL that cannot be kept: {error}"
+    if words:
+        print(f"{member.name}: {words}", file=sys.stderr, flush=True)
+
+
+def _main(file: str, verb: str, *argv: str) -> int:
+    with open(file, "rb") as stream:
+        settings = json.load(stream)
+    member = member_from(settings["member"])
+    if verb == "copy":
+        given = dict(word.partition("=")[::2] for word in argv)
+        _keep(member, given.get("--connstring", ""), "a new copy")
+        print("this method makes no copy, and leaves that to the next one", file=sys.stderr)
+        return 1
+    if "--source-server" in argv:
+        _keep(member, argv[argv.index("--source-server") + 1], "a rewind")
+    return rewind_to_any_site(list(argv)) if settings["has_site"] else run_attached(argv)
+
+
+if __name__ == "__main__":
+    os._exit(_main(*sys.argv[1:]))  # a thread may be waiting in libpq

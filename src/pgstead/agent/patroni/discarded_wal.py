@@ -1,0 +1,93 @@
+"""Keeps the WAL that a rewind or a new copy discards, if it may hold commits that the leader lacks.
+
+Each time gets a folder in `DATA.discarded-wal`, named by the time in UTC, with the segments and a
+file `about.json`. `pg_waldump` reads them. The oldest folders go first when there is no room.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.wal import WAL_FILE_NAME, format_lsn, segment_begin
+from pgstead.agent.rebuild.conditions import LeaderWal
+from pgstead.agent.rebuild.data_folder import is_ahead
+
+KEPT_DAYS = 7
+KEPT_BYTES = 2**30
+"""For all folders together, and never more than a quarter of the disk's free space."""
+
+_ABOUT = "about.json"
+
+
+def discarded_wal_folder(data: str) -> Path:
+    return Path(f"{data}.discarded-wal")
+
+
+def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause: str) -> str:
+    """Copy the segments from the point where this server parts from the leader.
+
+    Without the `leader`'s history, the newest segments are kept. Returns what was done in words, or
+    nothing if the leader has every commit. Raises `OSError`.
+    """
+    wal = Path(data, "pg_wal")
+    used = [file for file in sorted(wal.glob("*")) if _holds_wal(file)]
+    if leader is not None and is_ahead(programs, data, leader) is False:
+        return ""
+    starts = dict(leader.beyond(file.name for file in used)) if leader else {}
+    wanted = [wal / name for name in starts] if leader else used[::-1]
+    if not wanted:
+        return ""
+    size = wanted[0].stat().st_size
+    kept = wanted[: _make_room(data, len(wanted) * size) // size]
+    folder = discarded_wal_folder(data) / time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    os.makedirs(folder.parent, 0o700, exist_ok=True)
+    folder.mkdir(0o700, exist_ok=True)
+    for file in (*kept, *wal.glob("*.history")):
+        write_durably(folder / file.name, file.read_bytes())
+    start = f" from {format_lsn(min(starts.values()))} on" if starts else ""
+    part = "" if kept == wanted else f" ({len(kept)} of {len(wanted)} segments fit)"
+    words = (
+        f"{cause} discards its WAL{start}, which may hold commits that the leader lacks; it is kept"
+        f" for {KEPT_DAYS} days in {folder}{part}"
+    )
+    write_durably(folder / _ABOUT, json.dumps({"text": words}))
+    return words
+
+
+def kept_wal(data: str) -> dict[str, str]:
+    """What was said of each complete folder, by its name. Those that are too old are removed."""
+    found = {}
+    for folder in sorted(discarded_wal_folder(data).glob("*")):
+        with suppress(OSError, ValueError, KeyError):
+            if time.time() - folder.stat().st_mtime > KEPT_DAYS * 24 * 3600:
+                shutil.rmtree(folder)
+            else:
+                found[folder.name] = json.loads((folder / _ABOUT).read_bytes())["text"]
+    return found
+
+
+def _holds_wal(file: Path) -> bool:
+    """A segment that was renamed for later use has its former position in its first page."""
+    if not WAL_FILE_NAME.fullmatch(file.name) or not (size := file.stat().st_size):
+        return False
+    with file.open("rb") as stream:  # xlp_pageaddr, in PostgreSQL's xlog_internal.h
+        return int.from_bytes(stream.read(16)[8:], "little") == segment_begin(file.name, size)
+
+
+def _make_room(data: str, needed: int) -> int:
+    """Remove the oldest folders until so many bytes fit; returns how many do."""
+    kept_wal(data)
+    folders = sorted(discarded_wal_folder(data).glob("*"))
+    sizes = [sum(file.stat().st_size for file in folder.iterdir()) for folder in folders]
+    free = shutil.disk_usage(os.path.dirname(data)).free
+    limit = min(KEPT_BYTES, (free + sum(sizes)) // 4)
+    while folders and sum(sizes) + needed > limit:
+        shutil.rmtree(folders.pop(0))
+        sizes.pop(0)
+    return limit - sum(sizes)

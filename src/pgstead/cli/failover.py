@@ -1,0 +1,66 @@
+"""The command `failover`."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.terminal import Format, confirm, err, out, print_json
+
+if TYPE_CHECKING:
+    from pgstead.operations.failover import FailoverPlan
+
+
+def failover(
+    file: StackFile = DEFAULT_FILE,
+    *,
+    to: Annotated[
+        str | None, typer.Option("--to", metavar="MEMBER", help="The new leader.")
+    ] = None,
+    accept_loss: Annotated[
+        bool,
+        typer.Option("--accept-loss", help="Promote even if acknowledged commits may be lost."),
+    ] = False,
+    yes: Yes = False,
+    form: Output = Format.TEXT,
+) -> None:
+    """Promote a standby when the cluster has no leader.
+
+    It shows where each member's WAL ends and what may be lost, and chooses the standby with most
+    WAL. For a leader that runs, use switchover.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.failover import failover as run  # noqa: PLC0415
+
+    def show(plan: FailoverPlan) -> None:
+        console = err() if form is Format.JSON else out()
+        for line in _lines(plan):
+            console.print(line, markup=False, highlight=False)
+
+    def accept(plan: FailoverPlan) -> bool:
+        return confirm(f"Promote {plan.candidate}?", yes=yes)
+
+    with telling():
+        done = run(file, to, accept_loss=accept_loss, show=show, accept=accept)
+    if done is None:
+        err().print("Nothing was changed.")
+    elif form is Format.JSON:
+        plan = asdict(done.plan)
+        print_json({"to": plan.pop("candidate"), **plan, "seconds": round(done.seconds, 2)})
+    else:
+        out().print(f"{done.plan.candidate} is the new leader, after {done.seconds:.1f} s")
+
+
+def _lines(plan: FailoverPlan) -> list[str]:
+    width = max(len("member"), *(len(position.member) for position in plan.positions))
+    rows = [("member", "timeline", "end of WAL", "")]
+    rows += [(p.member, str(p.timeline or "-"), p.lsn or "-", p.note) for p in plan.positions]
+    table = [
+        f"{name:{width}}  {line:8}  {lsn:12}  {note}".rstrip() for name, line, lsn, note in rows
+    ]
+    if not plan.at_risk:
+        return [*table, f"{plan.candidate} has every acknowledged commit."]
+    return [*table, "What may be lost:", *(f"- {risk}" for risk in plan.at_risk)]

@@ -1,0 +1,94 @@
+"""Which members have every acknowledged commit, seen from outside, and how a person chooses one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from pgstead.agent.common.wait import in_time
+from pgstead.agent.daemon.etcd import EtcdValue
+from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
+from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
+from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
+from pgstead.agent.failover.succession import predicted_proof
+from pgstead.agent.failover.wal_reports import END_QUERY, STATE_QUERY, wal_report
+from pgstead.clients.etcd import EtcdClient, encoded
+from pgstead.clients.postgres import Login, connect
+from pgstead.clusters.agents import etcd_of
+from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.errors import ClientError, NotReady
+from pgstead.membership import PatroniMember
+
+ANSWER_SECONDS = 5
+
+ACCEPTED_SECONDS = 60
+"""For how long an accepted loss counts, unless the promotion uses it up before."""
+
+
+@dataclass(frozen=True)
+class Succession:
+    """A cluster's keys in etcd, and the reports of the members that answer, by their names."""
+
+    view: EtcdView
+    roster: Roster
+    reports: Mapping[str, WalReport]
+
+    @property
+    def primaries(self) -> list[str]:
+        return [name for name, report in self.reports.items() if report.primary]
+
+    def proof(self, candidate: str = "") -> Proof:
+        """The proof for that member, or for all that answer together."""
+        if candidate:
+            return prove(candidate, self.view, self.roster, self.reports, fenced=False)
+        return predicted_proof(self.view, self.roster, self.reports)
+
+
+def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
+    """Raises `ClientError` if etcd does not answer."""
+    stored = etcd_of(groups, scope).range(scope.prefix)
+    keys = {
+        entry.key.removeprefix(scope.prefix): EtcdValue(
+            entry.value, entry.revision, lease=entry.lease
+        )
+        for entry in stored
+    }
+    members = scope.members.values()
+    roster = Roster(
+        {member.name: member.address for member in members},
+        frozenset(member.name for member in members if member.never_leads),
+    )
+    asked = {member.name: partial(_wal_report, member) for member in members}
+    answers = in_time(asked, ANSWER_SECONDS + 1)
+    reports = {name: report for name, report in answers.items() if report}
+    return Succession(etcd_view(keys), roster, reports)
+
+
+def _wal_report(member: PatroniMember) -> WalReport | None:
+    role = member.access.superuser
+    login = Login(member.address, member.port, role.name, role.password, member.operator.ca)
+    with (
+        suppress(ClientError, NotReady),
+        connect(login, seconds=ANSWER_SECONDS, as_wal_sender=True) as server,
+    ):
+        return wal_report(server.texts(STATE_QUERY), server.texts(END_QUERY))
+    return None
+
+
+def give_leader_key(
+    etcd: EtcdClient, scope: PatroniScope, member: str, term: int, *, accept_loss: bool
+) -> bool:
+    """Have that member promoted; False if the leader key is no longer that of the `term`."""
+
+    def put(key: str, seconds: int) -> object:
+        lease = etcd.call("/v3/lease/grant", {"TTL": str(seconds)})["ID"]
+        entry = {"key": encoded(scope.prefix + key), "value": encoded(member), "lease": lease}
+        return {"request_put": entry}
+
+    steps = [put(ACCEPTED_LOSS_KEY, ACCEPTED_SECONDS)] if accept_loss else []
+    steps.append(put("leader", TAKE_OVER_SECONDS))
+    same = {"key": encoded(f"{scope.prefix}leader"), "target": "MOD", "mod_revision": str(term)}
+    return bool(etcd.call("/v3/kv/txn", {"compare": [same], "success": steps}).get("succeeded"))
