@@ -106,9 +106,9 @@ def test_no_machine_in_user_data_is_replaced_or_too_large_for_it(*, backup: bool
         assert {one.on_change for one in new} == {OnChange.CREATE_ONLY}
         assert not [one for one in software.directories if is_on_call(one.path)]
         machine = resources.complete(built[name], stack.platform)
-        text = user_data.whole(machine, Access(), {}, ("data",))
-        user_data.check_fits(machine, text)
-        assert COMMAND in text or name == "postgres-1"
+        data = user_data.whole(machine, Access(), {}, ("data",))
+        assert data.excess <= 0
+        assert COMMAND in data.text or name == "postgres-1"
 
 
 def test_the_program_runs_without_its_comments_too(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ import base64
 import json
 import re
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
@@ -19,8 +19,9 @@ from pgstead.modules.agent.software import SETTINGS
 from pgstead.modules.agent.upkeep import FORMER_SERVICES
 from pgstead.modules.backups.pgbackrest import OWN_VERBS, SOURCE
 from pgstead.modules.build import Blueprint
+from pgstead.modules.patroni_server.machine import HOOKS
 from pgstead.operations.session import open_session
-from pgstead.platforms.cloud_init import Access, conventional
+from pgstead.platforms.cloud_init import FAILED, Access, conventional
 from pgstead.platforms.cloud_init.script import SCRIPT
 from pgstead.platforms.openstack import user_data
 from pgstead.spec.stack import MemoryPlatform
@@ -58,15 +59,24 @@ def tasks_of(machine: Machine) -> set[str]:
     return set(json.loads(settings.content)["tasks"])
 
 
-def text_of(machine: Machine) -> str:
+def data_of(machine: Machine) -> user_data.UserData:
     access = Access(authorized_keys=(), host_key=("private", "public"))
     return user_data.whole(machine, access, {}, ())
+
+
+def assert_fits_with_its_guard(member: Machine) -> None:
+    """Sixteen items of metadata are 8 kB, which are left for the user's own files."""
+    data = data_of(member)
+    assert data.excess <= 0
+    assert len(data.metadata) <= user_data.MOST_ITEMS - 16
+    assert set(HOOKS) <= {file.path for file in member.software.files}
+    assert {"succession", "readiness"} <= tasks_of(member)
 
 
 def test_a_member_without_backups_fits_with_fast_failover(built: Callable[..., Blueprint]) -> None:
     blueprint = built()
     member = member_of(blueprint)
-    user_data.check_fits(member, text_of(member))
+    assert_fits_with_its_guard(member)
     assert {"failover", "alerts"} <= tasks_of(member)
     (warning,) = (one for one in blueprint.warnings if "no room" in one)
     assert "runs without checks:" in warning
@@ -81,8 +91,8 @@ def test_beside_large_programs_tasks_are_left_out_with_a_warning(
 ) -> None:
     blueprint = built(**more)
     member = member_of(blueprint)
-    user_data.check_fits(member, text_of(member))
-    assert tasks_of(member) | {"backup"} == set(FORMER_SERVICES)
+    assert_fits_with_its_guard(member)
+    assert tasks_of(member) | {"backup"} == {*FORMER_SERVICES, "succession", "readiness"}
     assert ("backup" in tasks_of(member)) == ("backup" in more)
     assert [one for one in blueprint.warnings if "runs without failover" in one]
     assert "user data has no room" in obstacle(blueprint.timings[0].settings)
@@ -92,11 +102,23 @@ def test_the_first_boot_unpacks_every_program_before_it_starts_any(
     built: Callable[..., Blueprint], tmp_path: Path
 ) -> None:
     member = member_of(built(backup=BACKUP))
-    parts = cloud_configs(text_of(member))
+    data = data_of(member)
+    parts = cloud_configs(data.text)
     written = {one["path"]: one for part in parts for one in part.get("write_files", ())}
-    (*unpack, archive, root), script = (one for part in parts for one in part.get("runcmd", ()))
+    commands = (command for part in parts for command in part.get("runcmd", ()))
+    (*complete, _, _), (*unpack, archive, root), script = commands
     assert (root, script, written[archive]["encoding"]) == ("/", [SCRIPT], "b64")
     (tmp_path / "archive").write_bytes(base64.b64decode(written[archive]["content"]))
+
+    def completed(metadata: Iterable[tuple[str, str]]) -> subprocess.CompletedProcess[str]:
+        meta = {"pgstead_stack": "shop", **dict(metadata)}
+        (tmp_path / "instance").write_text(json.dumps({"ds": {"meta_data": {"meta": meta}}}))
+        argv = [*complete, tmp_path / "instance", tmp_path / "archive"]
+        return subprocess.run(argv, capture_output=True, text=True, check=False)
+
+    items = list(data.metadata.items())
+    assert completed(items[1:]).stderr.startswith(f"{FAILED}: the files in the server's metadata")
+    assert completed(reversed(items)).returncode == 0
     subprocess.run([*unpack, tmp_path / "archive", tmp_path / "root"], check=True)
     for file in member.software.files:
         if file.path not in written:

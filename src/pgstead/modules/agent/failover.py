@@ -42,11 +42,7 @@ def succession_task(site: Site) -> Task | None:
 
 
 def readiness_task(site: Site) -> Task | None:
-    """OpenStack's user data has no room for it."""
-    context = site.context
-    if not isinstance(site.variables, PatroniServer):
-        return None
-    if context.facts.shares_kernel or context.in_user_data:
+    if not isinstance(site.variables, PatroniServer) or site.context.facts.shares_kernel:
         return None
     service = next(
         service for service in site.machine.software.services if service.name == "patroni"

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 
+from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.daemon.member import EtcdLogin, LocalMember, Tls
 from pgstead.connection import host_port
 from pgstead.machine import (
@@ -54,21 +55,20 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
 )
 """Each gives a machine's task, or None if it has no need of it."""
 
-_ROOM = 23_000
-"""Characters of other programs beside which the tasks fit into OpenStack's user data: all of a
-standalone server, and a member's without the checks. A count, not the compressed size: that differs
-with each certificate, and each change replaces the machine."""
-
 
 def left_out(site: Site) -> list[str]:
-    """The tasks for which the machine's user data has no room."""
-    programs = (one for one in site.machine.software.files if one.path.startswith(f"{FOLDER}/"))
+    """The tasks for which OpenStack's user data has no room, even with the server's metadata.
+
+    The rule does not measure: the size differs with each certificate, and each change replaces the
+    machine.
+    """
     if not site.context.in_user_data:
         return []
-    if sum(len(program.content) for program in programs) <= _ROOM:
-        in_cluster = isinstance(site.machine.membership, PatroniMember)
-        return [CHECKS_TASK] if in_cluster and checks_task(site) else []
-    return [one.name for one in _tasks(site) if one.name not in upkeep.FORMER_SERVICES]
+    machine = site.machine
+    large = [CHECKS_TASK] if isinstance(machine.membership, PatroniMember) else []
+    if machine.fallback or upkeep.backup_task(site):
+        large = ["failover", ALERTS_TASK, CHECKS_TASK]
+    return [task.name for task in _tasks(site) if task.name in large]
 
 
 def has_checks(machine: Machine) -> bool:

@@ -287,15 +287,8 @@ def _pre_promote(variables: PatroniServer, context: Context) -> Software:
     return Software(directories=folders(), files=files)
 
 
-def _has_before_discard(context: Context) -> bool:
-    """OpenStack's user data has room for it only where another site needs it."""
-    return not context.in_user_data or context.other_site is not None
-
-
 def _before_discard(context: Context) -> Software:
     """Patroni often runs `pg_rewind --help`, which must stay quick."""
-    if not _has_before_discard(context):
-        return Software()
     files = installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
     program = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
     text = (
@@ -401,7 +394,7 @@ def _local_values(
     variables: PatroniServer, context: Context, address: str, tls: Credentials
 ) -> dict[str, object]:
     patroni, listen = variables.patroni, context.facts.listen_addresses(address)
-    peer, keeps_wal = context.facts.peer_address(address), _has_before_discard(context)
+    peer = context.facts.peer_address(address)
     return {
         "api": host_port(peer, API_PORT),
         "api_listen": host_port(_one_for_all(listen), API_PORT),
@@ -421,8 +414,8 @@ def _local_values(
         "restore_command": restore_command() if context.backups else None,
         "copy_command": copy_command() if context.backups else None,
         "first_copy": _first_copy_command(context),
-        "rewind": path(REWIND) if keeps_wal else None,
-        "keep_wal": _hook(context, BEFORE_DISCARD, "copy") if keeps_wal else None,
+        "rewind": path(REWIND),
+        "keep_wal": _hook(context, BEFORE_DISCARD, "copy"),
         "pre_promote": _hook(context, PRE_PROMOTE)
         if _has_pre_promote(variables, context)
         else None,

@@ -69,6 +69,31 @@ class FirstBoot:
         }
 
 
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The files of those paths, compressed together.
+
+    If `content` is only the beginning, the command `completion` appends the rest to the file that
+    it gets as a further argument.
+    """
+
+    paths: frozenset[str]
+    content: bytes = field(repr=False)
+    completion: Sequence[str] = ()
+
+
+def archive_of(files: Sequence[File]) -> Archive:
+    whole = io.BytesIO()
+    with tarfile.open(fileobj=whole, mode="w", format=tarfile.USTAR_FORMAT) as archive:
+        for file in files:
+            entry, content = tarfile.TarInfo(file.path.lstrip("/")), file.content.encode()
+            entry.size, entry.mode = len(content), file.mode
+            archive.addfile(entry, io.BytesIO(content))
+    for_text = {"id": lzma.FILTER_LZMA2, "preset": 6 | lzma.PRESET_EXTREME, "pb": 0}
+    paths = frozenset(file.path for file in files)
+    return Archive(paths, lzma.compress(whole.getvalue(), filters=[for_text]))
+
+
 def first_boot(
     machine: Machine,
     access: Access,
@@ -96,22 +121,22 @@ def whole_user_data(
     *,
     bindings: Mapping[str, str] = MappingProxyType({}),
     data_ids: Sequence[str] = (),
-    archived: Sequence[File] = (),
+    archive: Archive | None = None,
 ) -> str:
     """User data that sets up a machine completely.
 
     `bindings` replace bootstrap-only values in its files; `data_ids` are the names that its
-    data disk may have in /dev/disk/by-id. Files that are `archived` come in one compressed archive,
-    in place of the machine's own of those paths.
+    data disk may have in /dev/disk/by-id. The files in `archive` take the place of the
+    machine's own of those paths.
     """
-    paths = {one.path for one in archived}
+    paths = archive.paths if archive else frozenset()
     parts = {
         "access.yml": _access(machine, access),
         "packages.yml": _packages(machine, access),
         "files.yml": _files(
             [one for one in machine.software.files if one.path not in paths], bindings
         ),
-        "archive.yml": _archive(archived),
+        "archive.yml": _archive(archive) if archive else {},
         "services.yml": _services(machine, data_ids, paths),
     }
     return _multipart({name: _cloud_config(part) for name, part in parts.items() if part})
@@ -248,21 +273,13 @@ def _packed(package: File) -> dict[str, Any]:
 _ARCHIVE = "/run/pgstead-files.tar.xz"
 
 
-def _archive(files: Sequence[File]) -> dict[str, Any]:
+def _archive(archive: Archive) -> dict[str, Any]:
     """Unpacked before the script runs. An image may lack xz, but cloud-init needs Python."""
-    if not files:
-        return {}
-    whole = io.BytesIO()
-    with tarfile.open(fileobj=whole, mode="w", format=tarfile.USTAR_FORMAT) as archive:
-        for one in files:
-            entry, content = tarfile.TarInfo(one.path.lstrip("/")), one.content.encode()
-            entry.size, entry.mode = len(content), one.mode
-            archive.addfile(entry, io.BytesIO(content))
-    for_text = {"id": lzma.FILTER_LZMA2, "preset": 6 | lzma.PRESET_EXTREME, "pb": 0}
-    text = base64.b64encode(lzma.compress(whole.getvalue(), filters=[for_text])).decode()
+    text = base64.b64encode(archive.content).decode()
+    completion = [[*archive.completion, _ARCHIVE]] if archive.completion else []
     return {
         "write_files": [{**_file(_ARCHIVE, "0600", text), "encoding": "b64"}],
-        "runcmd": [["python3", "-m", "tarfile", "--extract", _ARCHIVE, "/"]],
+        "runcmd": [*completion, ["python3", "-m", "tarfile", "--extract", _ARCHIVE, "/"]],
     }
 
 

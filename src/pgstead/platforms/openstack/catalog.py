@@ -191,6 +191,12 @@ class Catalog:
         """The name of an existing key pair."""
         return _find(self._all("key pairs", self._key_pairs), wanted, "key pair").name
 
+    def metadata_quota(self) -> int | None:
+        """How many items of metadata a server may have; None if there is no limit."""
+        with explained("quotas"):
+            most = self.cloud.compute.get_limits().absolute.server_meta
+        return None if most is None or int(most) < 0 else int(most)
+
     # -- lists
 
     def _all(self, kind: str, ask: Callable[[], Iterable[Thing]]) -> tuple[Thing, ...]:

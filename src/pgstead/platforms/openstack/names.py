@@ -12,6 +12,8 @@ STACK, STACK_ID = f"{KEY}stack", f"{KEY}stack_id"
 MACHINE, USE = f"{KEY}machine", f"{KEY}use"
 ADDRESS, USER = f"{KEY}address", f"{KEY}user"
 LABEL = f"{KEY}label"
+FILES = f"{KEY}files_"
+"""The beginning of the keys with files for which the user data has no room."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +13,7 @@ from pgstead.errors import PlatformError, Refused
 from pgstead.machine import Capacity, Machine, OnChange
 from pgstead.modules.base import Facts
 from pgstead.platforms.base import Digest, Found, Power
-from pgstead.platforms.guests.attributes import KIND
+from pgstead.platforms.guests.attributes import KIND, SOFTWARE
 from pgstead.platforms.guests.faults import GuestBreaking
 from pgstead.platforms.guests.inside import missing_disk
 from pgstead.platforms.guests.keys import Keys
@@ -133,7 +134,7 @@ class OpenStackPlatform:
         deployment.expect(*known)
         placed = spread(known, asked, recorded, key="zone") if asked else {}
         zones = resources.zones(known, placed)
-        return tuple(
+        wanted = tuple(
             resources.resource(
                 machine,
                 deployment,
@@ -143,6 +144,9 @@ class OpenStackPlatform:
             )
             for machine in known
         )
+        for resource in wanted:
+            _check_replacement(deployment, resource, recorded.get(resource.address))
+        return wanted
 
     def shown(
         self, machines: Iterable[Machine], digest: Digest, *, secrets: bool
@@ -151,12 +155,13 @@ class OpenStackPlatform:
         del digest
         deployment = self.deployment
         known = (resources.complete(machine, deployment.settings) for machine in machines)
-        return {
-            one.name: {
-                "cloud-init/user-data": _user_data(deployment, one if secrets else hidden(one))
-            }
-            for one in known
-        }
+        shown = {}
+        for machine in known:
+            data = _user_data(deployment, machine if secrets else hidden(machine))
+            shown[machine.name] = texts = {"cloud-init/user-data": data.text}
+            if data.metadata:
+                texts["cloud-init/metadata.json"] = json.dumps(data.metadata, indent=1) + "\n"
+        return shown
 
     def observe(
         self, targets: Mapping[str, Resource | Recorded], digest: Digest
@@ -283,9 +288,17 @@ class OpenStackPlatform:
         return record_of(self.deployment.recorded(), machine, "address")
 
 
-def _user_data(deployment: Deployment, machine: Machine) -> str:
+def _check_replacement(deployment: Deployment, wanted: Resource, made: Recorded | None) -> None:
+    """Refuse software that does not fit into user data, before a server is deleted for it."""
+    software = wanted.values.get(SOFTWARE)
+    if software is not None and made is not None and made.values.get(SOFTWARE) != software:
+        data = _user_data(deployment, wanted.body)
+        user_data.check_fits(wanted.body, data, deployment.catalog.metadata_quota)
+
+
+def _user_data(deployment: Deployment, machine: Machine) -> user_data.UserData:
     data_ids = () if machine.guest.data_disk is None else (DATA_ID,)
-    return user_data.text(deployment, machine, {}, data_ids)
+    return user_data.of_machine(deployment, machine, {}, data_ids)
 
 
 @dataclass(frozen=True)

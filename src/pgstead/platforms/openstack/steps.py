@@ -26,6 +26,7 @@ from pgstead.platforms.openstack.disks import Disks, MachineDisks
 from pgstead.platforms.openstack.names import ADDRESS, KEY, USER
 from pgstead.platforms.openstack.observe import noted
 from pgstead.platforms.openstack.servers import Server
+from pgstead.platforms.openstack.user_data import UserData
 from pgstead.platforms.openstack.volumes import Volume
 from pgstead.reach.guest import GuestReach
 from pgstead.run import tail
@@ -84,7 +85,7 @@ class Making:
         if is_set_up(server):
             return False
         disks = None if server.status == servers.ERROR else self.disks.find()
-        if disks is None or server.about.get(BEGUN) != self._mark(self._text(disks)):
+        if disks is None or server.about.get(BEGUN) != self._mark(self._user_data(disks)):
             return True
         now = servers.settled(self.deployment, server)
         return now is None or now.status in (servers.BUILD, servers.ERROR)
@@ -98,8 +99,8 @@ class Making:
 
     def _request(self, disks: Disks) -> dict[str, Any]:
         deployment, cloud = self.deployment, self.machine.guest.cloud
-        content = self._text(disks)
-        user_data.check_fits(self.machine, content)
+        data = self._user_data(disks)
+        user_data.check_fits(self.machine, data, deployment.catalog.metadata_quota)
         group = groups.server_group(deployment, self.machine)
         connected = self._ports or ports.ensure(deployment, self.machine)
         return {
@@ -108,9 +109,9 @@ class Making:
             "networks": [{"port": port} for port in connected],
             "key_name": cloud.key_pair,
             "availability_zone": self.disks.zone,
-            "user_data": user_data.packed(content),
+            "user_data": user_data.packed(data.text),
             "has_config_drive": deployment.settings.config_drive,
-            "metadata": self._about(content),
+            "metadata": self._about(data),
             "tags": [deployment.naming.tag, deployment.naming.name_tag],
             "scheduler_hints": {"group": group} if group else None,
             **self._boots(disks),
@@ -127,21 +128,22 @@ class Making:
             devices.append(_device(disks.data, -1))
         return {"image_id": image, "block_device_mapping": devices}
 
-    def _about(self, content: str) -> dict[str, str]:
+    def _about(self, data: UserData) -> dict[str, str]:
         values = self.resource.values
         return {
             **self.deployment.naming.metadata(self.name),
-            BEGUN: self._mark(content),
+            **data.metadata,
+            BEGUN: self._mark(data),
             ADDRESS: self.machine.address,
             USER: str(self.machine.guest.admin.user),
             **{noted(key): str(values[key]) for key in _NOTED if key in values},
         }
 
-    def _text(self, disks: Disks) -> str:
-        return user_data.text(self.deployment, self.machine, self.bindings, disks.data_ids)
+    def _user_data(self, disks: Disks) -> UserData:
+        return user_data.of_machine(self.deployment, self.machine, self.bindings, disks.data_ids)
 
-    def _mark(self, content: str) -> str:
-        return user_data.mark(content, self.bindings)
+    def _mark(self, data: UserData) -> str:
+        return user_data.mark(data, self.bindings)
 
     def wait_made(self) -> None:
         """Wait until it runs, or the cloud says why it cannot."""

@@ -1,4 +1,7 @@
-"""A server's user data for its first boot: access only, or everything, within the size limit."""
+"""A server's user data for its first boot: access only, or everything, within the size limit.
+
+What exceeds that limit continues in the server's metadata, which cloud-init reads as well.
+"""
 
 from __future__ import annotations
 
@@ -6,32 +9,65 @@ import base64
 import gzip
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 
+from pgstead import agent
 from pgstead.agent.common.units import format_size
 from pgstead.agent.on_call.cards import is_on_call
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
 from pgstead.platforms.cloud_init import (
+    FAILED,
     Access,
+    Archive,
     access_user_data,
     after_boot,
+    archive_of,
     whole_user_data,
 )
 from pgstead.platforms.openstack.deployment import Deployment
+from pgstead.platforms.openstack.names import FILES
 
 LIMIT = 65_535
 """The most bytes of user data, in base64, that Nova accepts (its API's schema of servers)."""
 
+MOST_ITEMS = 80
+"""Of metadata, for files. With these and full user data, a request stays below the 112 kB that Nova
+accepts (`max_request_body_size`)."""
+
+_ITEM_BYTES = 366
+"""In base64, they fill most of the 255 characters that a key and a value may each have."""
+
+_VALUE_LENGTH = 255
+
+_OTHER_ITEMS = 16
+"""A server's quota of metadata must also hold its marks and notes."""
+
+_INSTANCE_DATA = "/run/cloud-init/instance-data.json"
+
 _LARGEST = 5
 
 
-def text(
+@dataclass(frozen=True, slots=True)
+class UserData:
+    """The text that cloud-init reads, and the items of metadata with the end of its archive."""
+
+    text: str = field(repr=False)
+    metadata: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    @property
+    def excess(self) -> int:
+        """The bytes by which the text exceeds `LIMIT`; negative if there is room."""
+        return len(packed(self.text)) - LIMIT
+
+
+def of_machine(
     deployment: Deployment, machine: Machine, bindings: Mapping[str, str], data_ids: Sequence[str]
-) -> str:
-    """A machine's user data, as cloud-init reads it.
+) -> UserData:
+    """A machine's user data.
 
     `bindings` replace bootstrap-only values, if it contains the machine's files; `data_ids` are
     the names that the data disk may have in /dev/disk/by-id.
@@ -44,40 +80,58 @@ def text(
         default_user=machine.guest.cloud.key_pair is not None,
     )
     if reached:
-        return access_user_data(machine, access)
+        return UserData(access_user_data(machine, access))
     return whole(machine, access, bindings, data_ids)
 
 
 def whole(
     machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
-) -> str:
-    """User data with everything, but without `pgstead-host` if there is no room for that."""
-    content = _tightest(machine, access, bindings, data_ids)
-    if len(packed(content)) <= LIMIT:
-        return content
-    files = tuple(one for one in machine.software.files if not is_on_call(one.path))
-    without = replace(machine, software=replace(machine.software, files=files))
-    return _tightest(without, access, bindings, data_ids)
+) -> UserData:
+    """User data with everything, in the first of these forms that fits.
+
+    It is plain text; or the files without secrets are in an archive; or that lacks `pgstead-host`,
+    and continues in the metadata as far as is needed.
+    """
+    files = tuple(file for file in machine.software.files if not is_on_call(file.path))
+    smaller = replace(machine, software=replace(machine.software, files=files))
+    text_of = partial(whole_user_data, access=access, bindings=bindings, data_ids=data_ids)
+    if (data := UserData(text_of(machine))).excess <= 0:
+        return data
+    if (data := UserData(text_of(machine, archive=_archive(machine, data_ids)))).excess <= 0:
+        return data
+    archive = _archive(smaller, data_ids)
+    data, items = UserData(text_of(smaller, archive=archive)), 0
+    most = min(MOST_ITEMS, len(archive.content) // _ITEM_BYTES)
+    while data.excess > 0 and items < most:
+        items = min(most, items + math.ceil(data.excess * 3 / 4 / _ITEM_BYTES))
+        beginning, metadata = _split(archive, items)
+        data = UserData(text_of(smaller, archive=beginning), metadata)
+    return data
 
 
-def _tightest(
-    machine: Machine, access: Access, bindings: Mapping[str, str], data_ids: Sequence[str]
-) -> str:
-    """If the plain text is too large, the files without secrets are packed tighter."""
-    made = partial(whole_user_data, machine, access, bindings=bindings, data_ids=data_ids)
-    plain = made()
-    if len(packed(plain)) <= LIMIT:
-        return plain
+def _archive(machine: Machine, data_ids: Sequence[str]) -> Archive:
     files = (*machine.software.files, *after_boot(machine, data_ids))
-    return made(archived=[file for file in files if not (file.secret or file.bootstrap)])
+    return archive_of([file for file in files if not (file.secret or file.bootstrap)])
 
 
-def mark(content: str, bindings: Mapping[str, str]) -> str:
+def _split(archive: Archive, items: int) -> tuple[Archive, dict[str, str]]:
+    """The beginning of an archive, and so many items of metadata with its end."""
+    cut = len(archive.content) - items * _ITEM_BYTES
+    metadata = {}
+    for number, start in enumerate(range(cut, len(archive.content), _ITEM_BYTES)):
+        text = base64.urlsafe_b64encode(archive.content[start : start + _ITEM_BYTES]).decode()
+        metadata[f"{FILES}{number:02}_{text[:-_VALUE_LENGTH]}"] = text[-_VALUE_LENGTH:]
+    arguments = (FILES, str(items), FAILED, _INSTANCE_DATA)
+    completion = agent.command("guests/complete_archive.py", *arguments)
+    return Archive(archive.paths, archive.content[:cut], completion), metadata
+
+
+def mark(data: UserData, bindings: Mapping[str, str]) -> str:
     """A digest that tells whether a server was created with this user data, and those bindings.
 
     The text contains the host's private key, so the digest gives no chance to guess anything.
     """
-    whole = json.dumps([content, sorted(bindings.items())])
+    whole = json.dumps([data.text, sorted(bindings.items()), *data.metadata.items()])
     return hashlib.sha256(whole.encode()).hexdigest()
 
 
@@ -90,18 +144,26 @@ def _gzip(content: str) -> bytes:
     return gzip.compress(content.encode(), compresslevel=9, mtime=0)
 
 
-def check_fits(machine: Machine, content: str) -> None:
-    """Raise `PlatformError`, naming the largest parts, if Nova would refuse the user data."""
-    size = len(packed(content))
-    if size <= LIMIT:
-        return
-    listed = ", ".join(f"{path} {format_size(room)}" for path, room in _largest(machine))
-    raise PlatformError(
-        f"the user data of {machine.name} takes {format_size(size)}, compressed and"
-        f" in base64, but a cloud accepts at most {format_size(LIMIT)}; largest"
-        f" parts: {listed}",
-        hint="use delivery: reach, or an image that holds these files already",
-    )
+def check_fits(machine: Machine, data: UserData, quota: Callable[[], int | None]) -> None:
+    """Raise `PlatformError` if Nova would refuse the user data or its metadata.
+
+    `quota` asks how many items of metadata a server may have; None is any number.
+    """
+    if data.excess > 0:
+        listed = ", ".join(f"{path} {format_size(room)}" for path, room in _largest(machine))
+        raise PlatformError(
+            f"the user data of {machine.name} takes {format_size(LIMIT + data.excess)}, compressed"
+            f" and in base64, but a cloud accepts at most {format_size(LIMIT)}; largest"
+            f" parts: {listed}",
+            hint="use delivery: reach, or an image that holds these files already",
+        )
+    needed = len(data.metadata) + _OTHER_ITEMS
+    if data.metadata and (allowed := quota()) is not None and allowed < needed:
+        raise PlatformError(
+            f"{machine.name} needs {needed} items of metadata for the files that exceed its user"
+            f" data, but the project's quota is {allowed}",
+            hint="use delivery: reach, or ask the cloud's operators to raise metadata_items",
+        )
 
 
 def _largest(machine: Machine) -> list[tuple[str, int]]:
