@@ -35,7 +35,13 @@ postgresql:
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
   create_replica_methods:
+    - keep_wal
     - basebackup
+  keep_wal:
+    command: "/usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' copy"
+    keep_data: true
+  bin_name:
+    pg_rewind: "@{path:/usr/local/lib/pgstead/rewind.sh}"
   basebackup:
     - checkpoint: "fast"
   # What a member that cannot rewind would lose was never confirmed to a client, as long as

@@ -36,11 +36,18 @@ postgresql:
   data_dir: "@{path:/var/lib/postgresql/data}"
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
+  pre_promote: "/usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
   create_replica_methods:
+    - keep_wal
     - pgbackrest
     - basebackup
   pgbackrest:
     command: "/bin/sh '@{path:/usr/local/lib/pgstead/pgbackrest}' copy"
+  keep_wal:
+    command: "/usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' copy"
+    keep_data: true
+  bin_name:
+    pg_rewind: "@{path:/usr/local/lib/pgstead/rewind.sh}"
   basebackup:
     - checkpoint: "fast"
     - "no-sync"
