@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.patroni.first_copy import drop_configuration, rewind
+from pgstead.agent.patroni.first_copy import drop_configuration, rewind_to_any_site
 from pgstead.clients import scram
 from pgstead.clients.postgres import AccessLine, RoleSeen
 from pgstead.clusters.patroni.settings import PRIMARY_FIRST
@@ -87,7 +87,7 @@ def test_what_keeps_a_rewind_from_working_is_named() -> None:
 def test_a_rewind_keeps_the_own_configuration(tmp_path: Path) -> None:
     (tmp_path / "postgresql.conf").write_text("ours")
     script = 'cd "$1"; rm postgresql.conf; echo theirs | tee postgresql.auto.conf > x.conf.backup'
-    assert rewind(["sh", "-c", f"{script}; exit 3", "-D", str(tmp_path)]) == 3
+    assert rewind_to_any_site(["sh", "-c", f"{script}; exit 3", "-D", str(tmp_path)]) == 3
     assert {one.read_text() for one in tmp_path.iterdir()} == {"ours", ""}
 
 
