@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.agent.common.units import format_size
+from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.clusters import agents, promotion
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.rebuild_steps import LONGEST, Data
@@ -21,8 +22,8 @@ from pgstead.waiting import wait
 
 STANDBYS_SECONDS = 60.0
 
-OF_THE_DATA = ("leader", "sync", "status", "history", "failsafe", "initialize")
-"""Patroni's keys that describe the data. Without the last, it makes a first copy again."""
+OF_THE_DATA = ("leader", "sync", "status", "history", "failsafe", LAST_LEADER_KEY, "initialize")
+"""The keys that describe the data. Without the last, it makes a first copy again."""
 
 
 def loss(pair: Pair, theirs: Seen, *, new_copy: bool) -> str:

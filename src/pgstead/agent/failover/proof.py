@@ -139,6 +139,10 @@ def commit_groups(view: EtcdView, roster: Roster) -> Iterator[Group]:
     if sync.leader and has_led:
         yield Group(frozenset((sync.leader,)), 1)
 
+    # A restore or an upgrade deletes `sync`, and notes the member whose data counts from then on.
+    if last and not sync.leader:
+        yield Group(frozenset((last.member,)), 1)
+
 
 def addresses_of(view: EtcdView, roster: Roster) -> dict[str, str]:
     """All members: those in the stack file, and those that join or leave while it changes."""

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from pgstead.agent.common.sql import quote_literal
+from pgstead.agent.daemon.keys import LAST_LEADER_KEY
+from pgstead.agent.failover.observation import LastLeader
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
@@ -458,7 +460,7 @@ def _forget(session: Session, target: Servers, planned: Restoring) -> None:
     scope = target.scope
     assert scope is not None  # noqa: S101 - the caller looked
     client = _etcd(session, scope)
-    forget(client, scope.prefix)
+    forget(client, scope.prefix, scope.members[planned.machine].name)
     give_up_slots(client, scope.prefix, planned)
     if planned.system is not None:  # the identity of the data that came
         client.put(f"{scope.prefix}initialize", planned.system)
@@ -487,8 +489,13 @@ def _check_etcd(session: Session, target: Servers) -> None:
             ) from None
 
 
-def forget(client: EtcdClient, prefix: str) -> None:
-    """Delete what names a leader or a position in the Patroni cluster with that prefix."""
-    for key in FORGOTTEN:
+def forget(client: EtcdClient, prefix: str, leader: str = "") -> None:
+    """Delete what names a leader or a position in the Patroni cluster with that prefix.
+
+    The data of the member `leader` counts from now on, so its promotion needs no other member.
+    """
+    for key in (LAST_LEADER_KEY, *FORGOTTEN):
         client.delete_key(f"{prefix}{key}")
+    if leader:
+        client.put(f"{prefix}{LAST_LEADER_KEY}", LastLeader(leader, timeline=0).to_json())
     client.delete_prefix(f"{prefix}members/")

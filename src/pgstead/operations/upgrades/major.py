@@ -436,7 +436,7 @@ class Upgrade(Checks):
             config = settings.with_parameters(config, settings.parameters(config) | needed)
         if way and leader == way.follower:  # logical replication has carried no slots there
             config = lost_slots.given_up(config, (), lost_slots.BY_ROLLBACK)
-        forget(client, scope.prefix)
+        forget(client, scope.prefix, scope.members[leader].name)
         if not paused:  # without a lease; Patroni puts its own on the key in its first round
             client.put(f"{scope.prefix}leader", scope.members[leader].name)
         if system := system or self.note.converted:
