@@ -24,7 +24,7 @@ from pgstead.sentinel import invariants
 from pgstead.sentinel.decision import judge
 from pgstead.sentinel.evidence import Evidence
 from pgstead.sentinel.observation import Dcs, Lease, Machine, Seen
-from pgstead.sentinel.steps import Forget, Note, PowerOff, Start, TakeKey
+from pgstead.sentinel.steps import Forget, Nominate, Note, PowerOff, Start, TakeKey
 from support.agent_world import ETCD, TTL, Guard, Process, Server, Violation, World
 
 STALL, VOTE_LEASE = 2, 10
@@ -369,6 +369,8 @@ class Model:
                 fenced.pop(step.machine)
             elif isinstance(step, PowerOff | TakeKey | Start):
                 self._fence(step)
+            elif isinstance(step, Nominate):
+                world.give_key(step.member, {"leader": 0})
             else:
                 yield 1
 

@@ -15,6 +15,7 @@ from pgstead.sentinel.observation import Dcs, Lease, Machine, Seen
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,
+    Nominate,
     Note,
     PowerOff,
     Start,
@@ -238,6 +239,7 @@ class World:
             lease=Lease(TTL - (self.now - self.renewed), TTL) if self.leader else None,
             sync=self.sync,
             mode=Mode.QUORUM,
+            strict=True,
             paused=self.paused,
             timeline=self.timeline,
             position=self.told,
@@ -327,13 +329,17 @@ class World:
             server.host_off = False
             self.start(step.machine)
 
-    def _in_etcd(self, step: Note | TakeKey | Forget, me: str) -> None:
+    def _in_etcd(self, step: Note | TakeKey | Nominate | Forget, me: str) -> None:
         if not self.quorum or self.active_sentinel != me:
             raise Refused("etcd refused")
         if isinstance(step, Note):
             self.fenced[step.machine] = step.boot
         elif isinstance(step, Forget):
             self.fenced.pop(step.machine, None)
+        elif isinstance(step, Nominate):
+            if self.leader is not None:
+                raise Refused("the key is not free")
+            self._acquire(self.servers[step.member])
         else:
             self._take(step)
 

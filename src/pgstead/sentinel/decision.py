@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator
 from pgstead.agent.failover.cluster import LeaderKey
 from pgstead.sentinel import invariants
 from pgstead.sentinel.evidence import Evidence, is_overdue
-from pgstead.sentinel.observation import Seen, obstacle
+from pgstead.sentinel.observation import Seen, all_standbys, obstacle
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,
     KeepWatching,
+    Nominate,
     Note,
     PowerOff,
     Start,
@@ -43,6 +44,7 @@ Look = Callable[[bool], Seen]
 """Takes a fresh look; the argument says whether to ask every member."""
 
 HELD = "is changing the stack"
+NO_LEADER = "there is no leader: Patroni is electing one"
 PAUSED, NO_QUORUM = "Patroni is paused", "etcd has no quorum"
 
 
@@ -68,7 +70,7 @@ def judge(evidence: Evidence, seen: Seen, me: str) -> Step:
         return KeepWatching(reason)
     step = _about_leader(evidence, seen)
     if isinstance(step, KeepWatching):
-        step = _about_missed(evidence, seen) or step
+        step = _about_missed(evidence, seen) or _about_election(evidence, seen) or step
     if isinstance(step, KeepWatching) and not step.closely:
         step = _about_fenced(seen) or step
     if isinstance(step, Intervention) and seen.dcs and seen.dcs.active_sentinel != me:
@@ -90,7 +92,7 @@ def _blocked(seen: Seen) -> str:
 def _about_leader(evidence: Evidence, seen: Seen) -> Step:
     key, machine = seen.key, seen.leader_machine
     if key is None:
-        return KeepWatching("there is no leader: Patroni is electing one")
+        return KeepWatching(NO_LEADER)
     if machine is None:
         return KeepWatching(f"the leader, {key.member}, is not a member of this stack")
     if seen.leaders.on is None:
@@ -205,6 +207,25 @@ def _about_missed(evidence: Evidence, seen: Seen) -> Step | None:
         return None
     starts = (_start(seen, name) for name in sorted(seen.dcs.fenced))
     return next((one for one in starts if one is not None), None)
+
+
+def _about_election(evidence: Evidence, seen: Seen) -> Step | None:
+    """Nominate the standby with most WAL if all members but one run, and Patroni elects none.
+
+    That happens when the last leader had removed its standbys from Patroni's key `sync`.
+    """
+    dcs, since = seen.dcs, evidence.keyless
+    if dcs is None or since is None or not dcs.is_strict:
+        return None
+    if seen.at - since < dcs.loop_wait + ELECTION_SECONDS:
+        return None
+    if seen.members is None:
+        return KeepWatching(NO_LEADER, closely=True)
+    candidates = [member for member in all_standbys(seen) if member.eligible]
+    if not candidates:
+        return None
+    best = max(candidates, key=lambda member: (member.timeline, member.position, member.priority))
+    return Nominate(best.name)
 
 
 def _start(seen: Seen, name: str) -> Start | SwitchHostOn | None:

@@ -23,7 +23,8 @@ class Evidence:
     last looks in a row that found the machine off and the lease not renewed, `silent` those in
     which it ran, at that boot or on a silent host, and neither answered nor renewed; `silent_from`
     is when they began.
-    `leaderless` is since when no look found a leader on a machine that may run.
+    `leaderless` is since when no look found a leader on a machine that may run, and `keyless`
+    since when no look found the leader key.
     """
 
     key: LeaderKey | None = None
@@ -35,6 +36,7 @@ class Evidence:
     silent: int = 0
     silent_from: float = 0.0
     leaderless: float | None = None
+    keyless: float | None = None
 
     def after(self, seen: Seen) -> Evidence:
         """The evidence with one more look. Without an answer from etcd, it starts from nothing."""
@@ -42,7 +44,8 @@ class Evidence:
             return Evidence()
         since = _leaderless(self, seen)
         if seen.key is None:
-            return Evidence(leaderless=since)
+            keyless = seen.at if self.keyless is None else self.keyless
+            return Evidence(leaderless=since, keyless=keyless)
         known = self if seen.key == self.key else Evidence(seen.key)
         known = replace(known, leaderless=since)
         return _counted(_watched(known, seen), seen, renewed=_is_renewed(known, seen))

@@ -15,6 +15,7 @@ from pgstead.sentinel.lock import Hold
 from pgstead.sentinel.steps import (
     Forget,
     Intervention,
+    Nominate,
     Note,
     PowerOff,
     Start,
@@ -55,6 +56,9 @@ class FencingKeys(Protocol):
     def take(self, key: LeaderKey, rest: int) -> bool:
         """Delete the leader's key, if it is still exactly this one."""
 
+    def nominate(self, member: str) -> bool:
+        """Give the leader key to the member, if it is still free."""
+
 
 @dataclass(slots=True)
 class Fencer:
@@ -74,7 +78,7 @@ class Fencer:
 
     def act(self, step: Intervention) -> None:
         """Do it, unless a command has just begun to change the stack."""
-        self.log.decided(_words(step))
+        self.log.decided(_describe(step))
         with self.hold.taken() as free:
             if not free:
                 self.log.failed("another command has just begun to change the stack")
@@ -92,17 +96,22 @@ class Fencer:
             self.platform.power_off(step.machine, step.boot)
             self._must_be_off(step.machine)
             return f"{step.machine} is off"
+        if isinstance(step, Start):
+            self.platform.start(step.machine)
+            return f"{step.machine} is running again"
+        if isinstance(step, SwitchHostOff | SwitchHostOn):
+            return self._switch(step)
+        return self._write(step)
+
+    def _write(self, step: Note | TakeKey | Nominate | Forget) -> str:
         if isinstance(step, TakeKey):
             self._must_be_off(step.machine)
             return _guarded(
                 self.keys.take(step.key, REST_SECONDS),
                 f"{step.key.member} lost the leader's key",
             )
-        if isinstance(step, Start):
-            self.platform.start(step.machine)
-            return f"{step.machine} is running again"
-        if isinstance(step, SwitchHostOff | SwitchHostOn):
-            return self._switch(step)
+        if isinstance(step, Nominate):
+            return _guarded(self.keys.nominate(step.member), f"{step.member} has the leader key")
         if isinstance(step, Note):
             return _guarded(
                 self.keys.note(step.machine, step.boot),
@@ -127,13 +136,13 @@ class Fencer:
             raise Refused(f"{machine} is not off, so its leader's key stays")
 
 
-def _guarded(done: bool, words: str) -> str:  # noqa: FBT001 - the result of a transaction
+def _guarded(done: bool, outcome: str) -> str:  # noqa: FBT001 - the result of a transaction
     if not done:
         raise Refused("etcd refused: the key has changed, or another sentinel is active")
-    return words
+    return outcome
 
 
-def _words(step: Intervention) -> str:
+def _describe(step: Intervention) -> str:  # noqa: PLR0911 - one for each kind of step
     if isinstance(step, PowerOff):
         return f"power off {step.machine}, boot {step.boot}"
     if isinstance(step, SwitchHostOff | SwitchHostOn):
@@ -141,6 +150,8 @@ def _words(step: Intervention) -> str:
         return f"switch host {step.host} {why if isinstance(step, SwitchHostOff) else 'on again'}"
     if isinstance(step, TakeKey):
         return f"take the leader's key from {step.key.member}: {step.machine} is off"
+    if isinstance(step, Nominate):
+        return f"give the leader key to {step.member}: Patroni has elected nobody"
     if isinstance(step, Start):
         return f"start {step.machine} again"
     if isinstance(step, Note):

@@ -9,6 +9,7 @@ from pgstead.sentinel.evidence import Evidence, is_overdue
 from pgstead.sentinel.observation import Seen, obstacle
 from pgstead.sentinel.steps import (
     Intervention,
+    Nominate,
     Note,
     PowerOff,
     Start,
@@ -60,6 +61,9 @@ def _rules(
             "a leader whose machine is on is fenced only if its lease is overdue",
             late or seen.leaders.on is False,
         )
+    if isinstance(step, Nominate):
+        yield "a member is nominated only for a free leader key", seen.key is None
+        yield "a member is nominated only where its promotion is guarded", dcs.is_strict
     if isinstance(step, PowerOff):
         same = step.boot == seen.leaders.boot == evidence.boot
         yield "the boot to power off is known, and was seen to lead", bool(step.boot) and same

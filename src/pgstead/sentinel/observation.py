@@ -109,3 +109,11 @@ class Seen:
 def obstacle(seen: Seen) -> str:
     """Why Patroni would promote none of the members that answer; empty if it would."""
     return promotion_obstacle(seen.dcs or Dcs(), seen.others)
+
+
+def all_standbys(seen: Seen) -> tuple[Member, ...]:
+    """The standbys that run, if they are at least two and all members but one, and nobody leads."""
+    standbys = tuple(member for member in seen.others if member.running and member.position > 0)
+    are_enough = len(standbys) >= max(len(seen.machine_of) - 1, 2)
+    is_led = any(member.primary or member.failsafe for member in seen.others)
+    return standbys if are_enough and not is_led else ()

@@ -52,6 +52,13 @@ class TakeKey:
 
 
 @dataclass(frozen=True, slots=True)
+class Nominate:
+    """Put the member's name into the free leader key. Its promotion guard then checks it."""
+
+    member: str
+
+
+@dataclass(frozen=True, slots=True)
 class Start:
     """Start a fenced machine again: as a standby, or as the leader if nobody took over."""
 
@@ -77,5 +84,5 @@ class Forget:
     host: str = ""
 
 
-Intervention = Note | PowerOff | SwitchHostOff | TakeKey | Start | SwitchHostOn | Forget
+Intervention = Note | PowerOff | SwitchHostOff | TakeKey | Nominate | Start | SwitchHostOn | Forget
 Step = KeepWatching | Intervention

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from pgstead.agent.failover.cluster import LeaderKey
+from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.clients.etcd import EtcdClient, KeyValue, encoded, prefix_end
 from pgstead.clients.http import Https, KeptHttps
 from pgstead.errors import ClientError
@@ -117,6 +118,13 @@ class Store:
         if not done:
             self.client.call("/v3/lease/revoke", {"ID": str(lease)})
         return done
+
+    def nominate(self, member: str) -> bool:
+        """Give the leader key to the member, if it is free and this sentinel is still active."""
+        key, lease = encoded(f"{self.target.prefix}leader"), self._grant(TAKE_OVER_SECONDS)
+        is_free = {"key": key, "target": "CREATE", "create_revision": "0"}
+        put = {"request_put": {"key": key, "value": encoded(member), "lease": str(lease)}}
+        return self._transaction([self._guard(), is_free], [put])
 
     def resign(self) -> None:
         """Let another sentinel become active at once."""

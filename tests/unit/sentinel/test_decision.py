@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.failover.cluster import Sync
 from pgstead.errors import PgsteadError
 from pgstead.platforms.base import SilentHost
 from pgstead.sentinel import invariants
@@ -16,6 +17,7 @@ from pgstead.sentinel.steps import (
     Forget,
     Intervention,
     KeepWatching,
+    Nominate,
     Note,
     PowerOff,
     Start,
@@ -89,6 +91,23 @@ def test_a_frozen_leader_is_powered_off_at_that_boot_before_its_key_is_taken() -
     assert done[1] == PowerOff("a", "a-boot-1")
     assert world.writers() == ["b"]
     assert kinds(done)[3:] == [Start, Forget]
+
+
+def test_the_furthest_standby_is_nominated_if_the_leader_had_dropped_all_of_them() -> None:
+    world, steps = healthy()
+    world.power_off("a")
+    world.sync = Sync("a")
+    world.servers["c"].position += 1
+    assert acts(world, steps, 30) == [Nominate("c")]
+    assert world.writers() == ["c"]
+
+
+def test_a_standby_that_is_alone_is_not_nominated() -> None:
+    world, steps = healthy()
+    world.power_off("a")
+    world.power_off("b")
+    world.sync = Sync("a")
+    assert reason(world, steps, 30) == "there is no leader: Patroni is electing one"
 
 
 def test_the_silent_host_of_a_leader_is_switched_off_and_on_again() -> None:
