@@ -46,7 +46,7 @@ class Vote:
 class LastLeader(NamedTuple):
     """The last member that was allowed to lead, and the highest timeline that was taken.
 
-    `standbys` may have acknowledged commits; some may have left the stack file since. The key
+    `standbys` may have acknowledged commits; some may be no members, or no longer. The key
     `sync` describes every commit after the position `since`. That is None if it is not known.
     """
 

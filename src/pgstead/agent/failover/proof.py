@@ -35,6 +35,10 @@ class Roster:
     addresses: Mapping[str, str]
     never_lead: frozenset[str] = frozenset()
 
+    @property
+    def candidates(self) -> frozenset[str]:
+        return frozenset(self.addresses) - self.never_lead
+
 
 def roster_from(settings: Mapping[str, Any]) -> Roster:
     return Roster(settings["addresses"], frozenset(settings["never_lead"]))
@@ -115,15 +119,15 @@ def commit_groups(view: EtcdView, roster: Roster) -> Iterator[Group]:
     """The groups of members that are known to hold every acknowledged commit. One is enough."""
     cluster, last = view.cluster, view.last_leader
     sync = cluster.sync or Sync("")
-    everyone = frozenset((*addresses_of(view, roster), *(last.standbys if last else ())))
+    members, noted = frozenset(addresses_of(view, roster)), frozenset(last.standbys if last else ())
 
     # Two members have each commit, whatever the key `sync` says. While that names no standby,
     # Patroni lets any receiver of WAL acknowledge: also a member that never leads, and also a
     # subscriber or another site, for which Patroni keeps a permanent slot.
     if sync.standbys:
-        yield Group((everyone - roster.never_lead) | sync.members, 2)
+        yield Group((members - roster.never_lead) | sync.members | noted, 2)
     elif not (sync.leader and cluster.has_slots):
-        yield Group(everyone, 2)
+        yield Group(members | noted, 2)
 
     # Patroni's own rule. In quorum mode it drops a lost standby from `sync` before the others have
     # caught up. So there the rule covers only the commits after a position that the leader noted.
@@ -132,6 +136,9 @@ def commit_groups(view: EtcdView, roster: Roster) -> Iterator[Group]:
         yield Group(sync.members, copies)
     elif sync.standbys and last and last.since:
         yield Group(sync.members, copies, last.since)
+
+    # A promotion without strict replication leaves no note, and makes an earlier one obsolete.
+    last = last if last and last.timeline >= cluster.timeline else None
 
     # The last leader has everything. In the mode "on", a candidate writes its name into `sync`
     # before it is checked, so that name alone does not tell who has led.

@@ -141,10 +141,11 @@ def leader_note(me: str, view: EtcdView, roster: Roster, state: LeaderState) -> 
     in_force = state.waits_for - len(state.names - voters) >= len(voters) - sync.quorum
     if since is None and voters and in_force and view.cluster.mode is Mode.QUORUM:
         since = state.end
-    standbys = voters | frozenset(last.standbys if last else ())
-    # A member that has left counts until one that stays has all that it may have acknowledged.
-    staying = (state.flushed.get(name, 0) for name in voters & roster.addresses.keys())
-    if voters and max(staying, default=0) >= (since or state.end).position:
-        standbys &= voters | roster.addresses.keys()
+    # Without voters, any receiver of WAL acknowledges. It counts, like a member that has left or
+    # may no longer lead, until a lasting voter has all that it may have acknowledged.
+    standbys = (voters or frozenset(state.flushed)) | frozenset(last.standbys if last else ())
+    lasting = (state.flushed.get(name, 0) for name in voters & roster.candidates)
+    if voters and max(lasting, default=0) >= (since or state.end).position:
+        standbys &= voters | roster.candidates
     timeline = max(state.end.timeline, last.timeline if last else 0)
     return LastLeader(me, timeline, tuple(sorted(standbys)), since)

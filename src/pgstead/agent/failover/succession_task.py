@@ -94,7 +94,7 @@ class _Succession:
 
     def _note(self, view: EtcdView) -> None:
         last = view.last_leader
-        if last and last.since and self._roster.addresses.keys() >= set(last.standbys):
+        if last and last.since and self._roster.candidates >= set(last.standbys):
             return
         note = leader_note(self._member.name, view, self._roster, self._leader_state())
         if note and note != last:

@@ -4,7 +4,8 @@
     before_discard.py SETTINGS copy --connstring=DSN
 
 Both keep the WAL that is about to be discarded. `copy` is the first of Patroni's
-`create_replica_methods`, and always fails, so that Patroni goes on to the next one.
+`create_replica_methods`. It waits until a copy is safe, and always fails, so that Patroni goes on
+to the next one.
 """
 
 from __future__ import annotations
@@ -13,12 +14,16 @@ import json
 import os
 import shlex
 import sys
-from contextlib import closing
+import time
+from contextlib import closing, suppress
 
 from pgstead.agent.common.process import run_attached
 from pgstead.agent.common.wait import ask_all
+from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember, member_from
+from pgstead.agent.failover.observation import etcd_view
+from pgstead.agent.failover.wal_reports import read_wal_reports
 from pgstead.agent.patroni.discarded_wal import keep_discarded_wal
 from pgstead.agent.patroni.first_copy import rewind_to_any_site
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
@@ -26,8 +31,37 @@ from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 _ANSWER_SECONDS = 30
 
 
+def _parameters(dsn: str) -> dict[str, str]:
+    return dict(word.partition("=")[::2] for word in shlex.split(dsn))
+
+
+def _wait_for_complete_source(member: LocalMember, source: str) -> None:
+    """Wait until a member is promoted, and the server at `source` has all that it then has.
+
+    Patroni also copies a member that holds the leader key while its guard waits. The copy would be
+    a witness for that member, although the former disk may have had commits that it lacks.
+    """
+    assert member.etcd is not None  # noqa: S101 - only Patroni members are copied
+    etcd, patroni = Etcd(member.etcd, member.address, timeout=3.0), os.getppid()
+    needed, has_said = None, False
+    while os.getppid() == patroni:
+        with suppress(OSError):
+            view = etcd_view(etcd.read())
+            if not view.cluster.is_strict:
+                return
+            reports = read_wal_reports(member, {at: at for at in (view.address, source) if at})
+            if needed is None and view.address in reports and reports[view.address].primary:
+                needed = reports[view.address].end
+            if needed and (source not in reports or reports[source].end >= needed):
+                return
+        if not has_said:
+            has_said = True
+            print("the copy waits until a member is promoted", file=sys.stderr, flush=True)
+        time.sleep(1.0)
+
+
 def _leaders_wal(member: LocalMember, dsn: str) -> LeaderWal | None:
-    given = dict(word.partition("=")[::2] for word in shlex.split(dsn))
+    given = _parameters(dsn)
     route = {name: given[name] for name in ("port", "sslmode", "sslrootcert") if name in given}
 
     def ask(host: str) -> LeaderWal:
@@ -56,8 +90,9 @@ def _main(file: str, verb: str, *argv: str) -> int:
         settings = json.load(stream)
     member = member_from(settings["member"])
     if verb == "copy":
-        given = dict(word.partition("=")[::2] for word in argv)
-        _keep(member, given.get("--connstring", ""), "a new copy")
+        dsn = dict(word.partition("=")[::2] for word in argv).get("--connstring", "")
+        _wait_for_complete_source(member, _parameters(dsn).get("host", ""))
+        _keep(member, dsn, "a new copy")
         print("this method makes no copy, and leaves that to the next one", file=sys.stderr)
         return 1
     if "--source-server" in argv:
