@@ -8,12 +8,14 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import psutil
 import psycopg
 import pytest
 import yaml
+from psycopg.conninfo import make_conninfo
 
 from pgstead.clients.patroni import PatroniClient
 from support.members import eventually, mains, members, processes
@@ -93,6 +95,33 @@ def test_sessions_survive_reloads(stack: Stack) -> None:
         assert set(stack.plan()) == {"machine.load-balancer-1"}
         stack.up()
         session.execute("COMMIT")
+
+
+def test_a_new_haproxy_sends_no_client_to_a_server_that_it_has_not_checked(stack: Stack) -> None:
+    """The standby's Patroni hangs, so that its first check takes seconds to fail."""
+    leader = stack.leader()
+    standby = next(name for name in stack.roles() if name != leader)
+    in_recovery: list[bool] = []
+
+    def ask() -> bool:
+        with suppress(psycopg.OperationalError), psycopg.connect(dsn) as session:
+            in_recovery.extend(row[0] for row in session.execute("SELECT pg_is_in_recovery()"))
+        return len(in_recovery) >= 6
+
+    dsn, before = make_conninfo(stack.dsn(), target_session_attrs="any"), workers(stack)
+    configuration = (stack.machine("load-balancer-1") / "etc/haproxy/haproxy.cfg").read_text()
+    states = re.search(r"server-state-file '?([^'\n]+)", configuration)
+    assert states
+    with frozen(stack, standby, only="patroni"):
+        for pid in mains(stack, "load-balancer-1", "haproxy"):
+            os.kill(pid, signal.SIGSTOP)  # its supervisor starts it again once it has ended
+            for worker in before:
+                os.kill(worker, signal.SIGKILL)
+            Path(states[1]).unlink()  # as in a reboot
+            os.kill(pid, signal.SIGKILL)
+        eventually(lambda: not workers(stack) & before, DEADLINE)
+        eventually(ask, DEADLINE)
+    assert not any(in_recovery)
 
 
 def reload(stack: Stack) -> None:

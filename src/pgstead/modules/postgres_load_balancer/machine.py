@@ -228,11 +228,16 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
         "load_balancer/reload.lua.j2",
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
+        checked=_checked_backend(haproxy),
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
     )
     return _lua(RELOAD, text)
+
+
+def _checked_backend(haproxy: HAProxy) -> str:
+    return "primary_checks" if haproxy.members else "primary"
 
 
 def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
@@ -243,7 +248,7 @@ def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
     text = render(
         "pgstead.agent",
         "load_balancer/grace.lua.j2",
-        backend="primary_checks" if haproxy.members else "primary",
+        backend=_checked_backend(haproxy),
         grace=length,
         answer=POSTGRES_ANSWER,
     )
