@@ -11,6 +11,12 @@ class Loop {
         Connection held = null;
         for (String line; (line = lines.readLine()) != null; ) {
             try {
+                if (line.startsWith("once ")) {
+                    var request = line.split(" ", 3);
+                    runOnce(request[1], connection -> connection.createStatement().execute(request[2]));
+                    out.println("ok done");
+                    continue;
+                }
                 if (held == null || held.isClosed()) held = connect();
                 try (var statement = held.prepareStatement(line); var rows = statement.executeQuery()) {
                     rows.next();

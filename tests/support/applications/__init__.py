@@ -1,7 +1,8 @@
-"""Applications with real drivers, each made of its snippet in docs/connecting.md.
+"""Applications with real drivers, each made of its snippets in docs/connecting.md.
 
 An application reads one statement from each line, and answers `ok VALUE` or `error REASON`. It
-keeps its connection between statements, and connects again after an error.
+keeps its connection between statements, and connects again after an error. The line
+`once KEY STATEMENT` is one attempt of the documented retry.
 """
 
 from __future__ import annotations
@@ -76,25 +77,31 @@ class Application:
         return said[0].removeprefix("ok ")
 
 
-def snippet(driver: str) -> str:
-    pattern = rf"^### {HEADINGS[driver]}\n.*?^```\w+\n(.*?)^```"
+def code_below(heading: str) -> str:
+    pattern = rf"^#+ {heading}\n.*?^```\w+\n(.*?)^```"
     found = re.search(pattern, MANUAL.read_text(), re.MULTILINE | re.DOTALL)
-    assert found, driver
+    assert found, heading
     return found[1]
 
 
+def snippet(driver: str) -> str:
+    return code_below(HEADINGS[driver])
+
+
 def _command(driver: str, folder: Path) -> list[str]:
+    retries = ("libpq", driver) if driver in ("sqlalchemy", "django") else (driver,)
+    code = snippet(driver) + "".join(code_below(f"Retry with {HEADINGS[name]}") for name in retries)
     if driver == "node":
         if not (shutil.which("node") and (MODULES / "pg").is_dir()):
             pytest.skip("node or its package pg is missing: run `make dev`")
-        return ["node", "--eval", snippet(driver) + (HERE / "loop.js").read_text()]
+        return ["node", "--eval", code + (HERE / "loop.js").read_text()]
     if driver == "jdbc":
         if not (shutil.which("javac") and JAR.exists()):
             pytest.skip("default-jdk-headless or libpostgresql-jdbc-java is missing")
         source = folder / "Loop.java"
-        source.write_text((HERE / "Loop.java").read_text().replace("// SNIPPET", snippet(driver)))
+        source.write_text((HERE / "Loop.java").read_text().replace("// SNIPPET", code))
         return ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", str(JAR), str(source)]
-    return [sys.executable, str(HERE / "loop.py"), driver, snippet(driver)]
+    return [sys.executable, str(HERE / "loop.py"), driver, code]
 
 
 @contextmanager
