@@ -85,7 +85,7 @@ def _end(
 
     def accept(found: Backend) -> bool:
         view.show_session(found, err())
-        if found.wait_event.endswith(":SyncRep"):
+        if found.awaits_standby:
             warn(["it waits for a standby: its commit stays, but a failover could lose it"])
         if terminate:
             return confirm("End this session, and roll back its transaction?", yes=yes)

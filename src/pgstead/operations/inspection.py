@@ -61,13 +61,19 @@ def cancel(
 ) -> Backend | None:
     """Cancel the statement that this process runs; gives its session, or None if declined.
 
-    Raises `NotReady` if it runs none, or another one than `accept` saw.
+    Raises `NotReady` if it runs none or another one than `accept` saw, or waits for a standby.
     """
     found = _session(session, pid, machine)
     if found.state != _activity.ACTIVE:
         raise NotReady(
             f"session {pid} on {found.machine} runs no statement: it is {found.state}",
             hint=f"--terminate {pid} ends the session, and frees its locks",
+        )
+    if found.awaits_standby:
+        raise NotReady(
+            f"the commit of session {pid} on {found.machine} waits for a standby: if it were"
+            " cancelled, its client would be told of a success that a failover could undo",
+            hint=f"--terminate {pid} frees its locks, and its client gets an error",
         )
     if not accept(found):
         return None

@@ -118,6 +118,7 @@ def test_blockers_are_kept_whatever_they_are() -> None:
         (session(1), activity.ADVISORY, "--terminate 1"),
         (session(1, state="idle in transaction"), "a row", "--terminate 1"),
         (session(1, own=True), "a row", ""),
+        (session(1, wait_event="IPC:SyncRep"), "a row", ""),
         (session(1, kind="autovacuum", statement="VACUUM t (to prevent wraparound)"), "t", ""),
     ],
 )

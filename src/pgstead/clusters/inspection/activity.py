@@ -140,6 +140,11 @@ class Backend:
         return bool(self.blocked_by or self.blocked_by_prepared)
 
     @property
+    def awaits_standby(self) -> bool:
+        """Whether its commit waits for a standby. Cancelled now, it would report success."""
+        return self.wait_event.endswith(":SyncRep")
+
+    @property
     def who(self) -> str:
         """Role, database, application and address, as far as it has them."""
         return _who(self)
@@ -536,6 +541,10 @@ def advice(branches: Sequence[Branch], file: Path) -> tuple[str, str]:
         ), ""
     if one is None or one.own:
         return "", ""
+    if one.awaits_standby:
+        return f"The commit of {one.pid} waits for a standby. To see why:", shlex.join(
+            ("pgstead", "status", str(file))
+        )
     if one.kind == "autovacuum" and one.statement.endswith("(to prevent wraparound)"):
         return (
             "This vacuum prevents wraparound, and would start again at once. Let it finish, and"
@@ -561,6 +570,7 @@ def signal(server: Server, session: Backend, *, terminate: bool) -> None:
         same += " and state = 'active' and query_start = %s"
         values += (session.statement_started,)
         lasts = same, values
+        same += " and wait_event is distinct from 'SyncRep'"
     elif server.target.access.pooled:
         same += " and xact_start is not distinct from %s::timestamptz"
         values += (session.transaction_started,)
