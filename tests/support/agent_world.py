@@ -447,7 +447,7 @@ class World:
         self._append(server)
         self._elect(server)
         yield 0
-        if self.store.view.leader == server.name:
+        if not self.guard and self.store.view.leader == server.name:
             self.store.write({"history": json.dumps([[timeline - 1]])})
 
     def _guard(self, server: Server, former: Sync) -> Generator[int, None, int]:

@@ -13,6 +13,7 @@ import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
+from datetime import datetime
 
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.wait import wait_until
@@ -119,6 +120,8 @@ class PromotionGuard:
         if not view.cluster.is_strict:
             return True
         if view.leader != me:
+            for peer in self._peers.values():  # they now follow another member
+                peer.report = None
             # Patroni ends this program when it sees that, unless it is paused. After a refusal it
             # would stay out of elections for `ttl`.
             if time.monotonic() - self._answered > view.cluster.ttl:
@@ -174,7 +177,8 @@ class PromotionGuard:
 
     def _record(self, view: EtcdView, end: WalEnd, step: Promote) -> bool:
         """Note the promotion in etcd before it happens; False if the view is out of date."""
-        timeline, put, unchanged = promotion_record(self._member.name, view, end, step)
+        now = datetime.now().astimezone().isoformat()
+        timeline, put, unchanged = promotion_record(self._member.name, view, end, step, now)
         written = self._etcd.write(put, delete=[ACCEPTED_LOSS_KEY], unchanged=unchanged)
         if written:
             self.timeline = timeline

@@ -15,6 +15,7 @@ from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.cluster import Mode, stored_json
 from pgstead.agent.failover.observation import EtcdView, LastLeader
 from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
+from pgstead.agent.patroni.skipped_timelines import SKIPPED
 
 
 @dataclass(frozen=True)
@@ -59,11 +60,14 @@ def guard_step(
     is_better = own.replayed and best in proof.ahead
     if (best and me in view.unfit) or (is_better and reports[best].end.timeline > own.end.timeline):
         return HandOver(best)
-    if proof.holds:
+    sources = [name for name in proof.ahead if reports[name].end.timeline == own.end.timeline]
+    # The last leader has everything, unless its disk has lost writes. A standby would show that.
+    has_led = view.cluster.sync is not None and view.cluster.sync.leader == me
+    is_doubted = has_led and (sources or (patient and roster.addresses.keys() - reports.keys()))
+    if proof.holds and not is_doubted:
         return Promote()
     if is_better and not patient:
         return HandOver(best)
-    sources = [name for name in proof.ahead if reports[name].end.timeline == own.end.timeline]
     if sources and own.replayed and not patient:
         return FetchWal(sources[0])
     return AwaitProof(proof.ahead + proof.awaited)
@@ -98,17 +102,22 @@ def nominee(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) ->
 
 
 def promotion_record(
-    me: str, view: EtcdView, end: WalEnd, step: Promote
+    me: str, view: EtcdView, end: WalEnd, step: Promote, now: str = ""
 ) -> tuple[int, dict[str, str], dict[str, int]]:
     """The new timeline; what to write to etcd before the promotion; the keys that it relies on.
 
     The timeline is one that no earlier promotion has taken, also none that nobody followed. With it
     in Patroni's history, a former leader that still runs steps down. It would otherwise take a free
-    leader key without any check.
+    leader key without any check. The line is complete, with the time `now`, so that Patroni does
+    not rewrite the history from its own files, which lack the timelines that were skipped.
     """
     last, history = view.last_leader, stored_json(view.keys, "history")
-    timeline = max(end.timeline, view.cluster.timeline, last.timeline if last else 0) + 1
-    history = [*(history if isinstance(history, list) else ()), [timeline - 1, end.position, ""]]
+    other_sites = (stored_json(view.keys, "config") or {}).get(SKIPPED) or 0
+    timeline = 1 + max(
+        end.timeline, view.cluster.timeline, last.timeline if last else 0, other_sites
+    )
+    line = [timeline - 1, end.position, "no recovery target specified", now, me]
+    history = [*(history if isinstance(history, list) else ()), line]
     note = LastLeader(me, timeline, last.standbys if last and step.proved else ())
     put = {**view.sync_rewritten(), LAST_LEADER_KEY: note.to_json(), "history": json.dumps(history)}
     return timeline, put, view.revisions("leader", "sync", LAST_LEADER_KEY)

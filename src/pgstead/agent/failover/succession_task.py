@@ -22,6 +22,7 @@ from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import addresses_of, awaited_words, roster_from
 from pgstead.agent.failover.succession import LeaderState, leader_note, nominee, predicted_proof
 from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports
+from pgstead.agent.patroni.skipped_timelines import unskip_timelines
 
 _ROUND_SECONDS = 2.0
 
@@ -54,6 +55,8 @@ class _Succession:
         leader, own = view.members.get(view.leader), view.members.get(self._member.name)
         if view.leader:
             self._led_at = now
+        if own and not own.running:
+            unskip_timelines(self._member.data)
         if not view.cluster.is_strict:
             self._wait_for(())
         elif leader is None or not leader.primary:

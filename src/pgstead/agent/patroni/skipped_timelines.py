@@ -8,21 +8,33 @@ being promoted writes them, and only at that moment.
 from __future__ import annotations
 
 import json
-import os
-import re
+from pathlib import Path
 
 from pgstead.agent.common.wal import timeline_of
 
 SKIPPED = "pgstead_skipped_timeline"
 """In Patroni's dynamic configuration: the last timeline that a promotion must not take."""
 
+_PLACEHOLDER = "# skipped\n"
+
 
 def skip_timelines(data: str, taken: int = 0) -> None:
     """Skip those up to `taken`, and those of the other site."""
     with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
         last = max(json.load(file).get(SKIPPED) or 0, taken)
-    names = [one for one in os.listdir(f"{data}/pg_wal") if re.fullmatch(r"\w{8}\.history", one)]
-    newest = max(map(timeline_of, names), default=1)
+    newest = max((timeline_of(file.name) for file in _history_files(data)), default=1)
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
-            file.write("# skipped\n")
+            file.write(_PLACEHOLDER)
+
+
+def unskip_timelines(data: str) -> None:
+    """Undo `skip_timelines` if no promotion has followed, so that the server can start again."""
+    for file in reversed(_history_files(data)):
+        if file.read_text("utf-8", "replace") not in ("", _PLACEHOLDER):
+            return
+        file.unlink()
+
+
+def _history_files(data: str) -> list[Path]:
+    return sorted(Path(data, "pg_wal").glob("????????.history"))
