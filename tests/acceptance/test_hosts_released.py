@@ -9,12 +9,13 @@ import pytest
 
 from pgstead import agent
 from pgstead.agent.files.package_folder import version_of
+from pgstead.operations.agents import GUARD_OFFER
 from support.agent_steps.alerts import alerts_to
 from support.agent_steps.commands import await_ready
 from support.hosts.fixtures import hosts
 from support.hosts.lab import GATEWAY, THREE, Host
-from support.hosts.stacks import leader_and_host, own_sockets, platform
-from support.killed import killed_at_every_step
+from support.hosts.stacks import host_of, leader_and_host, own_sockets, platform
+from support.killed import killed_at_every_step, killed_halfway
 from support.ledger import writing
 from support.released_backups import released_command
 from support.s3 import WEED, s3
@@ -29,7 +30,9 @@ CLUSTER = {
     "load_balancer": {"metrics": {}},
     "timings": LONG_STALL,
 }
-"""With these, backups and alerts, a member has five programs."""
+"""With these, backups and alerts, a member of that release has five programs."""
+
+HOOKS = ("pre_promote.py", "before_discard.py")
 
 VERSION = version_of(agent.package())
 PROGRAMS = "/var/lib/pgstead/shop/postgres-*/usr/local/lib/pgstead"
@@ -72,7 +75,8 @@ def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: 
 
             for host in lab.hosts.values():
                 launchers = shell(host, f"cd {PROGRAMS}; grep -l agent/{VERSION} *.py").split()
-                assert {"agent.py", "backups.py", "exporter.py", "lost_slots.py"} <= set(launchers)
+                assert {"agent.py", "backups.py", "exporter.py", *HOOKS} <= set(launchers)
+                assert "lost_slots.py" not in shell(host, f"ls {PROGRAMS}")
                 reloaded = shell(host, "systemctl show -p ExecReload '*_agent.service'")
                 assert re.search(r"pid=[1-9]", reloaded), reloaded
                 assert "postgres-" in shell(host, "pgstead-host status")
@@ -80,4 +84,45 @@ def test_a_killed_up_moves_the_agents_over_and_restarts_no_database(own_folder: 
             await_ready(stack)
             leader_and_host(lab, stack)[1].power_off()
             ledger.goes_on(rows=10)
+            assert ledger.lost() == ()
+
+
+def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path) -> None:
+    old = released_command(own_folder, RELEASE)
+    if old is None:
+        pytest.skip("this needs the project's history")
+    with hosts(dict.fromkeys(THREE, "bookworm"), with_packages=THREE) as lab, lab.inside():
+        (own_folder / "home").mkdir()
+        stack = Stack(own_folder, "shop", environment=own_sockets(lab), deadline=1800)
+        stack.write(CLUSTER, platform=platform(lab, *THREE))
+        stack.run("up", "--yes", command=old)
+        assert GUARD_OFFER in stack.plan()["machine.postgres-1"]["reasons"]
+        leader, leaders_host = leader_and_host(lab, stack)
+        pushed, reloaded = sorted(stack.roles().keys() - {leader})
+
+        with writing(stack.dsn("--for", "libpq", "--with-password")) as ledger:
+            killed_halfway(
+                stack,
+                f"before machine.{leader}: push",
+                f"after machine.{pushed}: push",
+                f"after machine.{reloaded}: reload agent",
+            )
+            # This Patroni has not read its new files, and still calls the former program.
+            programs = shell(host_of(lab, stack, pushed), f"ls {PROGRAMS}").split()
+            assert {"lost_slots.py", *HOOKS} <= set(programs)
+            leaders_host.power_off()
+            ledger.goes_on(rows=10)
+            leaders_host.power_on()
+            leaders_host.wait_until_up()
+            stack.becomes_whole(300)
+            for member in (pushed, reloaded):
+                if stack.leader() != member:
+                    stack.run("switchover", str(stack.file), "--to", member, "--yes")
+                assert stack.leader() == member
+
+            stack.up()
+            assert stack.plan() == {}
+            for host in lab.hosts.values():
+                assert "lost_slots.py" not in shell(host, f"ls {PROGRAMS}")
+            ledger.goes_on()
             assert ledger.lost() == ()

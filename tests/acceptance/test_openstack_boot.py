@@ -11,7 +11,8 @@ import gzip
 import json
 import os
 import shutil
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ pytest.importorskip("openstack")
 
 from pgstead.platforms.guests.keys import derived
 from pgstead.platforms.guests.running_machine import RESULT
+from pgstead.platforms.openstack.names import FILES
 from pgstead.reach.ssh import SshTarget, ssh_reach, write_keys
 from support import containers
 from support.colleagues import a_colleague_needs_only_the_passphrase
@@ -48,6 +50,18 @@ IMAGES_USER = "debian"
 
 PLATFORM = {"kind": "openstack", "cloud": "member"}
 OWNERS_KEY = derived("of a test", "key pair")
+
+WITH_LITTLE_ROOM = (
+    sys.executable,
+    "-c",
+    """
+from pgstead.cli import main
+from pgstead.platforms.openstack import user_data
+user_data.LIMIT = 7000
+main()
+""",
+)
+"""The command as if a member of etcd exceeded the user data, as those of Patroni do."""
 
 
 @pytest.fixture(scope="module")
@@ -76,12 +90,14 @@ def project(daemon: Libvirtd, openstack_lab: Lab, root: Path) -> Iterator[Projec
 
 
 @contextmanager
-def up(project: Project, folder: Path, delivery: str) -> Iterator[Stack]:
+def up(
+    project: Project, folder: Path, delivery: str, command: Sequence[str] | None = None
+) -> Iterator[Stack]:
     """One member of etcd, brought up and taken down by the command line."""
     told = {"OS_CLIENT_CONFIG_FILE": str(project.lab.clouds_file)}
     with stack_in(folder, "t-openstack-boot", environment=told) as stack:
         stack.write(platform={**PLATFORM, "delivery": delivery}, **etcd())
-        stack.up()
+        stack.run("up", "--yes", command=command)
         keep(stack, "etcd-1")
         yield stack
 
@@ -181,3 +197,12 @@ def test_a_server_is_set_up_by_its_user_data_alone(project: Project, own_folder:
         assert_serves(stack)
         guest = only_guest(project)
         assert "server.key" in gzip.decompress(guest.user_data).decode()
+
+
+@pytest.mark.exhaustive
+def test_a_server_finds_the_rest_of_its_files_in_its_metadata(
+    project: Project, own_folder: Path
+) -> None:
+    with up(project, own_folder, "user_data", WITH_LITTLE_ROOM) as stack:
+        assert_serves(stack)
+        assert any(key.startswith(FILES) for key in only_guest(project).meta_data["meta"])

@@ -144,7 +144,7 @@ class BackupServer:
             if kind == "path":
                 return str(self.place(name))
             if kind == "bin":
-                return shutil.which(name) or name
+                return "/usr/bin/python3" if name == "python3" else shutil.which(name) or name
             return str(self.programs) if name.startswith("postgresql") else "/usr/bin"
 
         return replace_tokens(text, place)

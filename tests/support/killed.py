@@ -37,6 +37,12 @@ def killed_at(stack: Stack, point: str) -> str:
         return stack.run(*words, code=-signal.SIGKILL, program=killer.once).stderr
 
 
+def killed_halfway(stack: Stack, *points: str) -> None:
+    """Run `up` until its changes stand at points whose names begin so, and kill it there."""
+    with patch.dict(stack.environment, HELD_AT=json.dumps(points)):
+        stack.run("up", str(stack.file), "--yes", code=-signal.SIGKILL, program=killer.halfway)
+
+
 def step_titles(progress: str) -> list[str]:
     """What `up` has said that it does, in order."""
     return [line.partition(": ")[2] for line in progress.splitlines() if ": " in line]

@@ -17,6 +17,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -146,6 +147,20 @@ def run_to_the_end(points: Path) -> tuple[int, list[float]]:
 def once() -> None:
     """Run the command of `sys.argv` up to the first point that begins with `KILLED_AT`."""
     apply._step = Killer(Path(os.devnull), only=os.environ["KILLED_AT"]).step
+    cli.main()
+
+
+def halfway() -> None:
+    """Run the command of `sys.argv` until it stands at all points in the JSON of `HELD_AT`."""
+    points = tuple(json.loads(os.environ["HELD_AT"]))
+    all_there = threading.Barrier(len(points), partial(os.kill, os.getpid(), signal.SIGKILL))
+
+    class Holder(Killer):
+        def _point(self, name: str) -> None:
+            if name.startswith(points):
+                all_there.wait()
+
+    apply._step = Holder(Path(os.devnull)).step
     cli.main()
 
 

@@ -298,7 +298,8 @@ def _with_agents(stack: Stack, built: Sequence[Built], context: Context) -> Sequ
         if not isinstance(variables, PatroniServer | PostgresServer):
             return one
         site = Site(stack, replace(context, module=one.module.key), variables, machine, machines)
-        software = combine(machine.software, hook_settings(site), agent_software(site))
+        # Patroni's hooks get their settings before an update writes the hooks.
+        software = combine(hook_settings(site), machine.software, agent_software(site))
         if without := left_out(site):
             warning = (
                 f"the agent runs without {' and '.join(without)}: with platform.delivery user_data,"

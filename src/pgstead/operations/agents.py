@@ -20,6 +20,7 @@ from pgstead.engine.resource import Present, Recorded
 from pgstead.errors import PgsteadError
 from pgstead.membership import AGENT
 from pgstead.modules.agent.software import NOTES
+from pgstead.modules.patroni_server.machine import PRE_PROMOTE
 from pgstead.platforms.software import STOPPED
 from pgstead.timings.fast_failover import obstacle
 from pgstead.timings.worst_case import outage_of_a_dead_leader
@@ -37,6 +38,11 @@ STARTING = 60.0
 """Seconds that `up` waits for a new agent's first report; an emulated machine needs many."""
 
 READY = "fast failover is ready"
+
+GUARD_OFFER = (
+    "the members get the promotion guard: a standby is promoted only when it is proved to have"
+    " every acknowledged commit"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +207,27 @@ def offered(session: Session, plan: Plan) -> Plan:
         if FAILOVER in tasks_of(session.machine(made[0])) and not obstacle(cluster.settings):
             address = f"{MACHINE}.{made[0]}"
             told[address] = _offer(session, cluster, in_place=address in updated)
-    return _with_reasons(_with_reasons(plan, told), _new_senders(session, plan))
+    plan = _with_reasons(_with_reasons(plan, told), _new_senders(session, plan))
+    return _with_reasons(plan, _new_guards(session, plan))
+
+
+def _new_guards(session: Session, plan: Plan) -> dict[str, str]:
+    """What the promotion guard is for, at the first existing member of a cluster that gets it."""
+    key = f"file:{PRE_PROMOTE}"
+    gaining = {
+        change.address
+        for change in plan.pending
+        if key in change.changed and change.recorded and was_made(change.recorded)
+        if key not in change.recorded.values
+    }
+    told = {}
+    for cluster in session.blueprint.timings if gaining else ():
+        replication = cluster.settings.replication
+        members = (f"{MACHINE}.{name}" for name in _groups(session).patroni[cluster.scope].members)
+        first = next((address for address in members if address in gaining), None)
+        if first and replication and replication.synchronous and replication.strict:
+            told[first] = GUARD_OFFER
+    return told
 
 
 def _with_reasons(plan: Plan, told: Mapping[str, str]) -> Plan:

@@ -20,7 +20,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead.engine.resource import Attribute, Recorded, Resource
 from pgstead.machine import (
@@ -56,6 +56,16 @@ class Actions:
     retire: tuple[str, ...] = ()
     install: tuple[Package, ...] = ()
     setup: tuple[Command, ...] = ()
+
+    @property
+    def old_programs(self) -> tuple[str, ...]:
+        """The programs among `remove`. A service may still call one until it is reloaded."""
+        return tuple(path for path in self.remove if path.endswith(".py"))
+
+    def sparing_programs(self) -> Actions:
+        """The same, but the `old_programs` stay."""
+        programs = self.old_programs
+        return replace(self, remove=tuple(path for path in self.remove if path not in programs))
 
 
 def plain_digest(text: str) -> str:

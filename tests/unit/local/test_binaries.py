@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -114,3 +115,10 @@ def test_a_broken_cache_is_made_anew(system: Path) -> None:
     cache.write_text("[not json")
     assert found(system).require("etcd").version == "3.4.23"
     assert "3.4.23" in cache.read_text()
+
+
+def test_hooks_get_patronis_python_or_else_that_of_pgstead(system: Path) -> None:
+    patroni = program(system / "opt/patroni", "patroni 4.1.0")
+    assert found(system, patroni=str(patroni)).path("python3") == Path(sys.prefix, "bin/python3")
+    python = program(system / "opt/python3", "")
+    assert found(system, patroni=str(patroni)).path("python3") == python

@@ -13,11 +13,20 @@ import pytest
 from pgstead.engine.plan import Action
 from pgstead.engine.state.copies import read_copy
 from pgstead.engine.state.export import put_content
+from pgstead.machine import OnChange
+from pgstead.modules.patroni_server.machine import (
+    BEFORE_DISCARD,
+    HOOK_SETTINGS,
+    PRE_PROMOTE,
+    REWIND,
+)
 from pgstead.operations import plan as planning
+from pgstead.operations.agents import GUARD_OFFER
 from pgstead.operations.history import history
 from pgstead.operations.session import open_session
 from pgstead.operations.state import transfer
 from pgstead.operations.up import up
+from pgstead.platforms.software import actions
 from support.asking import ASKING
 
 RELEASED = Path(__file__).parent / "released"
@@ -110,7 +119,7 @@ def test_the_plan_of_a_stack_from_0_2_0_restarts_no_database(file: Path) -> None
 
 
 @pytest.mark.parametrize("file", ["release-0.3.0"], indirect=True)
-def test_the_plan_of_a_stack_from_0_3_0_restarts_nothing(file: Path) -> None:
+def test_the_plan_of_a_stack_from_0_3_0_adds_the_guard_and_restarts_nothing(file: Path) -> None:
     transfer.moved(file)
     with patch("pgstead.engine.secrets.materials.datetime") as clock:
         clock.now.return_value = datetime(2026, 12, 29, tzinfo=UTC)  # no certificate is due
@@ -118,6 +127,16 @@ def test_the_plan_of_a_stack_from_0_3_0_restarts_nothing(file: Path) -> None:
             changes = planning.make(session).changes
     assert {change.action for change in changes} <= {Action.NONE, Action.UPDATE}
     assert not [change.address for change in changes if change.exclusive]
+    guarded = [change for change in changes if f"file:{PRE_PROMOTE}" in change.changed]
+    assert [change.effect for change in guarded] == [OnChange.RELOAD] * 3
+    assert [GUARD_OFFER in change.reasons for change in guarded] == [True, False, False]
+    for change in guarded:  # wherever `up` is interrupted, Patroni finds what its files name
+        pushed = actions(change.resource.body.software, change.changed).push
+        order = (HOOK_SETTINGS, BEFORE_DISCARD, REWIND, PRE_PROMOTE, "/etc/patroni/patroni.yml")
+        assert tuple(path for path in pushed if path in order) == order
+    up(file, ASKING)
+    with open_session(file) as session:
+        assert not [one for one in planning.make(session).changes if GUARD_OFFER in one.reasons]
 
 
 @pytest.mark.parametrize("file", ["release-0.3.0"], indirect=True)

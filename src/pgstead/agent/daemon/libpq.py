@@ -1,8 +1,9 @@
-"""Sessions with PostgreSQL through its own libpq, which every machine with a server has."""
+"""Sessions with PostgreSQL through libpq, which every machine with a server has."""
 
 from __future__ import annotations
 
 import ctypes
+import sys
 from functools import cache
 
 from pgstead.agent.daemon.member import LocalMember
@@ -10,6 +11,8 @@ from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 
 AGENT_SESSION = "pgstead-agent"
+
+_SYSTEM_LIBPQ = "libpq.so.5"
 
 _QUIET = {
     "client_min_messages": "error",
@@ -32,9 +35,27 @@ class SqlError(OSError):
     """No connection, or a statement failed."""
 
 
+def _load_libpq() -> ctypes.CDLL:
+    """The system's, or else the one that comes with Patroni's driver.
+
+    On the platform `local`, PostgreSQL may be unpacked anywhere, and this is Patroni's Python.
+    """
+    try:
+        return ctypes.CDLL(_SYSTEM_LIBPQ)
+    except OSError:
+        import glob  # noqa: PLC0415 - every failover waits for the imports
+        import site  # noqa: PLC0415
+
+        site.main()  # this Python was started without its packages
+        for folder in sys.path:
+            for file in glob.glob(f"{glob.escape(folder)}/psycopg*_binary.libs/libpq*"):
+                return ctypes.CDLL(file)
+        raise
+
+
 @cache
 def _libpq() -> ctypes.CDLL:
-    found = ctypes.CDLL("libpq.so.5")
+    found = _load_libpq()
     handle, text, number = ctypes.c_void_p, ctypes.c_char_p, ctypes.c_int
     texts = ctypes.POINTER(text)
     for name, result, *arguments in (

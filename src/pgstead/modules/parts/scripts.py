@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from pgstead.machine import Command, Directory, File, OnChange, directory_of, path
+from pgstead.machine import Command, Directory, File, OnChange, binary, path
 from pgstead.modules.base import Facts
 from pgstead.render import render
 
@@ -23,7 +23,7 @@ def word(text: object) -> str:
 
 def python(facts: Facts) -> str:
     """The interpreter of pgstead's programs on a machine."""
-    return f"{directory_of('patroni')}/python3" if facts.shares_kernel else "/usr/bin/python3"
+    return binary("python3") if facts.shares_kernel else "/usr/bin/python3"
 
 
 def folders() -> tuple[Directory, ...]:

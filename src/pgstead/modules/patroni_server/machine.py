@@ -141,6 +141,10 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             install=variables.install_dependencies,
             variable=("postgres", "databases"),
         ),
+        # Files are written in this order, so each program is there before a file names it.
+        _before_discard(context),
+        _pre_promote(variables, context),
+        _first_copy(context),
         Software(
             users=(User("postgres"),),
             directories=_directories(context),
@@ -148,9 +152,6 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
             services=(_service(variables, venv),),
         ),
         _watchdog(variables, context),
-        _first_copy(context),
-        _before_discard(context),
-        _pre_promote(variables, context),
         _never_leading(variables),
         way_back_software(context, _server(variables)) if fallback else Software(),
         backup_software(

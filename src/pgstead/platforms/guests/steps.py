@@ -40,6 +40,8 @@ class SoftwareUpdate:
         for service in todo.restart:
             restart = partial(self._restart, service)
             yield Step(f"restart {service} on {name}", restart, stops=service)
+        if todo.old_programs:
+            yield Step(f"remove old programs from {name}", partial(self._remove_programs, todo))
 
     def push_before_restart(self, changed: Mapping[str, OnChange]) -> None:
         """Push files before a restart reads them; a machine that is off gets them later."""
@@ -48,7 +50,10 @@ class SoftwareUpdate:
             push(guest, actions(self.machine.software, changed), changed)
 
     def _push(self, todo: Actions, changed: Mapping[str, OnChange]) -> None:
-        push(self.guest(), todo, changed)
+        push(self.guest(), todo.sparing_programs(), changed)
+
+    def _remove_programs(self, todo: Actions) -> None:
+        self.guest().remove(todo.old_programs)
 
     def _reload(self, service: str) -> None:
         self.guest().reload(service)

@@ -106,6 +106,8 @@ class Binaries:
         `major` is the version of PostgreSQL that is wanted, by default the newest there is.
         Raises `MissingSoftware` if it is not there or too old.
         """
+        if program == "python3":
+            return self._python()
         for software in SOFTWARE.values():
             if program in (software.program, *software.others) and software.name != "postgresql":
                 return self.require(software.name).path.with_name(program)
@@ -113,6 +115,11 @@ class Binaries:
         if not found.exists():
             raise MissingSoftware(f"there is no program {program!r} in {found.parent}", hint=DOCTOR)
         return found
+
+    def _python(self) -> Path:
+        """Patroni's; pgstead's own if there is none beside Patroni, as in /usr/local/bin."""
+        patroni = self.require("patroni").path.with_name("python3")
+        return patroni if patroni.exists() else self._environment / "bin/python3"
 
     def folder(self, software: str, major: str | None = None) -> Path:
         """The folder of a software's programs. Raises `MissingSoftware`."""

@@ -54,7 +54,7 @@ def update(
     todo = actions(machine.software, changed, stopped)
     services = services_of(card_of(machine))
     if todo.push or todo.remove or _commands(changed):
-        yield Step(f"push files to {machine.name}", lambda: _push(layout, todo))
+        yield Step(f"push files to {machine.name}", lambda: _push(layout, todo.sparing_programs()))
     for name in todo.retire:
         yield Step(f"stop {name}", partial(_retire, layout, services_of, name))
     if todo.start:
@@ -66,6 +66,9 @@ def update(
             yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
         else:
             yield Step(f"restart {name}", partial(services.restart, name), stops=name)
+    if todo.old_programs:
+        remove = partial(layout.remove, todo.old_programs, ())
+        yield Step(f"remove old programs from {machine.name}", remove)
     yield Step(f"record the settings of {machine.name}", layout.note)
 
 

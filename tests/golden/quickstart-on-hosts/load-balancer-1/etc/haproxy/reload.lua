@@ -6,6 +6,7 @@
 
 local SOCKET = [==[@{path:/run/haproxy/admin.sock}]==]
 local STATES = [==[@{path:/run/haproxy/servers}]==]
+local CHECKED = "primary_checks" -- the backend whose checks find the leader
 local PAUSE = 1 -- seconds
 
 -- Columns of "show servers state" (management guide, 9.3). Those after COLUMNS may be left out;
@@ -67,7 +68,18 @@ local function cut(rows)
 end
 
 local file = io.open(STATES)
+local before = file and file:read("a") or ""
 if file then file:close() else write("1\n") end -- HAProxy warns where there is none
+
+-- A server that no worker has just checked may be a standby, so it gets no client before its check.
+if not os.getenv("HAPROXY_MWORKER_REEXEC") then before = "" end -- the master sets it in a reload
+core.register_init(function()
+  for name, server in pairs(core.backends[CHECKED].servers) do
+    if not before:find(" " .. CHECKED .. " %d+ " .. name:gsub("%p", "%%%0") .. " ") then
+      server:check_force_down()
+    end
+  end
+end)
 
 core.register_task(function()
   while true do

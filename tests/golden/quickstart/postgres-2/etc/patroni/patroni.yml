@@ -36,12 +36,12 @@ postgresql:
   data_dir: "@{path:/var/lib/postgresql/data}"
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
-  pre_promote: "'@{dir:patroni}/python3' -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
+  pre_promote: "'@{bin:python3}' -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
   create_replica_methods:
     - keep_wal
     - basebackup
   keep_wal:
-    command: "'@{dir:patroni}/python3' -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' copy"
+    command: "'@{bin:python3}' -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' copy"
     keep_data: true
   bin_name:
     pg_rewind: "@{path:/usr/local/lib/pgstead/rewind.sh}"

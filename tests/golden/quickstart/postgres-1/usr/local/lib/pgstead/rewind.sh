@@ -1,3 +1,3 @@
 #!/bin/sh
 [ $# != 1 ] || exec '@{dir:postgresql}/pg_rewind' "$1"
-exec '@{dir:patroni}/python3' -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' rewind '@{dir:postgresql}/pg_rewind' "$@"
+exec '@{bin:python3}' -IS '@{path:/usr/local/lib/pgstead/before_discard.py}' '@{path:/etc/patroni/hooks.json}' rewind '@{dir:postgresql}/pg_rewind' "$@"
