@@ -23,12 +23,12 @@ import psycopg
 import pytest
 
 from pgstead.certificates import CertificateRequest, issue, make_authority
-from pgstead.clients.tls import pem_file
 from pgstead.machine import Machine
 from pgstead.membership import API_PORT
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.postgres_load_balancer.virtual_ip import LIFETIME, VERDICT
+from pgstead.pem_files import pem_file
 from pgstead.platforms.cloud_init import conventional, conventional_text
 from pgstead.platforms.guests.installation import lay_down
 from pgstead.platforms.guests.running_machine import RunningMachine

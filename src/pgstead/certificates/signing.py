@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -74,6 +74,37 @@ def derive_authority(parent: Authority) -> Authority:
     builder = _as_authority(builder, private.public_key())
     certificate = builder.sign(private, hashes.SHA256(), ecdsa_deterministic=True)
     return Authority(certificate=_certificate_pem(certificate), key=key_pem(private))
+
+
+def restate_authority(authority: Authority) -> str:
+    """A self-signed certificate for the same name and key, with the extensions of RFC 5280.
+
+    It verifies what the given certificate verifies, and keeps its period and its constraints. The
+    same authority always gives the same text. Further certificates in the given text follow it.
+    """
+    given, *others = x509.load_pem_x509_certificates(authority.certificate.encode())
+    private = load_key(authority.key or "", "key of the authority")
+    builder = x509.CertificateBuilder(
+        issuer_name=given.subject,
+        subject_name=given.subject,
+        public_key=given.public_key(),
+        serial_number=max(given.serial_number, 1),  # what it has signed may name it by this
+        not_valid_before=given.not_valid_before_utc.replace(tzinfo=None),
+        not_valid_after=given.not_valid_after_utc.replace(tzinfo=None),
+    )
+    for extension in given.extensions:
+        if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
+            critical = extension.critical or isinstance(extension.value, x509.BasicConstraints)
+            builder = builder.add_extension(extension.value, critical)
+    present = {extension.oid for extension in given.extensions}
+    if x509.KeyUsage.oid not in present:
+        builder = builder.add_extension(_key_usage(signs=True), critical=True)
+    if x509.SubjectKeyIdentifier.oid not in present:
+        identifier = x509.SubjectKeyIdentifier.from_public_key(private.public_key())
+        builder = builder.add_extension(identifier, critical=False)
+    deterministic = isinstance(private, ec.EllipticCurvePrivateKey) or None
+    restated = builder.sign(private, signature_hash(private), ecdsa_deterministic=deterministic)
+    return "".join(map(_certificate_pem, (restated, *others)))
 
 
 def _as_authority(

@@ -27,11 +27,15 @@ class Authority:
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:
-    """A certificate, its private key and the authority that signed it, in PEM."""
+    """A certificate, its private key and the authority that signed it, in PEM.
+
+    Programs that verify strictly must trust `strict_ca` in place of `ca`, unless it is empty.
+    """
 
     certificate: str
     key: str = field(repr=False)
     ca: str = ""
+    strict_ca: str = ""
 
 
 @dataclass(frozen=True, slots=True)

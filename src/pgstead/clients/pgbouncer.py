@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from pgstead.agent.common.units import counted
 from pgstead.clients.postgres import Login, verified
-from pgstead.clients.tls import pem_file
 from pgstead.errors import ClientError
+from pgstead.pem_files import pem_file
 
 if TYPE_CHECKING:
     import psycopg

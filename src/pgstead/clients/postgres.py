@@ -14,10 +14,10 @@ from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients import scram
-from pgstead.clients.tls import pem_file
 from pgstead.connection import host_port
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import GRANT_GROUPS
+from pgstead.pem_files import pem_file
 from pgstead.waiting import wait
 
 if TYPE_CHECKING:

@@ -2,47 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-import tempfile
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import lru_cache
-from pathlib import Path
 
 from pgstead.agent.certificates.presented import unverifying_context
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
+from pgstead.pem_files import pem_file
 
 _MAKING = threading.Lock()
-
-
-@contextmanager
-def pem_file(text: str) -> Iterator[str]:
-    """A path under which `text` can be read by this process while the context lasts.
-
-    Some interfaces take certificates by path only. On Linux the path leads to memory;
-    elsewhere to a file in a private folder, removed at the end.
-    """
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("pem")
-        try:
-            _write(descriptor, text.encode())
-            yield f"/proc/self/fd/{descriptor}"
-        finally:
-            os.close(descriptor)
-        return
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "pem")
-        path.touch(mode=0o600)
-        path.write_text(text)
-        yield str(path)
-
-
-def _write(descriptor: int, data: bytes) -> None:
-    while data:
-        data = data[os.write(descriptor, data) :]
 
 
 def client_context(client: TlsClient) -> ssl.SSLContext:

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import psutil
 
-from pgstead.clients.tls import pem_file
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.drills.wire import Patience, Wire, connect
 from pgstead.membership import LoadBalancer
+from pgstead.pem_files import pem_file
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import Breakage, BreaksHosts
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pgstead.clusters.groups import group
 from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
@@ -19,6 +20,7 @@ from pgstead.machine import Machine, OnChange
 from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
+from pgstead.modules.patroni_server.credentials import rejected_certificate
 from pgstead.operations import agents, preflight, sites, source, tuning
 from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.pooler_release import check_poolers
@@ -40,6 +42,13 @@ class SavedPlan:
     recreate: tuple[str, ...]
 
 
+_GOOD_AUTHORITY = (
+    "an intermediate CA needs its issuers' certificates after its own. A CA that works is made by"
+    " `openssl req -x509 -newkey rsa:3072 -nodes -days 3650 -subj /CN=own -keyout ca.key -out"
+    " ca.crt -addext keyUsage=critical,keyCertSign,cRLSign`; see docs/certificates.md"
+)
+
+
 def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     """Compare what should exist with what was recorded and what is there; changes nothing.
 
@@ -57,6 +66,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
     )
     _check_together(made)
+    _check_certificates(session, made)
     _check_locales(made)
     _check_slots(made)
     _check_rollback(session, made)
@@ -85,6 +95,16 @@ def concerns_backups(session: Session) -> bool:
     """Whether the stack has backups, or had some until now."""
     had = any(map(archives, session.state.recorded().values()))
     return _has_servers(session) and (session.stack.backup is not None or had)
+
+
+def _check_certificates(session: Session, plan: Plan) -> None:
+    """Raise `SpecError` if the members of a new cluster could not ask each other in an election."""
+    created = {change.address for change in plan.pending if change.action is Action.CREATE}
+    for scope in group(session.machines).patroni.values() if created else ():
+        is_new = all(f"{MACHINE}.{name}" in created for name in scope.members)
+        for name in scope.members if is_new else ():
+            if problem := rejected_certificate(session.machine(name)):
+                raise SpecError(problem, hint=_GOOD_AUTHORITY)
 
 
 def _check_locales(plan: Plan) -> None:
@@ -136,7 +156,6 @@ def _has_servers(session: Session) -> bool:
 def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> None:
     """Raise `Refused` if data could be lost because a cluster starts from nothing."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
-    from pgstead.clusters.groups import group  # noqa: PLC0415
 
     if _has_servers(session):
         plan_checks.check_renewed(group(session.machines), plan, recreate)
@@ -145,7 +164,6 @@ def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> N
 def _check_joining(session: Session, plan: Plan) -> None:
     """Raise `Refused` if members should join an etcd that cannot accept any now."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
-    from pgstead.clusters.groups import group  # noqa: PLC0415
 
     if _has_servers(session):
         plan_checks.check_joining(group(session.machines, session.materials.server_passwords), plan)

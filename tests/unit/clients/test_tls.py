@@ -6,9 +6,10 @@ import pytest
 
 from pgstead.clients.http import Https, Unreachable
 from pgstead.clients.postgres import Login
-from pgstead.clients.tls import client_context, pem_file
+from pgstead.clients.tls import client_context
 from pgstead.errors import ClientError
 from pgstead.membership import TlsClient
+from pgstead.pem_files import pem_file
 
 
 def test_a_pem_is_readable_by_path_and_then_gone() -> None:

@@ -14,11 +14,11 @@ import pytest
 
 from pgstead.agent.certificates.presented import SSL_REQUEST, Validity, expiry_problems
 from pgstead.certificates import CertificateRequest, KeyPair, issue, make_authority, read
-from pgstead.clients.tls import pem_file
 from pgstead.clusters import certificates
 from pgstead.clusters.condition import about
 from pgstead.machine import Machine, Software
 from pgstead.membership import PatroniMember, PostgresAccess, TlsClient
+from pgstead.pem_files import pem_file
 
 HOST, DAY = "127.9.3.1", 86400.0
 NOW = datetime.now(UTC)

@@ -18,10 +18,10 @@ from pgstead.clients.postgres import (
     PostgresClient,
     RoleSeen,
 )
-from pgstead.clients.tls import pem_file
 from pgstead.clusters.postgres.content import HOME, REWIND_FUNCTIONS
 from pgstead.errors import ClientError
 from pgstead.membership import OWN_SLOTS, Role
+from pgstead.pem_files import pem_file
 from pgstead.redaction import redact
 from pgstead.spec.models import Locale
 from pgstead.spec.source_url import SourceUrl

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, replace
 
-from pgstead.clients.tls import pem_file
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.damage import Struck
 from pgstead.drills.faults.freeze import LeaderFrozen
@@ -15,6 +14,7 @@ from pgstead.drills.faults.machines import LEADER_DEAD, Dead
 from pgstead.drills.host import superuser_login
 from pgstead.drills.table import TABLE
 from pgstead.drills.wire import Patience, Wire, connect
+from pgstead.pem_files import pem_file
 from pgstead.waiting import wait
 
 ROWS = 1_700_000

@@ -21,6 +21,7 @@ from pgstead.certificates import (
     read,
 )
 from pgstead.certificates.types import LIFETIME_HOURS, RESERVE_HOURS, UNATTENDED_HOURS
+from pgstead.certificates.verification import for_strict_verifiers
 from pgstead.engine.secrets import trust
 from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.errors import SpecError, StateError
@@ -34,6 +35,8 @@ class Authorities:
     def __init__(self, rows: Rows, now: datetime) -> None:
         self._rows, self._now = rows, now
         self._wanted: dict[str, Authority] = {}
+        self._given: dict[str, Authority] = {}
+        """The user's own authorities that have a key, by their certificates."""
         self._requests: dict[str, CertificateRequest] = {}
         self._steps: dict[str, trust.RotationStep] = {}
         self._expiring: dict[str, None] = {}
@@ -52,6 +55,8 @@ class Authorities:
             if self._wanted.get(name) != given:
                 check_authority(name, given)
                 self._wanted[name] = given
+                if given.key:
+                    self._given[given.certificate] = given
         if name not in self._wanted:
             place = name if source == 1 else f"{name}/{source}"
             row = self._rows.get(f"authority/{place}", lambda: self._make(name))
@@ -101,7 +106,19 @@ class Authorities:
             self._expiring[warning] = None
         elif due(row["certificate"], UNATTENDED_HOURS, self._now):
             self._short[request.name] = read(row["certificate"]).not_after
-        return KeyPair(row["certificate"], row["key"], "".join(step.bundle))
+        bundle = "".join(step.bundle)
+        strict = "".join(self._for_strict_verifiers(each, request) for each in step.bundle)
+        return KeyPair(row["certificate"], row["key"], bundle, "" if strict == bundle else strict)
+
+    def _for_strict_verifiers(self, certificate: str, request: CertificateRequest) -> str:
+        """What stands for an authority. It is stored, since a replaced one has no key any more."""
+        place = f"remembered/strict-authority/{read(certificate).fingerprint}"
+        given = self._given.get(certificate)
+        if self._rows.find(place) is None and given and request.server:
+            self._rows.keep(place, {"value": for_strict_verifiers(given, request)})
+        self._rows.ask(place)
+        row = self._rows.find(place)
+        return str(row["value"]) if row else certificate
 
     def once(self, request: CertificateRequest, trusted: str) -> KeyPair:
         """A certificate that is not stored, signed by an authority in `trusted` whose key we have.

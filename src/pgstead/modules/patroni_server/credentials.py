@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import product
 
 from pgstead.certificates import KeyPair
-from pgstead.machine import File, path
+from pgstead.certificates.verification import rejection
+from pgstead.machine import File, Machine, path
 from pgstead.membership import TlsClient
 from pgstead.modules.base import Context
 from pgstead.modules.parts.certificates import has_internal, issue, operator, tls_files
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import PatroniServer
 
-__all__ = ["Credentials", "credentials"]
+__all__ = ["Credentials", "credentials", "rejected_certificate"]
 
 FOLDER = "/etc/patroni/tls"
 ROLES, INTERNAL = "roles-ca.crt", "internal-ca.crt"
@@ -55,8 +57,9 @@ def _issued(variables: PatroniServer, context: Context, address: str) -> Credent
     )
     # Without a common name: etcd takes one for its user, and refuses it at its gateway.
     client = issue(context, variables, "etcd-client", common_name=None, client=True)
+    trusted = server.strict_ca or server.ca
     texts = {
-        "ca.crt": server.ca,
+        "ca.crt": trusted,
         "server.crt": server.certificate,
         "server.key": server.key,
         "etcd-client.crt": client.certificate,
@@ -72,7 +75,9 @@ def _issued(variables: PatroniServer, context: Context, address: str) -> Credent
     if has_internal(context, variables.ca):
         # Servers of both authorities are checked against ca.crt: a running Patroni does not take
         # another path for etcd's (`reload_config` in its dcs/etcd.py).
-        texts |= {"ca.crt": server.ca + client.ca, ROLES: server.ca, INTERNAL: client.ca}
+        texts |= {"ca.crt": trusted + client.ca, ROLES: server.ca, INTERNAL: client.ca}
+    elif server.strict_ca:
+        texts[ROLES] = server.ca
     if context.other_site and context.other_site.ca:
         texts[SITES] = server.ca + context.other_site.ca
     return _credentials(texts, paths, operator(context, variables, server))
@@ -107,7 +112,7 @@ def _given(variables: PatroniServer) -> Credentials:
 def _credentials(
     texts: dict[str, str], paths: Mapping[str, str | None], tls: TlsClient
 ) -> Credentials:
-    roles, clients = (ROLES, INTERNAL) if INTERNAL in texts else ("ca.crt", "ca.crt")
+    roles, clients = (name if name in texts else "ca.crt" for name in (ROLES, INTERNAL))
     # Patroni's API reads whom to trust again only where that is another file (its `reload_config`).
     api = f"api-{sha256(texts[clients].encode()).hexdigest()[:8]}-ca.crt"
     server: dict[str, str | None] = {
@@ -120,6 +125,20 @@ def _credentials(
     }
     files = tls_files(FOLDER, {**texts, api: texts[clients]}, owner="postgres", service="patroni")
     return Credentials(files=files, paths={**server, **paths}, operator=tls, clients=clients)
+
+
+def rejected_certificate(machine: Machine) -> str:
+    """Why a member's certificate would be rejected by the other members; empty if it is not."""
+    texts = {file.path.removeprefix(f"{FOLDER}/"): file.content for file in machine.software.files}
+    client = "patroni-client" if "patroni-client.crt" in texts else "etcd-client"
+    checked = (("server", "ca.crt"), (client, INTERNAL if INTERNAL in texts else "ca.crt"))
+    for (name, ca), strict in product(checked, (False, True)):
+        pair = KeyPair(texts[f"{name}.crt"], texts[f"{name}.key"], texts[ca])
+        if reason := rejection(pair, strict=strict, client=name == client):
+            kind = "client" if name == client else "server"
+            by = "Patroni on Python 3.13 or newer" if strict else "OpenSSL"
+            return f"{by} rejects the {kind} certificate of {machine.name}: {reason}"
+    return ""
 
 
 def _path(name: str) -> str:

@@ -17,7 +17,6 @@ from psycopg.conninfo import make_conninfo
 from pgstead import agent, redaction
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.clients.postgres import CONNECT_SECONDS, Login, verified
-from pgstead.clients.tls import pem_file
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.groups import group
 from pgstead.clusters.imports.sides import (
@@ -38,6 +37,7 @@ from pgstead.machine import File, directory_of, of_version, path
 from pgstead.modules.parts.scripts import python
 from pgstead.modules.patroni_server.machine import SOCKETS
 from pgstead.operations.session import Session
+from pgstead.pem_files import pem_file
 from pgstead.reach.base import real_path
 from pgstead.spec.text_encoding import NotText, decoded
 
