@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
+import secrets
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -25,8 +28,19 @@ def drill(
         typer.Option("--fault", metavar="NAME", help="What to break; can be repeated."),
     ] = None,
     every: Annotated[
-        bool, typer.Option("--all", help="Run every fault that is possible here.")
+        bool, typer.Option("--all", help="Run every single fault that is possible here.")
     ] = False,
+    random: Annotated[
+        bool, typer.Option("--random", help="Run rounds of random faults that overlap.")
+    ] = False,
+    seed: Annotated[
+        int | None,
+        typer.Option(metavar="N", min=0, help="With --random: repeat the faults of this seed."),
+    ] = None,
+    minutes: Annotated[
+        float | None,
+        typer.Option(metavar="M", help="With --random: begin rounds for so long; 10 by default."),
+    ] = None,
     rounds: Annotated[int, typer.Option("--rounds", min=1, help="Rounds of each fault.")] = 1,
     demands: Annotated[
         list[str] | None,
@@ -78,14 +92,20 @@ def drill(
         drill_view.listed(found, form)
         return 0
     file = find_file(file)
-    _check(fault, every=every, report=report)
+    _check(fault, every=every, random=random, report=report)
+    _check_random(rounds, seed, minutes, random=random)
     wanted = Wanted(tuple(fault or ()), rounds, tuple(demands or ()), patience, really=really)
+    if random:
+        seed = secrets.randbelow(1_000_000) if seed is None else seed
+        wanted = replace(wanted, seed=seed, minutes=minutes or wanted.minutes)
 
     def accept(stack: str, names: Sequence[str], left_out: Mapping[str, str]) -> bool:
         warn([f"skipping {name}: {why}" for name, why in left_out.items()])
         times = f"{rounds} rounds each of " if rounds > 1 else ""
-        question = f"Break {stack} on purpose: {times}{', '.join(names)}?"
-        return confirm(question, yes=yes)
+        what = times + ", ".join(names)
+        if random:
+            what = f"random faults for {wanted.minutes:g} min, with the seed {seed}"
+        return confirm(f"Break {stack} on purpose: {what}?", yes=yes)
 
     signals.take_hangup()
     with drill_view.progress(err()) as watching:
@@ -96,17 +116,26 @@ def drill(
     return _told(done, report, form)
 
 
-def _check(fault: list[str] | None, *, every: bool, report: Path | None) -> None:
+def _check(fault: list[str] | None, *, every: bool, random: bool, report: Path | None) -> None:
     """Raise `SpecError` for wrong options, before anything is broken."""
-    if bool(fault) == every:
+    if bool(fault) + every + random != 1:
         raise SpecError(
-            "say what to break: either --fault NAME or --all",
+            "say what to break: one of --fault NAME, --all and --random",
             hint="`pgstead drill --list` shows the faults",
         )
     if report and not os.access(report.parent, os.W_OK):
         raise SpecError(
             f"cannot write the report {report}: cannot write to the folder {report.parent}"
         )
+
+
+def _check_random(rounds: int, seed: int | None, minutes: float | None, *, random: bool) -> None:
+    if not random and (seed, minutes) != (None, None):
+        raise SpecError("--seed and --minutes are only for --random")
+    if random and rounds != 1:
+        raise SpecError("--random takes no --rounds", hint="say how long it runs with --minutes")
+    if minutes is not None and not 0 < minutes < math.inf:
+        raise SpecError(f"--minutes must be a number above 0, not {minutes:g}")
 
 
 def _told(done: Drilled, report: Path | None, form: Format) -> int:

@@ -29,7 +29,7 @@ class Progress:
 
     def round_started(self, fault: str, number: int, rounds: int) -> None:
         """Show which round runs."""
-        self.round = f"{fault} {number}/{rounds}"
+        self.round = f"{fault} {number}/{rounds}" if rounds else f"{fault} {number}"
         if self.status:
             self.status.update(Text(f"{self.round}: writing"))
             self.status.start()
@@ -125,6 +125,11 @@ def show(done: Drilled, console: Console) -> None:
     for verdict in done.verdicts:
         if not verdict.sound:
             console.print(_unsound(verdict))
+            for step in verdict.steps:
+                console.print(Text(f"  at {_seconds(step.at)}, {step.text}"))
+            if verdict.seed is not None:
+                repeat = f"pgstead drill --random --seed {verdict.seed}"
+                console.print(Text(f"  `{repeat}` begins with this round"))
     for outcome in done.outcomes:
         console.print(_outcome(outcome))
 

@@ -2,5 +2,5 @@
 
 `rounds.run` runs one round: write, break, wait, repair, judge. `faults/` is what can be broken;
 `workload` writes and reads meanwhile; `judge` works out what it cost, from the `ledger` and the
-rows in the table afterwards. Everything except `workload`, `rounds` and the faults is pure.
+rows in the table afterwards. `scenarios` and `random_faults` let several faults `overlap`.
 """

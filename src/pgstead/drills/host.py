@@ -10,6 +10,7 @@ import psutil
 
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.drills.wire import Patience, Wire, connect
+from pgstead.errors import Refused
 from pgstead.membership import LoadBalancer
 from pgstead.pem_files import pem_file
 from pgstead.platforms.base import Platform
@@ -32,34 +33,47 @@ class LeaderHost:
     private_address: str | None = None
 
 
-def why_not_whole(platform: Platform, groups: Groups, leader: str) -> str | None:
-    """Why a fault cannot hit the leader's whole host; None if it can."""
+def why_not_whole(
+    platform: Platform, groups: Groups, member: str, host: str = "the leader's host"
+) -> str | None:
+    """Why a fault cannot hit a member's whole host; None if it can. `host` names it there."""
     breaking = platform.breaking()
     if not isinstance(breaking, BreaksHosts):
         return NO_HOSTS
-    address = groups.machines[leader].address
+    address = groups.machines[member].address
     for cluster in groups.etcd.values():
         left = [one for one in cluster.members.values() if one.address != address]
         if 2 * len(left) <= len(cluster.members):
-            return "without the leader's host, etcd has no majority"
+            return f"without {host}, etcd has no majority"
     if {one.address for one in _balancers(groups)} == {address}:
-        return "the only load balancer is on the leader's host"
+        return f"the only load balancer is on {host}"
     if address in _own_addresses():
-        return "pgstead runs on the leader's host"
-    return breaking.cannot(Breakage.CUT, leader)
+        return f"pgstead runs on {host}"
+    return breaking.cannot(Breakage.CUT, member)
 
 
 def leader_host(groups: Groups, scope: PatroniScope, leader: str) -> LeaderHost:
     """Raises `ClientError` if the leader does not answer."""
-    address = groups.machines[leader].address
-    here = tuple(name for name, one in groups.machines.items() if one.address == address)
-    virtual = next((one.virtual_ip for one in _balancers(groups) if one.address == address), None)
     with (
         pem_file(scope.members[leader].operator.ca) as ca,
         closing(connect(superuser_login(scope, leader, ca), Patience(SECONDS))) as wire,
     ):
         _, ahead = min(_clock(wire) for _ in range(5))
-    return LeaderHost(address, here, virtual, ahead, groups.machines[leader].private_address)
+    return _host_of(groups, leader, ahead)
+
+
+def whole_host(platform: Platform, groups: Groups, member: str) -> LeaderHost:
+    """A member's host, whose clock is taken to be right. Raises `Refused` if it must be spared."""
+    if reason := why_not_whole(platform, groups, member, f"the host of {member}"):
+        raise Refused(reason)
+    return _host_of(groups, member, time.time() - time.monotonic())
+
+
+def _host_of(groups: Groups, member: str, ahead: float) -> LeaderHost:
+    address = groups.machines[member].address
+    here = tuple(name for name, one in groups.machines.items() if one.address == address)
+    virtual = next((one.virtual_ip for one in _balancers(groups) if one.address == address), None)
+    return LeaderHost(address, here, virtual, ahead, groups.machines[member].private_address)
 
 
 def superuser_login(scope: PatroniScope, machine: str, ca: str, database: str = "postgres") -> str:

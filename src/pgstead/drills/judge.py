@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from pgstead.drills.ledger import Attempt, Heard, Ledger, Log, Work
 from pgstead.drills.verdict import (
@@ -48,7 +49,8 @@ def judge(ledger: Ledger, found: Sequence[int] | None) -> Verdict:
         tuple(Heard(one.at - course.called, one.text) for one in ledger.heard),
         _pulse(ledger),
         ledger.problem,
-        _old_leader(ledger),
+        None if ledger.steps else _old_leader(ledger),
+        tuple(replace(step, at=step.at - course.called) for step in ledger.steps),
     )
 
 

@@ -74,6 +74,26 @@ class Heard:
     text: str
 
 
+class Action(StrEnum):
+    """What a step is: a fault begins, ends or is not possible now; or a state was seen."""
+
+    INJECTED = "injected"
+    LIFTED = "lifted"
+    SKIPPED = "skipped"
+    SEEN = "seen"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One event in a round of several faults. `name` is that of the fault, or of the state."""
+
+    at: float
+    action: Action
+    name: str
+    machine: str
+    text: str
+
+
 @dataclass(frozen=True, slots=True)
 class Ledger:
     """One round. `problem` says what went wrong, if anything.
@@ -92,6 +112,7 @@ class Ledger:
     heard: tuple[Heard, ...] = ()
     unaided: bool = True
     problem: str = ""
+    steps: tuple[Step, ...] = ()
 
     def of(self, work: Work) -> tuple[Log, ...]:
         """The logs of the clients of this kind."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from pgstead.drills.ledger import Action
 from pgstead.drills.verdict import STEP, ClientVerdict, Verdict
 from pgstead.redaction import redact
 
@@ -16,6 +17,13 @@ TICKS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 30, 60, 120, 300, 600)
 """Seconds between two ticks of the axis: the first that gives at most `MOST_TICKS`."""
 
 MOST_TICKS = 14
+
+_MARKS = {
+    Action.INJECTED: "fault",
+    Action.LIFTED: "restored",
+    Action.SKIPPED: "heard",
+    Action.SEEN: "heard",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +141,8 @@ def _ticks(scale: _Scale) -> Iterable[Tick]:
 
 
 def _marks(verdict: Verdict, scale: _Scale) -> Iterable[Mark]:
-    events = [(verdict.struck, "fault", redact(verdict.damage))]
+    events = [(step.at, _MARKS[step.action], redact(step.text)) for step in verdict.steps]
+    events = events or [(verdict.struck, "fault", redact(verdict.damage))]
     events += [
         (each.at, "promotion", f"{each.machine} accepts writes on timeline {each.timeline}")
         for each in verdict.promotions
@@ -145,7 +154,7 @@ def _marks(verdict: Verdict, scale: _Scale) -> Iterable[Mark]:
     events += [(one.at, "heard", redact(one.text)) for one in verdict.heard]
     for place, (at, kind, label) in enumerate(sorted(events)):
         x = scale.x(at)
-        words = label if kind == "fault" else f"{label} ({at:.1f} s)"
+        words = label if kind == "fault" and not verdict.steps else f"{label} ({at:.1f} s)"
         yield Mark(x, LABEL * (place + 1) - 1, kind, words, x > WIDTH * 0.6)
 
 

@@ -7,6 +7,7 @@ from dataclasses import asdict
 from typing import Any
 
 from pgstead.drills.asserts import Outcome
+from pgstead.drills.ledger import Step
 from pgstead.drills.picture import WIDTH, picture
 from pgstead.drills.result import Drilled
 from pgstead.drills.series import Series, by_fault, summarise
@@ -70,6 +71,8 @@ def _round(verdict: Verdict) -> dict[str, Any]:
         "number": verdict.number,
         "started": verdict.started.isoformat(timespec="milliseconds"),
         "damage": redact(verdict.damage),
+        "seed": verdict.seed,
+        "steps": [_step(step) for step in verdict.steps],
         "struck": _rounded(verdict.struck),
         "sound": verdict.sound,
         "problem": redact(verdict.problem),
@@ -91,6 +94,16 @@ def _round(verdict: Verdict) -> dict[str, Any]:
             "writes": list(verdict.pulse.writes),
             "reads": list(verdict.pulse.reads),
         },
+    }
+
+
+def _step(step: Step) -> dict[str, Any]:
+    return {
+        "at": _rounded(step.at),
+        "action": step.action.value,
+        "name": step.name,
+        "machine": step.machine,
+        "text": redact(step.text),
     }
 
 

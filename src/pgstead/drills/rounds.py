@@ -9,16 +9,17 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.fault import Damage, Fault
 from pgstead.drills.judge import judge
-from pgstead.drills.ledger import Course, Heard, Ledger, Work
+from pgstead.drills.ledger import Course, Heard, Ledger, Step, Work
+from pgstead.drills.overlap import Overlap
 from pgstead.drills.setup import Clients, DrillSetup, Rows
 from pgstead.drills.verdict import Verdict
-from pgstead.errors import NotReady, PgsteadError
+from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.waiting import wait
 
 BASELINE = 2.0
@@ -52,6 +53,7 @@ class _Notes:
     whole: float | None = None
     unaided: bool = True
     problem: str = ""
+    steps: list[Step] = field(default_factory=list)
 
     def course(self) -> Course:
         return Course(
@@ -86,6 +88,7 @@ def run(setup: DrillSetup, fault: Fault, number: int) -> Verdict:
         ),
         notes.unaided,
         notes.problem,
+        tuple(notes.steps),
     )
     return judge(ledger, found)
 
@@ -130,11 +133,19 @@ def _disturb(
         notes.whole = _whole(setup)
         _await(setup, load, STEADY, setup.patience, Work.WRITE, Work.READ)
     except NotReady as error:
-        notes.problem = error.message
+        notes.problem = "; ".join(filter(None, (notes.problem, error.message)))
 
 
 def _endure(setup: DrillSetup, damage: Damage, load: Clients, notes: _Notes) -> None:
     """Wait for as long as the damage should last, or until all writers have recovered."""
+    if isinstance(damage, Overlap):
+        notes.steps = damage.steps
+        try:
+            damage.script(damage, setup, load)
+        except (NotReady, ClientError) as error:
+            notes.problem, notes.unaided = error.message, False
+            return
+        load.forget()
     if damage.hold:
         setup.stop.pause(max(damage.at + damage.hold - time.monotonic(), 0.0))
         notes.unaided = load.steady(Work.WRITE, STEADY)

@@ -64,6 +64,12 @@ class Rows(Protocol):
     def rows(self) -> list[int]:
         """All ids in it, duplicates included. Raises `NotReady`."""
 
+    def fill(self, size: int, *, row_bytes: int = ..., deadline: float = ...) -> None:
+        """Commit about `size` bytes of WAL, in a table beside it. Raises `NotReady`."""
+
+    def truncate_filler(self, *, deadline: float = ...) -> None:
+        """Empty that table. Raises `NotReady`."""
+
     def drop(self) -> None:
         """Drop it, if that is possible at once."""
 

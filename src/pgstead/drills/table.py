@@ -1,4 +1,4 @@
-"""The table that a drill writes to, created for each round and dropped after it."""
+"""The tables that a drill writes to, created for each round and dropped after it."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ SCHEMA = "pgstead_drill"
 """A database's owner can always create a schema; `public` may be gone, or somebody else's."""
 
 TABLE = f"{SCHEMA}.writes"
+FILLER = f"{SCHEMA}.filler"
+"""For bulk writes, whose rows are not counted."""
+
 DROP = f"DROP SCHEMA IF EXISTS {SCHEMA} CASCADE"
 
 SECONDS = 10.0
@@ -20,6 +23,12 @@ SECONDS = 10.0
 
 DEADLINE = 60.0
 """Seconds until the primary must have answered."""
+
+_ROW_OVERHEAD = 60
+"""About so many bytes of WAL are written for a row besides its content."""
+
+_BULK = 4_000_000
+"""Bytes of WAL for one statement, so that it is answered in time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +43,21 @@ class Table:
 
     def make(self) -> None:
         """Create it, empty, in place of one left by an interrupted drill. Raises `NotReady`."""
-        self._answer(f"{DROP}; CREATE SCHEMA {SCHEMA}; CREATE TABLE {TABLE} (id bigint NOT NULL)")
+        self._answer(
+            f"{DROP}; CREATE SCHEMA {SCHEMA}; CREATE TABLE {TABLE} (id bigint NOT NULL);"
+            f" CREATE TABLE {FILLER} (content text)"
+        )
+
+    def fill(self, size: int, *, row_bytes: int = 1000, deadline: float = DEADLINE) -> None:
+        """Commit about `size` bytes of WAL. Raises `NotReady`."""
+        for written in range(0, size, _BULK):
+            count = min(size - written, _BULK) // (row_bytes + _ROW_OVERHEAD)
+            rows = f"SELECT repeat('x', {row_bytes}) FROM generate_series(1, {count})"  # noqa: S608
+            self._answer(f"INSERT INTO {FILLER} {rows}", deadline)
+
+    def truncate_filler(self, *, deadline: float = DEADLINE) -> None:
+        """A standby replays this only when no reader uses the filler. Raises `NotReady`."""
+        self._answer(f"TRUNCATE {FILLER}", deadline)
 
     def rows(self) -> list[int]:
         """All ids in it, duplicates included. Raises `NotReady`."""
@@ -45,7 +68,7 @@ class Table:
         with suppress(Failed):
             self._ask(DROP)
 
-    def _answer(self, statement: str) -> Rows:
+    def _answer(self, statement: str, deadline: float = DEADLINE) -> Rows:
         said: list[str] = []
 
         def attempt() -> Rows | None:
@@ -57,7 +80,7 @@ class Table:
 
         return wait(
             attempt,
-            deadline=DEADLINE,
+            deadline=deadline,
             what="the primary to answer",
             error=lambda: said[0],
             sleep=self.sleep,

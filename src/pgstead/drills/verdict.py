@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from pgstead.drills.ledger import Heard, Work
+from pgstead.drills.ledger import Heard, Step, Work
 
 STEP = 0.1
 """Seconds of each count in a `Pulse`."""
@@ -90,7 +90,8 @@ class Verdict:
     `rows` is None if they could not be read. `whole` is when the cluster was healthy again, None if
     it did not get healthy. `timelines` is empty if no member could be watched. `turns` is how often
     a write was acknowledged by another server than the one before. `old_leader` is None unless
-    clients stayed with a leader that was replaced.
+    clients stayed with a leader that was replaced. `steps` are those of a round with several
+    faults, and `seed` repeats a round of the random drill.
     """
 
     fault: str
@@ -110,6 +111,8 @@ class Verdict:
     pulse: Pulse
     problem: str
     old_leader: OldLeader | None = None
+    steps: tuple[Step, ...] = ()
+    seed: int | None = None
 
     @property
     def write_outage(self) -> float:
@@ -128,8 +131,14 @@ class Verdict:
 
     @property
     def rivals(self) -> bool:
-        """Whether two servers accepted writes at the same time: more turns than promotions."""
-        return bool(self.timelines) and self.turns > len(self.promotions)
+        """Whether two servers accepted writes at the same time: more turns than promotions.
+
+        Among several faults, a member may lead too briefly to be watched. Its timeline counts.
+        """
+        if not self.timelines:
+            return False
+        begun = self.timelines[-1] - self.timelines[0] if self.steps else 0
+        return self.turns > max(len(self.promotions), begun)
 
     @property
     def sound(self) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -14,14 +15,18 @@ from pgstead import spec
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.settings import parameters
 from pgstead.connection import Connection, Endpoint, Target
-from pgstead.drills import asserts, rounds
+from pgstead.drills import asserts, random_faults, rounds
 from pgstead.drills.agents import DrilledAgents
 from pgstead.drills.cluster import DrilledCluster, look, scope_of
 from pgstead.drills.fault import Fault
 from pgstead.drills.faults import ALL, FREEZING, sites
+from pgstead.drills.faults.members import MEMBER_FAULTS
 from pgstead.drills.host import NO_HOSTS
 from pgstead.drills.host_clients import start_on_hosts
+from pgstead.drills.random_faults import RandomFaults
 from pgstead.drills.result import Drilled
+from pgstead.drills.scenarios import SCENARIOS, Scenario
+from pgstead.drills.schedule import round_seeds
 from pgstead.drills.setup import Clients, DrillSetup, Stop
 from pgstead.drills.table import Table
 from pgstead.drills.verdict import Verdict
@@ -54,7 +59,8 @@ class Wanted:
     """What to do: so many `rounds` of each of the `faults`; without faults, of all possible ones.
 
     `demands` are assertions (`drills.asserts`). `patience` is how many seconds to wait for
-    recovery. `really` allows a stack that is marked as production.
+    recovery. `really` allows a stack that is marked as production. With a `seed`, random rounds
+    replace the faults, and none begins after so many `minutes`.
     """
 
     faults: tuple[str, ...]
@@ -62,6 +68,8 @@ class Wanted:
     demands: tuple[str, ...] = ()
     patience: float = 300.0
     really: bool = False
+    seed: int | None = None
+    minutes: float = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +85,10 @@ class Watching(Protocol):
     """Gets the progress of a drill."""
 
     def round_started(self, fault: str, number: int, rounds: int) -> None:
-        """A round begins: clients write and read, and nothing is broken yet."""
+        """A round begins: clients write and read, and nothing is broken yet.
+
+        `rounds` is 0 in the random drill, which goes by the clock.
+        """
 
     def happened(self, what: str) -> None:
         """Something was broken or repaired."""
@@ -92,15 +103,16 @@ Accept = Callable[[str, Sequence[str], Mapping[str, str]], bool]
 
 def faults(file: Path | None = None) -> tuple[Listed, ...]:
     """All faults; with a stack file, also why some are not possible there."""
+    known = _known().values()
     if file is None:
-        return tuple(Listed(each.name, each.title, None) for each in ALL.values())
+        return tuple(Listed(each.name, each.title, None) for each in known)
     with open_session(file) as session:
         try:
             session.must_exist()
             seen = _cluster(session)
         except PgsteadError as error:
-            return tuple(Listed(each.name, each.title, error.message) for each in ALL.values())
-        found = tuple(Listed(f.name, f.title, f.refused(seen)) for f in ALL.values())
+            return tuple(Listed(each.name, each.title, error.message) for each in known)
+        found = tuple(Listed(f.name, f.title, f.refused(seen)) for f in known)
         return (*found, Listed(sites.NAME, sites.TITLE, None)) if has_site(session) else found
 
 
@@ -114,9 +126,15 @@ def drill(
     round has begun is part of the result.
     """
     swaps = set(wanted.faults) == {sites.NAME}
-    chosen = [] if swaps else _named(wanted.faults)
+    if wanted.seed is None:
+        chosen = [] if swaps else _named(wanted.faults)
+    elif wanted.faults:
+        raise SpecError("a random drill picks its faults itself", hint="name no faults with a seed")
+    else:
+        chosen = [RandomFaults(wanted.seed, ())]
     names = [fault.name for fault in chosen] or [sites.NAME]
     demands = [asserts.parse(text, names) for text in wanted.demands]
+    demands += _expectations(chosen, demands)
     _check_production(file, really=wanted.really)
     with open_session(file, command=DRILL) as session:
         if swaps:
@@ -130,9 +148,15 @@ def drill(
         able = [fault for fault in chosen if fault.name not in left_out]
         if not able or (wanted.faults and left_out):
             raise Refused(f"not possible here: {_in_words(left_out)}")
+        order: Iterable[tuple[Fault, int, int]] = [
+            (fault, number + 1, wanted.rounds) for fault in able for number in range(wanted.rounds)
+        ]
+        if wanted.seed is not None:
+            left_out = random_faults.refusals(seen)
+            order = _random_rounds(wanted.seed, wanted.minutes, left_out)
         if not accept(session.stack.name, [f.name for f in able], left_out):
             return None
-        held = _Rounds(setup, able, wanted.rounds, watching)
+        held = _Rounds(setup, order, watching)
         started = datetime.now(UTC)
         held.hold(tell)
         verdicts = tuple(held.verdicts)
@@ -154,11 +178,13 @@ def drill(
 
 @dataclass
 class _Rounds:
-    """Runs the rounds in a thread of their own, which Ctrl-C does not interrupt."""
+    """Runs the rounds in a thread of their own, which Ctrl-C does not interrupt.
+
+    `order` gives each round's fault, its number, and how many rounds that fault has.
+    """
 
     setup: DrillSetup
-    faults: Sequence[Fault]
-    rounds: int
+    order: Iterable[tuple[Fault, int, int]]
     watching: Watching
     verdicts: list[Verdict] = field(default_factory=list)
     broken_off: PgsteadError | None = None
@@ -177,20 +203,19 @@ class _Rounds:
 
     def _all(self) -> None:
         try:
-            for fault, number in self._order():
-                self._one(fault, number)
+            for fault, number, count in self.order:
+                verdict = self._one(fault, number, count)
+                if verdict.seed is not None and not verdict.sound:
+                    return  # further faults would bury what went wrong
         except PgsteadError as error:
             self.broken_off = error
 
-    def _order(self) -> Iterator[tuple[Fault, int]]:
-        for fault in self.faults:
-            for number in range(1, self.rounds + 1):
-                yield fault, number
-
-    def _one(self, fault: Fault, number: int) -> None:
+    def _one(self, fault: Fault, number: int, count: int) -> Verdict:
         """Raises `NotReady` if the cluster did not recover."""
-        self.watching.round_started(fault.name, number, self.rounds)
+        self.watching.round_started(fault.name, number, count)
         verdict = rounds.run(self.setup, fault, number)
+        if isinstance(fault, RandomFaults):
+            verdict = replace(verdict, seed=fault.seed)
         self.verdicts.append(verdict)
         self.watching.round_ended(verdict)
         if verdict.problem:
@@ -198,18 +223,52 @@ class _Rounds:
                 f"stopped after {fault.name} {number}: {verdict.problem}",
                 hint="see `pgstead status` and `pgstead logs`",
             )
+        return verdict
+
+
+def _random_rounds(
+    seed: int, minutes: float, left_out: Mapping[str, str]
+) -> Iterator[tuple[Fault, int, int]]:
+    possible = [fault for name, fault in MEMBER_FAULTS.items() if name not in left_out]
+    end = time.monotonic() + 60 * minutes
+    for number, round_seed in enumerate(round_seeds(seed), 1):
+        yield RandomFaults(round_seed, possible), number, 0
+        if time.monotonic() >= end:
+            return
+
+
+def _expectations(
+    chosen: Sequence[Fault], demands: Sequence[asserts.Assertion]
+) -> list[asserts.Assertion]:
+    """What the scenarios expect, unless the user has an assertion on the same figure."""
+    expected = [
+        asserts.parse(f"{fault.name}: {fault.expects}", [fault.name])
+        for fault in chosen
+        if isinstance(fault, Scenario) and fault.expects
+    ]
+    given = {(demand.fault, demand.metric) for demand in demands}
+    return [
+        replace(default, text=default.text.partition(": ")[2])
+        for default in expected
+        if given.isdisjoint({(default.fault, default.metric), (None, default.metric)})
+    ]
+
+
+def _known() -> dict[str, Fault]:
+    return {**ALL, **SCENARIOS}
 
 
 def _named(names: Sequence[str]) -> list[Fault]:
-    """The faults of those names, or all. Raises `SpecError` for an unknown name."""
+    """The faults of those names, or all single ones. Raises `SpecError` for an unknown name."""
+    known = _known()
     for name in names:
         if name == sites.NAME:
             raise SpecError(f"{name} runs alone", hint="give the other faults a drill of their own")
-        if name not in ALL:
+        if name not in known:
             raise SpecError(
-                f"there is no fault {name!r}", hint=f"there are: {', '.join(sorted(ALL))}"
+                f"there is no fault {name!r}", hint=f"there are: {', '.join(sorted(known))}"
             )
-    return [ALL[name] for name in dict.fromkeys(names)] or list(ALL.values())
+    return [known[name] for name in dict.fromkeys(names)] or list(ALL.values())
 
 
 def _in_words(left_out: Mapping[str, str]) -> str:

@@ -17,6 +17,7 @@ class Breakage(Enum):
     FREEZE = "freeze"
     CUT = "cut"
     CLOCK = "clock"
+    SEVERAL_CUTS = "several-cuts"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +35,9 @@ class Cut:
     """Packets to lose between `machine`, at `address`, and its `peers` (name -> address).
 
     `sent`: those that the machine sends to them; `received`: those that they send to it. It
-    does not matter who opened the connection.
+    does not matter who opened the connection. The other fields narrow that down, unless they are
+    0: to one TCP `port`, to packets `larger_than` so many bytes, and to those that come
+    `beyond_rate` bytes per second.
     """
 
     machine: str
@@ -42,6 +45,16 @@ class Cut:
     peers: Mapping[str, str]
     sent: bool = True
     received: bool = True
+    port: int = 0
+    larger_than: int = 0
+    beyond_rate: int = 0
+
+    def conditions(self) -> list[str]:
+        """For nftables: a packet is lost if it meets one. Each is empty, or ends with a space."""
+        ports = [f"tcp {end} {self.port} " for end in ("sport", "dport")] if self.port else [""]
+        size = f"meta length > {self.larger_than} " if self.larger_than else ""
+        rate = f"limit rate over {self.beyond_rate} bytes/second " if self.beyond_rate else ""
+        return [port + size + rate for port in ports]
 
 
 class Breaking(Protocol):

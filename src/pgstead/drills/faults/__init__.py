@@ -1,8 +1,8 @@
 """The faults that a drill can inject: a file per kind.
 
-`choosing` picks machines and says why a fault is not possible; `striking` does the damage,
-`undoing` repairs it, and `notes` keeps on disk what has to be repaired, in case the drill is
-killed. How machines are broken is up to the platform (`platforms.faults`).
+`selection` picks machines and says why a fault is not possible; `damage` does the damage, `repair`
+undoes it, and `notes` keeps on disk what has to be repaired, in case the drill is killed. `members`
+aims faults at any member. How machines are broken is up to the platform (`platforms.faults`).
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
@@ -13,9 +13,6 @@ from pgstead.platforms.faults import Breakage, Cut
 
 LASTS = 20.0
 """Seconds for a cut that causes no failover, since Patroni still reaches etcd."""
-
-TTL = 30
-"""Patroni's default for `ttl`, in seconds (its documentation, "Dynamic configuration")."""
 
 AFTERWARDS = 10.0
 """A cut from etcd lasts so many seconds longer than the leader's lease."""
@@ -48,23 +45,37 @@ class CutOff:
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Drop the packets."""
-        machines, leader = cluster.machines, cluster.leader
-        # A load balancer has no private address of its own, but sends from that of its host.
-        private = {
-            one.address: one.private_address for one in machines.values() if one.private_address
-        }
-        addresses = {name: machines[name].address for name in self.peers(cluster)}
-        peers = {name: private.get(one, one) for name, one in addresses.items()}
-        cut = Cut(leader, machines[leader].peer_address, peers, self.sent, self.received)
-        way = {(True, False): "to", (False, True): "from"}.get((self.sent, self.received))
-        lost = f"packets {way}" if way else "packets to and from"
-        what = f"{leader} loses {lost} {', '.join(peers)}"
-        act = ending(lambda: cluster.platform.breaking().cut(cut))
-        return strike(cluster, what, act, undos=[Mend(leader)], hold=self.lasts(cluster))
+        packets = between(cluster, cluster.leader, self.peers(cluster))
+        cut = replace(packets, sent=self.sent, received=self.received)
+        what = f"{cluster.leader} loses {direction(cut)} {', '.join(cut.peers)}"
+        return replace(lose(cluster, cut, what), hold=self.lasts(cluster))
+
+
+def between(cluster: DrilledCluster, machine: str, others: Sequence[str]) -> Cut:
+    """All packets between a machine and others."""
+    machines = cluster.machines
+    # A load balancer has no private address of its own, but sends from that of its host.
+    private = {one.address: one.private_address for one in machines.values() if one.private_address}
+    addresses = {name: machines[name].address for name in others}
+    peers = {name: private.get(address, address) for name, address in addresses.items()}
+    return Cut(machine, machines[machine].peer_address, peers)
+
+
+def direction(cut: Cut) -> str:
+    """Which packets are lost, in words that the peers' names follow."""
+    if cut.sent and cut.received:
+        return "packets to and from"
+    return "packets to" if cut.sent else "packets from"
+
+
+def lose(cluster: DrilledCluster, cut: Cut, what: str) -> Struck:
+    """Drop those packets."""
+    act = ending(lambda: cluster.platform.breaking().cut(cut))
+    return strike(cluster, what, act, undos=[Mend(cut.machine)])
 
 
 def _beyond_the_lease(cluster: DrilledCluster) -> float:
-    return float(cluster.scope.first.settings.get("ttl", TTL)) + AFTERWARDS
+    return selection.lease(cluster) + AFTERWARDS
 
 
 def _a_while(cluster: DrilledCluster) -> float:

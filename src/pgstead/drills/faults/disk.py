@@ -1,4 +1,4 @@
-"""The leader's disk is full; only possible if its data has a small file system of its own."""
+"""A disk that is full, which takes a small file system for the data alone; and one that hangs."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from pgstead import agent
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck, ending, strike
-from pgstead.drills.faults.repair import Remove
+from pgstead.drills.faults.repair import ReleaseDisk, Remove, hanging_disk
 from pgstead.errors import PgsteadError, PlatformError, Refused
-from pgstead.machine import path
+from pgstead.machine import Machine, path
 
 SMALL = 10 * 2**30
 """Bytes of the largest file system that a drill will fill."""
@@ -60,10 +60,7 @@ class DiskFull:
 def _own_file_system(cluster: DrilledCluster) -> str:
     """Where the leader's data is mounted. Raises `Refused` if that is shared, or too large."""
     machine = cluster.machines[cluster.leader]
-    data = [one.path for one in machine.software.directories if one.data]
-    if not data:
-        raise Refused(f"{machine.name} has no data folder")
-    words = ["df", "--output=size,target", "--block-size=1", path(data[0]), path("/")]
+    words = ["df", "--output=size,target", "--block-size=1", _data_folder(machine), path("/")]
     done = cluster.platform.reach(machine.name).run(words)
     if done.code != 0:
         raise PlatformError(f"{machine.name}: {done.stderr.strip()}")
@@ -73,6 +70,30 @@ def _own_file_system(cluster: DrilledCluster) -> str:
     if int(size) > SMALL:
         raise Refused(f"{place} on {machine.name} is larger than {SMALL // 2**30} GiB")
     return place
+
+
+def _data_folder(machine: Machine) -> str:
+    data = [one.path for one in machine.software.directories if one.data]
+    if not data:
+        raise Refused(f"{machine.name} has no data folder")
+    return path(data[0])
+
+
+def cannot_hang(cluster: DrilledCluster) -> str | None:
+    """Why no disk can be made to hang here; None if one can."""
+    try:
+        hanging_disk(cluster.platform, cluster.leader, "check")
+    except PgsteadError as error:
+        return error.message
+    return None
+
+
+def hang(cluster: DrilledCluster, machine: str) -> Struck:
+    """Have the machine's servers wait for ever for their disk; no other program is affected."""
+    platform, data = cluster.platform, _data_folder(cluster.machines[machine])
+    identities = [process.identity for process in platform.breaking().processes(machine)]
+    act = ending(lambda: hanging_disk(platform, machine, "hold", data, *identities))
+    return strike(cluster, f"the disk of {machine} hangs", act, undos=[ReleaseDisk(machine)])
 
 
 FAULTS = (DiskFull(),)

@@ -32,10 +32,7 @@ class LeaderFrozen:
         """Freeze it."""
         if cluster.host:
             return strike_host(cluster, cluster.host, HostFault.FROZEN)
-        machine, platform = cluster.leader, cluster.platform
-        boot = platform.power(machine).boot
-        act = beginning(lambda: platform.breaking().freeze(machine, boot))
-        return strike(cluster, f"froze {machine}", act, undos=[Thaw(machine)])
+        return freeze_machine(cluster, cluster.leader)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,20 +48,31 @@ class PostgresFrozen:
         return few or out_of_reach(cluster.platform, cluster.leader, PROGRAM)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Stop the server's main process, so that it starts no more, and then its children."""
+        """Freeze it."""
         if cluster.host:  # one command, which tells exactly when
             return strike_host(cluster, cluster.host, HostFault.POSTGRES_FROZEN)
-        machine, breaking = cluster.leader, cluster.platform.breaking()
-        found = running(cluster.platform, machine, PROGRAM)
+        return freeze_postgres(cluster, cluster.leader)
 
-        def freeze() -> None:
-            breaking.signal(machine, [found[0].identity], signal.SIGSTOP)
-            children = running(cluster.platform, machine, PROGRAM)
-            breaking.signal(machine, [one.identity for one in children], signal.SIGSTOP)
 
-        what = f"froze {told(PROGRAM, found)} on {machine}"
-        undos = [Continue(machine, PROGRAM)]
-        return strike(cluster, what, beginning(freeze), undos=undos)
+def freeze_machine(cluster: DrilledCluster, machine: str) -> Struck:
+    """Suspend one machine; the others on its host go on."""
+    platform = cluster.platform
+    boot = platform.power(machine).boot
+    act = beginning(lambda: platform.breaking().freeze(machine, boot))
+    return strike(cluster, f"froze {machine}", act, undos=[Thaw(machine)])
+
+
+def freeze_postgres(cluster: DrilledCluster, machine: str) -> Struck:
+    """Stop the server's main process, so that it starts no more, and then its children."""
+    breaking, found = cluster.platform.breaking(), running(cluster.platform, machine, PROGRAM)
+
+    def freeze() -> None:
+        breaking.signal(machine, [found[0].identity], signal.SIGSTOP)
+        children = running(cluster.platform, machine, PROGRAM)
+        breaking.signal(machine, [one.identity for one in children], signal.SIGSTOP)
+
+    what = f"froze {told(PROGRAM, found)} on {machine}"
+    return strike(cluster, what, beginning(freeze), undos=[Continue(machine, PROGRAM)])
 
 
 FAULTS = (LeaderFrozen(), PostgresFrozen())

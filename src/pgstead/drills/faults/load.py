@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, replace
 
 from pgstead.drills.cluster import DrilledCluster
+from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck
 from pgstead.drills.faults.freeze import LeaderFrozen
 from pgstead.drills.faults.machines import LEADER_DEAD, Dead
@@ -73,8 +74,7 @@ class BulkLoad:
 
     def refused(self, cluster: DrilledCluster) -> str | None:
         """Not possible if the fault itself is not, or without a database to write to."""
-        lacking = None if cluster.scope.access.databases else "there is no application database"
-        return self.fault.refused(cluster) or lacking
+        return self.fault.refused(cluster) or selection.no_database(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Begin the transaction, and break the leader once half of it is written."""

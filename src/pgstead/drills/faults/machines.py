@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pgstead.clusters.groups import layers
 from pgstead.drills.cluster import DrilledCluster
@@ -44,13 +44,16 @@ class Dead:
         """Cut their power."""
         if self.whole_host and cluster.host:
             return strike_host(cluster, cluster.host, HostFault.DEAD)
-        names = self.whom(cluster)
-        boots = {name: _boot(cluster.platform, name) for name in names}
-        chosen = [cluster.machines[name] for name in names]
-        back = Start(tuple(tuple(layer) for layer in layers(chosen)))
-        what = f"cut the power of {', '.join(names)}"
-        act = beginning(lambda: _power_off(cluster.platform, boots))
-        return strike(cluster, what, act, undos=[back], hold=self.hold)
+        return replace(power_off(cluster, self.whom(cluster)), hold=self.hold)
+
+
+def power_off(cluster: DrilledCluster, names: Names) -> Struck:
+    """Cut the power of these machines at the same moment."""
+    boots = {name: _boot(cluster.platform, name) for name in names}
+    chosen = [cluster.machines[name] for name in names]
+    back = Start(tuple(tuple(layer) for layer in layers(chosen)))
+    act = beginning(lambda: _power_off(cluster.platform, boots))
+    return strike(cluster, f"cut the power of {', '.join(names)}", act, undos=[back])
 
 
 def _boot(platform: Platform, machine: str) -> str:

@@ -7,6 +7,7 @@ file exists only while something may be broken.
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +17,9 @@ from pgstead.agent.common.files import write_durably
 from pgstead.drills.faults.repair import Undo, from_words, to_words
 from pgstead.errors import PgsteadError, PlatformError, StateError
 from pgstead.platforms.base import Platform
+
+_CHANGING = threading.Lock()
+"""Faults that overlap are injected and repaired by several threads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,11 +34,13 @@ class Notes:
 
     def add(self, undos: Iterable[Undo]) -> None:
         """Add to the notes; they are on disk when this returns."""
-        self._write([*self.all(), *undos])
+        with _CHANGING:
+            self._write([*self.all(), *undos])
 
     def remove(self, undos: Sequence[Undo]) -> None:
         """Remove what was repaired."""
-        self._write([one for one in self.all() if one not in undos])
+        with _CHANGING:
+            self._write([one for one in self.all() if one not in undos])
 
     def all(self) -> list[Undo]:
         """What has to be repaired, in the order in which it was noted."""

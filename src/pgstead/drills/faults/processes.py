@@ -36,13 +36,16 @@ class Killed:
 
     def strike(self, cluster: DrilledCluster) -> Struck:
         """Kill them."""
-        machine = self.where(cluster)
-        found = running(cluster.platform, machine, self.program)
-        identities = [one.identity for one in found]
-        breaking = cluster.platform.breaking()
-        what = f"killed {told(self.program, found)} on {machine}"
-        act = beginning(lambda: breaking.signal(machine, identities, signal.SIGKILL))
-        return strike(cluster, what, act)
+        return kill(self.program, cluster, self.where(cluster))
+
+
+def kill(program: str, cluster: DrilledCluster, machine: str) -> Struck:
+    """Kill all processes of a program on a machine. Raises `Refused` if there are none."""
+    found = running(cluster.platform, machine, program)
+    identities = [one.identity for one in found]
+    breaking = cluster.platform.breaking()
+    act = beginning(lambda: breaking.signal(machine, identities, signal.SIGKILL))
+    return strike(cluster, f"killed {told(program, found)} on {machine}", act)
 
 
 def out_of_reach(platform: Platform, machine: str, program: str) -> str | None:

@@ -12,8 +12,10 @@ from typing import Annotated, Any, ClassVar, Protocol, cast
 
 from pydantic import AfterValidator
 
+from pgstead import agent
 from pgstead.engine.state.records import decode
 from pgstead.errors import PgsteadError, PlatformError
+from pgstead.machine import path
 from pgstead.parallel import side_by_side
 from pgstead.platforms.base import Platform
 from pgstead.platforms.faults import BreaksHosts
@@ -164,8 +166,34 @@ class Remove:
             raise PlatformError(f"{self.machine}: cannot remove {self.path}: {done.stderr.strip()}")
 
 
+@dataclass(frozen=True, slots=True)
+class ReleaseDisk:
+    """End the hang of a machine's disk."""
+
+    kind: ClassVar[str] = "release-disk"
+    outlives: ClassVar[bool] = True
+    machine: str
+
+    @property
+    def words(self) -> str:
+        return f"the disk of {self.machine} was made to hang"
+
+    def undo(self, platform: Platform) -> None:
+        """End the program that holds up the servers."""
+        hanging_disk(platform, self.machine, "release")
+
+
+def hanging_disk(platform: Platform, machine: str, verb: str, *arguments: str) -> None:
+    """Run `agent/drills/hanging_disk.py` on a machine. Raises `PlatformError`."""
+    argv = agent.command("drills/hanging_disk.py", verb, path("/run/drill-disk"), *arguments)
+    done = platform.reach(machine).run(argv)
+    if done.code != 0:
+        raise PlatformError(f"{machine}: {done.stderr.strip()}")
+
+
 KINDS: Mapping[str, type[Undo]] = {
-    one.kind: one for one in (Start, Thaw, Continue, Mend, RestoreHost, SetClock, Remove)
+    one.kind: one
+    for one in (Start, Thaw, Continue, Mend, RestoreHost, SetClock, Remove, ReleaseDisk)
 }
 
 

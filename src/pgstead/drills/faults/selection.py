@@ -7,6 +7,9 @@ from pgstead.drills.cluster import DrilledCluster
 MAJORITY = 3
 """The fewest members of an etcd cluster that can lose one."""
 
+TTL = 30
+"""Patroni's default for `ttl`, in seconds (its documentation, "Dynamic configuration")."""
+
 
 def nothing(cluster: DrilledCluster) -> None:
     """For faults that are possible in every cluster."""
@@ -54,6 +57,16 @@ def no_etcd(cluster: DrilledCluster) -> str | None:
 def no_load_balancer(cluster: DrilledCluster) -> str | None:
     """Why no load balancer can be broken; None if one can."""
     return None if cluster.load_balancers else "the stack has no load balancer"
+
+
+def no_database(cluster: DrilledCluster) -> str | None:
+    """Why the drill's tables cannot be reached as the superuser; None if they can."""
+    return None if cluster.scope.access.databases else "there is no application database"
+
+
+def lease(cluster: DrilledCluster) -> float:
+    """Seconds for which a leader that is gone keeps the leader key."""
+    return float(cluster.scope.first.settings.get("ttl", TTL))
 
 
 def replica(cluster: DrilledCluster) -> str:

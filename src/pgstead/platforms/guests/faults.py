@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from ipaddress import IPv4Address, ip_address
 from typing import Protocol
@@ -51,7 +51,7 @@ class GuestBreaking:
 
     def cannot(self, what: Breakage, machine: str) -> str | None:
         """Without access, a machine can only be suspended."""
-        if what is Breakage.FREEZE:
+        if what in (Breakage.FREEZE, Breakage.SEVERAL_CUTS):
             return None
         try:
             if what is Breakage.CLOCK and not self.suspender.own_clock(machine):
@@ -112,15 +112,20 @@ class GuestBreaking:
 def rules(cut: Cut) -> str:
     """The rules that lose the packets, as one command of nft; they replace earlier ones."""
     lines = [f"add table inet {TABLE}; delete table inet {TABLE}; add table inet {TABLE}"]
-    lines += _chain("output", "daddr", cut.peers) if cut.sent else ()
-    lines += _chain("input", "saddr", cut.peers) if cut.received else ()
+    lines += _chain("output", "daddr", cut) if cut.sent else ()
+    lines += _chain("input", "saddr", cut) if cut.received else ()
     return "; ".join(lines)
 
 
-def _chain(hook: str, end: str, peers: Mapping[str, str]) -> list[str]:
+def _chain(hook: str, end: str, cut: Cut) -> list[str]:
     chain = f"inet {TABLE} {hook}"
     made = f"add chain {chain} {{ type filter hook {hook} priority -10; }}"
-    return [made, *(f"add rule {chain} {_family(one)} {end} {one} drop" for one in peers.values())]
+    lost = (
+        f"add rule {chain} {_family(peer)} {end} {peer} {condition}drop"
+        for peer in dict.fromkeys(cut.peers.values())
+        for condition in cut.conditions()
+    )
+    return [made, *lost]
 
 
 def _family(address: str) -> str:

@@ -33,6 +33,8 @@ class LocalBreaking:
         del machine
         if what is Breakage.CLOCK:
             return SHARED_CLOCK
+        if what is Breakage.SEVERAL_CUTS:
+            return "the local platform has one cut in a stack at a time"
         return self.cutting.cannot() if what is Breakage.CUT else None
 
     def processes(self, machine: str) -> tuple[Process, ...]:
@@ -205,9 +207,10 @@ def rules(
             for peer in cut.peers
         ),
     ]
-    sent = [f"{_OPENED} @own counter drop", f"{_ANSWERED} @others counter drop"]
-    received = [f"{_OPENED} @others counter drop", f"{_ANSWERED} @own counter drop"]
-    lost = [*(sent if cut.sent else ()), *(received if cut.received else ())]
+    sent = [f"{_OPENED} @own", f"{_ANSWERED} @others"]
+    received = [f"{_OPENED} @others", f"{_ANSWERED} @own"]
+    ways = [*(sent if cut.sent else ()), *(received if cut.received else ())]
+    lost = [f"{way} {condition}counter drop" for way in ways for condition in cut.conditions()]
     return "\n".join(
         [
             f"table inet {table}",
