@@ -18,6 +18,7 @@ import pytest
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.fault import Damage
 from pgstead.drills.faults import ALL
+from pgstead.drills.scenarios import SCENARIOS
 from pgstead.drills.table import TABLE
 from pgstead.drills.verdict import Verdict
 from pgstead.operations import drill as operation
@@ -169,7 +170,7 @@ def test_without_a_terminal_nothing_is_broken_unasked(stack: Stack) -> None:
 
 def test_the_list_says_what_cannot_be_done_here_and_why(stack: Stack) -> None:
     told = {one["name"]: one for one in stack.json("drill", str(stack.file), "--list")}
-    assert told.keys() == ALL.keys()
+    assert told.keys() == ALL.keys() | SCENARIOS.keys()
     assert told["leader-dead"]["refused"] is None
     assert "clock" in told["clock-ahead"]["refused"]
     done = stack.run("drill", str(stack.file), "--yes", "--fault", "clock-ahead", code=1)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -12,7 +14,7 @@ from support.agent_steps import drills
 from support.hosts.lab import Lab
 from support.hosts.stacks import hosts_of, leader_and_host
 from support.ledger import writing
-from support.members import session_of
+from support.members import members, session_of
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
@@ -63,6 +65,88 @@ def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault:
     assert len(report["promotions"]) == 1, details
     assert report["old_leader"]["acknowledged"] > 0, details
     assert ("etcd-" in report["damage"]) == (fault != "postgres-frozen"), details
+    for host in hosts_of(lab, stack):
+        assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
+
+
+def scenario(stack: Stack, name: str) -> tuple[dict[str, Any], dict[str, str]]:
+    """The report of a round that passed, and the machine of each state that was seen in it."""
+    any_outage = ("--assert", "write_outage >= 0s")
+    done = stack.run("drill", "--yes", "--fault", name, *any_outage, "--format", "json", code=None)
+    assert done.returncode == 0, done.stderr
+    (report,) = json.loads(done.stdout)["rounds"]
+    assert (report["rows"]["lost"]["count"], report["rivals"]) == (0, False), done.stderr
+    assert report["unaided"], done.stderr
+    seen = (step for step in report["steps"] if step["action"] == "seen")
+    return report, {step["name"]: step["machine"] for step in seen}
+
+
+@pytest.fixture
+def default_lease(stack: Stack) -> Iterator[None]:
+    """For drills that wait until the leader's lease has ended."""
+
+    def patch(settings: dict[str, Any]) -> dict[str, Any]:
+        patroni = members(stack).api(stack.leader())
+        before = patroni.config()
+        patroni.patch_config(settings)
+        return {name: before[name] for name in settings}
+
+    before = patch({"ttl": 20, "retry_timeout": 8, "loop_wait": 2})
+    yield
+    patch(before)
+
+
+@pytest.mark.usefixtures("default_lease")
+def test_a_drill_elects_a_lagging_standby_which_is_promoted_only_with_every_commit(
+    stack: Stack,
+) -> None:
+    report, seen = scenario(stack, "lagging-standby")
+    steps = report["steps"]
+    lagging = steps[0]["machine"]
+    assert seen == dict.fromkeys(
+        ("only-synchronous-standby-lags", "lagging-standby-elected"), lagging
+    ), steps
+    elected = next(step["at"] for step in steps if step["name"] == "lagging-standby-elected")
+    assert report["promotions"]
+    assert all(promotion["at"] > elected for promotion in report["promotions"]), steps
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "disk-hangs",
+        pytest.param("replication-cut", marks=pytest.mark.exhaustive),
+        pytest.param("large-packets-lost", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_a_drill_ends_with_another_leader_than_the_sick_one(stack: Stack, fault: str) -> None:
+    report, _ = scenario(stack, fault)
+    sick = report["steps"][0]["machine"]
+    assert report["promotions"], report["heard"]
+    assert sick not in {promotion["machine"] for promotion in report["promotions"]}
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("default_lease")
+def test_a_drill_with_a_restarted_standby_loses_no_row(stack: Stack) -> None:
+    report, _ = scenario(stack, "restarted-standby")
+    assert report["promotions"]
+
+
+@pytest.mark.exhaustive
+def test_a_drill_fails_over_while_readers_hold_up_the_replay(stack: Stack) -> None:
+    report, seen = scenario(stack, "long-query")
+    assert "replay-waits" in seen
+    assert report["promotions"]
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("default_lease")
+def test_a_random_drill_loses_no_row_and_leaves_nothing_broken(lab: Lab, stack: Stack) -> None:
+    report = stack.json("drill", "--yes", "--random", "--seed", "1", "--minutes", "3")
+    assert (report["passed"], report["left_out"]) == (True, {})
+    assert report["rounds"][0]["seed"] == 1
+    assert all(round_["steps"] for round_ in report["rounds"])
     for host in hosts_of(lab, stack):
         assert "pgstead_drill" not in host.run("nft", "list", "tables").stdout
 

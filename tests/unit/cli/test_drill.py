@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import signal
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from pgstead.cli import drill, signals
 from pgstead.cli.drill_view import show
+from pgstead.drills import asserts
+from pgstead.drills.faults import ALL
+from pgstead.drills.ledger import Action, Step
+from pgstead.drills.report import as_dict, as_html
 from pgstead.drills.result import Drilled
+from pgstead.drills.scenarios import SCENARIOS
 from pgstead.errors import Refused, SpecError
-from pgstead.operations.drill import Wanted
+from pgstead.operations.drill import Wanted, _expectations, _named
 from pgstead.operations.drill import drill as run
-from support.drills import STARTED, verdict
+from support.drills import STARTED, STRUCK, verdict
 
 
 @pytest.fixture
@@ -52,6 +59,61 @@ def test_one_says_what_to_break_and_the_report_can_be_written(stack: Path) -> No
         drill.drill(stack, fault=["switchover"], every=True)
     with pytest.raises(SpecError, match="cannot write"):
         drill.drill(stack, every=True, report=stack.parent / "no" / "such" / "page.html")
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"random": True, "every": True}, "say what to break"),
+        ({"random": True, "fault": ["switchover"]}, "say what to break"),
+        ({"every": True, "seed": 0}, "only for --random"),
+        ({"every": True, "minutes": 5.0}, "only for --random"),
+        ({"random": True, "rounds": 2}, "takes no --rounds"),
+        ({"random": True, "minutes": 0.0}, "above 0, not 0"),
+        ({"random": True, "minutes": float("nan")}, "above 0, not nan"),
+        ({"random": True, "minutes": float("inf")}, "above 0, not inf"),
+    ],
+)
+def test_options_of_the_random_drill_are_checked(
+    stack: Path, options: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(SpecError, match=message):
+        drill.drill(stack, **options)
+
+
+def test_a_scenario_expects_writes_back_unless_the_user_says_otherwise() -> None:
+    def expected(*demands: str) -> list[tuple[str | None, str]]:
+        chosen = _named(["disk-hangs", "lagging-standby", "leader-dead"])
+        given = [asserts.parse(text, [fault.name for fault in chosen]) for text in demands]
+        return [(default.fault, default.text) for default in _expectations(chosen, given)]
+
+    assert expected() == [("disk-hangs", "write_outage <= 15s")]
+    assert expected("lost == 0", "leader-dead: write_outage < 3s") == expected()
+    assert expected("p95(write_outage) < 1min") == expected("disk-hangs: write_outage < 9s") == []
+
+
+def test_all_faults_are_the_single_ones() -> None:
+    assert {fault.name for fault in _named(())} == ALL.keys() - SCENARIOS.keys()
+
+
+def test_a_failed_random_round_is_shown_with_its_steps_and_seed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    from pgstead.cli.terminal import out  # noqa: PLC0415 - after standard output is captured
+
+    step = Step(STRUCK + 1.5, Action.INJECTED, "lag", "postgres-2", "postgres-2 <lags>")
+    failed = replace(verdict(found=[1], fault="random", steps=(step,)), seed=42)
+    done = Drilled("shop", "local", STARTED, STARTED, (failed,), (), {}, {})
+    show(done, out())
+    text = capsys.readouterr().out
+    assert "at 1.5 s, postgres-2 <lags>" in text
+    assert "--random --seed 42" in text
+    (report,) = as_dict(done)["rounds"]
+    assert report["seed"] == 42
+    assert report["steps"] == [
+        {"at": 1.5, "action": "injected", "name": "lag", "machine": "postgres-2", "text": step.text}
+    ]
+    assert "1.5 s</span> postgres-2 &lt;lags&gt;</li>" in as_html(done)
 
 
 def test_the_end_of_the_terminal_is_taken_as_sigterm_is(monkeypatch: pytest.MonkeyPatch) -> None:

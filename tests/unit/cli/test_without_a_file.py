@@ -11,6 +11,7 @@ from typer.testing import CliRunner, Result
 
 from pgstead.cli.app import app
 from pgstead.drills.faults import ALL
+from pgstead.drills.scenarios import SCENARIOS
 from pgstead.errors import SpecError
 from pgstead.operations import doctor
 from pgstead.platforms.finding import Finding
@@ -76,7 +77,7 @@ def test_lists_need_no_file(files: tuple[str, ...]) -> None:
     for name in files:
         Path(name).write_text(HOSTS)
     faults = json.loads(run("drill", "--list", "--format", "json").stdout)
-    assert {one["name"]: one["refused"] for one in faults} == dict.fromkeys(ALL)
+    assert {one["name"]: one["refused"] for one in faults} == dict.fromkeys((*ALL, *SCENARIOS))
     assert "alert:" in run("metrics", "--rules").stdout
     assert json.loads(run("metrics", "--dashboard").stdout)
     for words in (["drill", "--all"], ["metrics"]):

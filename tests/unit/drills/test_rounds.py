@@ -8,16 +8,21 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
-from pgstead.drills import rounds
+from pgstead.drills import random_faults, rounds
 from pgstead.drills.cluster import DrilledCluster
+from pgstead.drills.faults.members import LAG, MEMBER_FAULTS, POWER_OFF
 from pgstead.drills.ledger import Log, Work
+from pgstead.drills.schedule import ScheduledFault
 from pgstead.drills.setup import DrillSetup, Stop
 from pgstead.drills.verdict import Verdict
 from pgstead.errors import Interrupted, NotReady, PlatformError
+from support.breakable import Breakable, cluster_of
 from support.drills import attempts, log
 
 
@@ -60,6 +65,9 @@ class FakeTable:
     def rows(self) -> list[int]:
         self.told.say("read")
         return self.found
+
+    def fill(self, size: int, *, deadline: float) -> None:
+        pass
 
     def drop(self) -> None:
         self.told.say("dropped")
@@ -226,3 +234,64 @@ def test_restoring_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rounds, "RESTORING", 0.0)
     with pytest.raises(NotReady, match=r"broke it.* cannot repair it: no such machine"):
         run(Told(), failures=9)
+
+
+def run_schedule(
+    told: Told, cluster: DrilledCluster, *planned: ScheduledFault, tell: Any = lambda _: None
+) -> Verdict:
+    setup = DrillSetup(
+        FakeTable(told), lambda: FakeClients(told), lambda: cluster, lambda: "", tell, told.stop
+    )
+    with patch.object(random_faults, "schedule", return_value=planned):
+        return rounds.run(setup, random_faults.RandomFaults(5, ()), 1)
+
+
+def test_a_random_round_reports_each_step_and_skips_what_is_not_possible(tmp_path: Path) -> None:
+    platform, notes = Breakable(), tmp_path / "notes"
+    verdict = run_schedule(
+        Told(),
+        cluster_of(platform, notes=notes),
+        ScheduledFault(LAG, 2, 0.0, 0.02),
+        ScheduledFault(POWER_OFF, 0, 0.01, 0.02),
+        ScheduledFault(MEMBER_FAULTS["postgres-killed"], 1, 0.01, 0.01),
+    )
+    assert verdict.sound
+    assert verdict.damage.startswith("seed 5, while postgres-1 leads: lag on postgres-3, power-off")
+    assert sorted((step.name, step.machine, step.action) for step in verdict.steps) == [
+        ("lag", "postgres-3", "injected"),
+        ("lag", "postgres-3", "lifted"),
+        ("postgres-killed", "postgres-2", "skipped"),
+        ("power-off", "postgres-1", "injected"),
+        ("power-off", "postgres-1", "lifted"),
+    ]
+    assert not platform.off
+    assert not notes.exists()
+
+
+def test_ctrl_c_in_a_random_round_lifts_its_faults_and_injects_no_more(tmp_path: Path) -> None:
+    told, platform, notes = Told(), Breakable(), tmp_path / "notes"
+    day = 24 * 3600.0
+    planned = ScheduledFault(POWER_OFF, 0, 0.0, day), ScheduledFault(LAG, 1, day / 2, day)
+
+    def interrupt(text: str) -> None:
+        if "cut the power" in text:
+            told.stop.set()
+
+    with pytest.raises(Interrupted):
+        run_schedule(told, cluster_of(platform, notes=notes), *planned, tell=interrupt)
+    assert [done[0] for done in platform.done] == ["power_off", "start"]
+    assert not notes.exists()
+
+
+def test_a_fault_that_cannot_be_lifted_at_first_is_lifted_at_the_end(tmp_path: Path) -> None:
+    platform, notes = Breakable(failing={"start"}), tmp_path / "notes"
+
+    def recover(text: str) -> None:
+        if "cannot lift" in text:
+            platform.failing.clear()
+
+    planned = ScheduledFault(POWER_OFF, 1, 0.0, 0.0)
+    assert run_schedule(Told(), cluster_of(platform, notes=notes), planned, tell=recover).sound
+    assert [done[0] for done in platform.done] == ["power_off", "start", "start"]
+    assert not platform.off
+    assert not notes.exists()
