@@ -27,7 +27,6 @@ from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.failover.cluster import ClusterState, Member, Mode, Sync, cluster_state
 from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
-from pgstead.agent.failover.promotion import _wins
 from pgstead.agent.failover.proof import Roster, WalReport
 from pgstead.agent.failover.succession import (
     FetchWal,
@@ -36,6 +35,7 @@ from pgstead.agent.failover.succession import (
     guard_step,
     promotion_record,
 )
+from pgstead.sentinel.election import _wins
 
 Process = Iterator[int]
 Guard = Callable[..., object]

@@ -132,7 +132,7 @@ def _position(seen: Succession, name: str) -> MemberPosition:
         (report and report.catching_up, "a new copy that has not caught up"),
         (name in seen.roster.never_lead, "never leads"),
     )
-    note = "; ".join(words for holds, words in notes if holds)
+    note = "; ".join(remark for holds, remark in notes if holds)
     if report is None:
         return MemberPosition(name, None, None, note)
     return MemberPosition(name, report.end.timeline, format_lsn(report.end.position), note)

@@ -66,13 +66,17 @@ def decide(look: Look, me: str) -> Iterator[Step]:
 
 def judge(evidence: Evidence, seen: Seen, me: str) -> Step:
     """The step that follows from this look and the evidence so far."""
-    if reason := _blocked(seen):
+    if reason := _reason_to_hold_still(seen):
         return KeepWatching(reason)
-    step = _about_leader(evidence, seen)
+    step = _judge_leader(evidence, seen)
     if isinstance(step, KeepWatching):
-        step = _about_missed(evidence, seen) or _about_election(evidence, seen) or step
+        step = (
+            _restart_if_nobody_leads(evidence, seen)
+            or _nominate_if_nobody_leads(evidence, seen)
+            or step
+        )
     if isinstance(step, KeepWatching) and not step.closely:
-        step = _about_fenced(seen) or step
+        step = _restart_fenced(seen) or step
     if isinstance(step, Intervention) and seen.dcs and seen.dcs.active_sentinel != me:
         return KeepWatching(
             f"another sentinel is active: {seen.dcs.active_sentinel or 'none yet'}", closely=True
@@ -80,7 +84,7 @@ def judge(evidence: Evidence, seen: Seen, me: str) -> Step:
     return step
 
 
-def _blocked(seen: Seen) -> str:
+def _reason_to_hold_still(seen: Seen) -> str:
     """Why nothing at all may be done now; empty if something may."""
     if seen.dcs is None:
         return f"{NO_QUORUM}: {seen.trouble}"
@@ -89,7 +93,7 @@ def _blocked(seen: Seen) -> str:
     return f"{seen.held} {HELD}" if seen.held else ""
 
 
-def _about_leader(evidence: Evidence, seen: Seen) -> Step:
+def _judge_leader(evidence: Evidence, seen: Seen) -> Step:
     key, machine = seen.key, seen.leader_machine
     if key is None:
         return KeepWatching(NO_LEADER)
@@ -99,16 +103,16 @@ def _about_leader(evidence: Evidence, seen: Seen) -> Step:
         return KeepWatching(
             f"cannot see whether {machine} is on, so its lease has to expire: {seen.leaders.reason}"
         )
-    return _about_silent(evidence, seen, key)
+    return _fence_if_lost(evidence, seen, key)
 
 
-def _about_silent(evidence: Evidence, seen: Seen, key: LeaderKey) -> Step:
+def _fence_if_lost(evidence: Evidence, seen: Seen, key: LeaderKey) -> Step:
     """What to do about a leader that may be off or silent."""
     machine, host = seen.machine_of[key.member], seen.leaders.host
-    waits = _waits_on(evidence, seen) if seen.leaders.on else _waits_off(evidence, seen)
+    waits = _wait_while_on(evidence, seen) if seen.leaders.on else _wait_while_off(evidence, seen)
     if waits is not None and not _is_silent(evidence, seen):
         return waits
-    if forbidden := _forbids(seen):
+    if forbidden := _fencing_obstacle(seen):
         return KeepWatching(f"{machine} is not fenced: {forbidden}", closely=True)
     if not _is_noted(seen, machine):  # maybe while its standbys still have to notice
         return Note(machine, seen.leaders.boot)
@@ -119,7 +123,7 @@ def _about_silent(evidence: Evidence, seen: Seen, key: LeaderKey) -> Step:
     return SwitchHostOff(machine, host.name) if host else PowerOff(machine, seen.leaders.boot)
 
 
-def _waits_off(evidence: Evidence, seen: Seen) -> KeepWatching | None:
+def _wait_while_off(evidence: Evidence, seen: Seen) -> KeepWatching | None:
     """Why a leader whose machine is off is not fenced yet; None if it can be."""
     machine = seen.leader_machine
     if seen.leader_answers:
@@ -132,15 +136,15 @@ def _waits_off(evidence: Evidence, seen: Seen) -> KeepWatching | None:
     return None
 
 
-def _waits_on(evidence: Evidence, seen: Seen) -> KeepWatching | None:
+def _wait_while_on(evidence: Evidence, seen: Seen) -> KeepWatching | None:
     """Why a leader whose machine is on is not fenced yet; None if it is proved to be silent."""
     machine = seen.leader_machine
     if not is_overdue(seen):
         return KeepWatching(f"{machine} leads")
     if seen.leader_answers is not False:
-        said = "but it answers" if seen.leader_answers else "asking it"
-        return KeepWatching(f"{machine} did not renew its lease, {said}", closely=True)
-    alive = _lives(evidence, seen)
+        doubt = "but it answers" if seen.leader_answers else "asking it"
+        return KeepWatching(f"{machine} did not renew its lease, {doubt}", closely=True)
+    alive = _sign_of_life(evidence, seen)
     if alive or not _is_silent(evidence, seen):
         return KeepWatching(
             f"{machine} is silent, {alive or 'and does not renew its lease'}", closely=True
@@ -154,18 +158,18 @@ def _is_silent(evidence: Evidence, seen: Seen) -> bool:
     return evidence.silent >= SILENT_LOOKS and lasted >= SILENT_SECONDS
 
 
-def _lives(evidence: Evidence, seen: Seen) -> str:
+def _sign_of_life(evidence: Evidence, seen: Seen) -> str:
     """Why a silent leader may be alive, or not the one that was seen to lead; empty if neither."""
     if not evidence.boot and not seen.leaders.host:
         return "but was not seen to lead since its start, so its lease has to expire"
-    if streaming := ", ".join(one.name for one in seen.others if one.streams):
+    if streaming := ", ".join(member.name for member in seen.others if member.streams):
         return f"but still sends WAL to {streaming}"
-    if any(one.failsafe for one in seen.others):
+    if any(member.failsafe for member in seen.others):
         return "but still leads in failsafe mode"
     return ""
 
 
-def _forbids(seen: Seen) -> str:
+def _fencing_obstacle(seen: Seen) -> str:
     """Any other reason not to fence; empty if there is none."""
     if seen.dcs and seen.dcs.resting:
         return "the last fencing was only a moment ago"
@@ -173,12 +177,12 @@ def _forbids(seen: Seen) -> str:
         return "a switchover or failover is requested"
     if seen.members is None:
         return "asking the other members"
-    if any(one.paused for one in seen.others):
+    if any(member.paused for member in seen.others):
         return "Patroni is paused"
-    return obstacle(seen) or _spares(seen)
+    return obstacle(seen) or _reason_to_spare_host(seen)
 
 
-def _spares(seen: Seen) -> str:
+def _reason_to_spare_host(seen: Seen) -> str:
     """Why the leader's silent host must stay on; empty if it may be switched off, or is off."""
     host = seen.leaders.host
     if host is None or not seen.leaders.on:
@@ -195,7 +199,7 @@ def _is_noted(seen: Seen, machine: str) -> bool:
     return machine in fenced and seen.leaders.boot in ("", fenced[machine])
 
 
-def _about_missed(evidence: Evidence, seen: Seen) -> Step | None:
+def _restart_if_nobody_leads(evidence: Evidence, seen: Seen) -> Step | None:
     """Start a fenced machine again if Patroni had time to elect a leader and nobody took over.
 
     The former leader has all confirmed data, and can lead again if nobody else can.
@@ -206,10 +210,10 @@ def _about_missed(evidence: Evidence, seen: Seen) -> Step | None:
     if seen.at - since < seen.dcs.loop_wait + ELECTION_SECONDS:
         return None
     starts = (_start(seen, name) for name in sorted(seen.dcs.fenced))
-    return next((one for one in starts if one is not None), None)
+    return next((start for start in starts if start is not None), None)
 
 
-def _about_election(evidence: Evidence, seen: Seen) -> Step | None:
+def _nominate_if_nobody_leads(evidence: Evidence, seen: Seen) -> Step | None:
     """Nominate the standby with most WAL if all members but one run, and Patroni elects none.
 
     That happens when the last leader had removed its standbys from Patroni's key `sync`.
@@ -238,7 +242,7 @@ def _start(seen: Seen, name: str) -> Start | SwitchHostOn | None:
     return SwitchHostOn(name, machine.host.name) if machine.host.can_start else None
 
 
-def _about_fenced(seen: Seen) -> Step | None:
+def _restart_fenced(seen: Seen) -> Step | None:
     """Start a fenced machine once there is another leader; forget it when it is running."""
     if seen.dcs is None or seen.key is None:
         return None

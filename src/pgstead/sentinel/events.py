@@ -105,11 +105,11 @@ def _now() -> str:
 
 def parse(lines: Iterable[str]) -> tuple[Event, ...]:
     """The events of a log's lines, without incomplete lines."""
-    found = []
+    events = []
     for line in lines:
         try:
-            said = json.loads(line)
-            found.append(Event(str(said["at"]), Kind(said["kind"]), str(said["text"])))
+            fields = json.loads(line)
+            events.append(Event(str(fields["at"]), Kind(fields["kind"]), str(fields["text"])))
         except (ValueError, KeyError, TypeError):
             continue
-    return tuple(found)
+    return tuple(events)

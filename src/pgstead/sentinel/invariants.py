@@ -82,7 +82,7 @@ def _rules(
         yield "etcd keeps its quorum without the host", seen.quorum_without is True
         yield "a machine is noted in etcd before its host is off", step.machine in dcs.fenced
     if isinstance(step, PowerOff | SwitchHostOff):
-        lives = any(one.streams or one.failsafe for one in seen.others)
+        lives = any(member.streams or member.failsafe for member in seen.others)
         yield "a leader that sends WAL, or leads in failsafe mode, is not powered off", not lives
     if isinstance(step, TakeKey):
         yield "the old leader is off", seen.leaders.on is False

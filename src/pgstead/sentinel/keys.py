@@ -26,8 +26,8 @@ def parse(patroni: Mapping[str, KeyValue], own: Mapping[str, KeyValue]) -> Dcs:
         active_sentinel=own["acting"].value if "acting" in own else "",
         resting="resting" in own,
         fenced={
-            name.removeprefix(FENCED): one.value
-            for name, one in own.items()
+            name.removeprefix(FENCED): note.value
+            for name, note in own.items()
             if name.startswith(FENCED)
         },
     )

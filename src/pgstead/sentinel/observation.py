@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from pgstead.agent.failover.cluster import ClusterState, LeaderKey, Member
-from pgstead.agent.failover.promotion import promotion_obstacle
 from pgstead.platforms.base import SilentHost
+from pgstead.sentinel.election import promotion_obstacle
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class Seen:
         """The members that answer, but for the leader."""
         leader = self.key.member if self.key else ""
         asked = (self.members or {}).values()
-        return tuple(one for one in asked if one.answers and one.name != leader)
+        return tuple(member for member in asked if member.answers and member.name != leader)
 
 
 def obstacle(seen: Seen) -> str:

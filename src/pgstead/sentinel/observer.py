@@ -106,7 +106,7 @@ class Observer:
 
     def _members(self, dcs: Dcs) -> Callable[[], Mapping[str, Member]]:
         leader = dcs.leader.member if dcs.leader else ""
-        places = {one.name: one for one in self.target.members}
+        places = {place.name: place for place in self.target.members}
         return self._gathered(
             lambda name: _asked(places[name], self.target, leads=name == leader), places
         )
@@ -116,11 +116,11 @@ class Observer:
 
         A late answer is thrown away: it may be older than what was read from etcd.
         """
-        late = {name for name, one in self.late.items() if not one.done()}
+        late = {name for name, future in self.late.items() if not future.done()}
         asked = {n: self.pool.submit(self._power, n) for n in machines if n not in late}
         wait_for(asked.values(), self.power_seconds)
-        known = {name: one.result() for name, one in asked.items() if one.done()}
-        self.late.update({name: one for name, one in asked.items() if not one.done()})
+        known = {name: future.result() for name, future in asked.items() if future.done()}
+        self.late.update({name: future for name, future in asked.items() if not future.done()})
         return {name: known.get(name, TOO_LATE) for name in machines}
 
     def _power(self, machine: str) -> Machine:
@@ -132,12 +132,12 @@ class Observer:
 
     def _quorum_without(self, dcs: Dcs, powers: Mapping[str, Machine]) -> bool | None:
         """Whether enough etcd members elsewhere know a leader; asked only if the host is silent."""
-        leader = next((one for one in self.target.members if _leads(one, dcs)), None)
+        leader = next((place for place in self.target.members if _leads(place, dcs)), None)
         machine = powers.get(leader.machine) if leader else None
         if leader is None or machine is None or not machine.on or machine.host is None:
             return None
-        elsewhere = [one for one in self.target.endpoints if one[0] != leader.address]
-        healthy = self.pool.map(lambda one: self.store.client.health(*one).ok, elsewhere)
+        elsewhere = [(host, port) for host, port in self.target.endpoints if host != leader.address]
+        healthy = self.pool.map(lambda endpoint: self.store.client.health(*endpoint).ok, elsewhere)
         return 2 * sum(healthy) > len(self.target.endpoints)
 
     def _gathered(
@@ -145,7 +145,7 @@ class Observer:
     ) -> Callable[[], Mapping[str, T]]:
         """Ask about all of them in parallel; calling the result waits for the answers."""
         asked = {name: self.pool.submit(ask, name) for name in names}
-        return lambda: {name: one.result() for name, one in asked.items()}
+        return lambda: {name: future.result() for name, future in asked.items()}
 
 
 def _leads(place: Place, dcs: Dcs) -> bool:
@@ -159,19 +159,19 @@ def _asked(place: Place, target: Target, *, leads: bool) -> Member:
     if leads:
         return Member(place.name, client.answers())
     try:
-        said = client.status()
+        status = client.status()
     except ClientError:
         return Member(place.name, answers=False)
     return Member(
         place.name,
         answers=True,
-        running=said.state == "running",
-        primary=said.role in ("primary", "master"),
-        streams=said.streams,
-        position=said.position,
-        timeline=said.timeline or 0,
-        paused=said.paused,
-        failsafe=said.failsafe,
-        eligible=said.eligible,
-        priority=said.priority,
+        running=status.state == "running",
+        primary=status.role in ("primary", "master"),
+        streams=status.streams,
+        position=status.position,
+        timeline=status.timeline or 0,
+        paused=status.paused,
+        failsafe=status.failsafe,
+        eligible=status.eligible,
+        priority=status.priority,
     )

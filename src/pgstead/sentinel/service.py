@@ -62,14 +62,15 @@ def machines(
     platform: LocalPlatform, members: Sequence[Machine], stack: str, stack_id: str
 ) -> tuple[Machine, ...]:
     """The machines that run a stack's sentinels, one for each cluster of its `members`."""
-    found = targets(group(members))
-    if not found:
+    clusters = targets(group(members))
+    if not clusters:
         return ()
     location = StackLocation.of(platform, stack, stack_id)
-    names = [NAME] if len(found) == 1 else [f"{NAME}-{one.scope}" for one in found]
+    names = [NAME] if len(clusters) == 1 else [f"{NAME}-{target.scope}" for target in clusters]
     python = str(platform.python)
     return tuple(
-        machine(one, location, name, python) for one, name in zip(found, names, strict=True)
+        machine(target, location, name, python)
+        for target, name in zip(clusters, names, strict=True)
     )
 
 
@@ -124,20 +125,20 @@ def run(config: Path) -> None:
     """Watch the cluster of that file until told to stop. Raises `StateError` for a wrong file."""
     from pgstead.sentinel.loop import watch  # noqa: PLC0415 - for the service alone
 
-    said = _read(config)
-    platform = StackLocation(**said["stage"]).platform()
-    hold, log = FileHold(Path(said["hold"])), Log(Path(said["events"]), echo=True)
-    watch(Target.from_json(said["target"]), platform, hold, log)
+    settings = _read(config)
+    platform = StackLocation(**settings["stage"]).platform()
+    hold, log = FileHold(Path(settings["hold"])), Log(Path(settings["events"]), echo=True)
+    watch(Target.from_json(settings["target"]), platform, hold, log)
 
 
 def _read(config: Path) -> dict[str, Any]:
     try:
-        said: dict[str, Any] = json.loads(config.read_text(encoding="utf-8"))
-        known = said["format"] == FORMAT
+        settings: dict[str, Any] = json.loads(config.read_text(encoding="utf-8"))
+        known = settings["format"] == FORMAT
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise StateError(f"cannot read {config}: {error}", hint="run `pgstead up`") from None
     if not known:
         raise StateError(
-            f"{config} has format {said['format']}, not {FORMAT}", hint="run `pgstead up`"
+            f"{config} has format {settings['format']}, not {FORMAT}", hint="run `pgstead up`"
         )
-    return said
+    return settings

@@ -38,7 +38,7 @@ class LastingEtcd(EtcdClient):
             if endpoint not in self._kept:
                 self._kept[endpoint] = KeptHttps(Https(*endpoint, self.tls, self.timeout))
             yield self._kept[endpoint].ask
-            others = [one for one in self.endpoints if one != endpoint]
+            others = [other for other in self.endpoints if other != endpoint]
             self.endpoints = [*others, endpoint]  # we get here only if this one did not answer
         # None answered. An etcd that was made anew leaves an old login unanswered, too.
         self.token.text = None
@@ -137,14 +137,14 @@ class Store:
             for prefix in (self.target.prefix, self.own)
         ]
         answer = self.client.call("/v3/kv/txn", {"success": requests})
-        first, second = (one.get("response_range", {}) for one in answer["responses"])
+        first, second = (response.get("response_range", {}) for response in answer["responses"])
         return first, second
 
     def _values(self, part: Mapping[str, Any]) -> dict[str, KeyValue]:
         """Values by key, without the keys' prefix."""
-        found = (KeyValue.parse(item) for item in part.get("kvs", ()))
+        entries = (KeyValue.parse(item) for item in part.get("kvs", ()))
         prefixes = (self.target.prefix, self.own)
-        return {_without(one.key, prefixes): one for one in found}
+        return {_without(entry.key, prefixes): entry for entry in entries}
 
     def _time_of(self, key: LeaderKey) -> Lease | None:
         answer = self.client.call("/v3/lease/timetolive", {"ID": str(key.lease)})

@@ -41,23 +41,23 @@ class Target:
     @property
     def machine_of(self) -> Mapping[str, str]:
         """The machine of each member."""
-        return {one.name: one.machine for one in self.members}
+        return {member.name: member.machine for member in self.members}
 
     def to_json(self) -> dict[str, Any]:
         """JSON values, to be read by `from_json`."""
         return asdict(self)
 
     @classmethod
-    def from_json(cls, said: Mapping[str, Any]) -> Target:
+    def from_json(cls, document: Mapping[str, Any]) -> Target:
         """The inverse of `to_json`. Raises `KeyError` or `TypeError` for anything else."""
         return cls(
-            scope=said["scope"],
-            prefix=said["prefix"],
-            members=tuple(Place(**one) for one in said["members"]),
-            endpoints=tuple((host, port) for host, port in said["endpoints"]),
-            patroni_tls=TlsClient(**said["patroni_tls"]),
-            etcd_tls=TlsClient(**said["etcd_tls"]),
-            password=said["password"],
+            scope=document["scope"],
+            prefix=document["prefix"],
+            members=tuple(Place(**member) for member in document["members"]),
+            endpoints=tuple((host, port) for host, port in document["endpoints"]),
+            patroni_tls=TlsClient(**document["patroni_tls"]),
+            etcd_tls=TlsClient(**document["etcd_tls"]),
+            password=document["password"],
         )
 
 
@@ -87,7 +87,7 @@ def _target(scope: PatroniScope, cluster: EtcdCluster, user: EtcdUser) -> Target
         scope=scope.name,
         prefix=scope.prefix,
         members=tuple(Place(m.name, machine, m.address, m.api_port) for machine, m in members),
-        endpoints=tuple((one.address, one.client_port) for one in voters),
+        endpoints=tuple((voter.address, voter.client_port) for voter in voters),
         patroni_tls=scope.first.operator,
         etcd_tls=voters[0].operator,
         password=user.password,

@@ -9,9 +9,9 @@ import pytest
 
 from pgstead.agent.alerts.sites import follower_problems, source_problems
 from pgstead.agent.failover.cluster import FOLLOWS, ClusterState, Member, Mode, Sync
-from pgstead.agent.failover.promotion import promotion_obstacle
 from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.clusters.backups.catalog import Backups, _wrong
+from pgstead.sentinel.election import promotion_obstacle
 from pgstead.spec.backup import Backup
 
 MB = 2**20

@@ -149,20 +149,20 @@ def cluster_state(patroni: Mapping[str, Stored]) -> ClusterState | None:
     )
 
 
-def member_in_etcd(name: str, said: Mapping[str, Any]) -> Member:
+def member_in_etcd(name: str, document: Mapping[str, Any]) -> Member:
     """What a member last wrote into its key (`touch_member` in patroni.ha, and patroni.tags)."""
-    tags = said.get("tags") or {}
+    tags = document.get("tags") or {}
     priority = _whole_number(tags.get("failover_priority"), 1)
     barred = priority <= 0 if tags.get("nofailover") is None else bool(tags["nofailover"])
     return Member(
         name,
         answers=True,
-        running=said.get("state") == "running",
-        primary=said.get("role") in ("primary", "master"),
-        streams=said.get("replication_state") == "streaming",
-        position=_whole_number(said.get("xlog_location"), 0),
-        timeline=_whole_number(said.get("timeline"), 0),
-        paused=bool(said.get("pause")),
+        running=document.get("state") == "running",
+        primary=document.get("role") in ("primary", "master"),
+        streams=document.get("replication_state") == "streaming",
+        position=_whole_number(document.get("xlog_location"), 0),
+        timeline=_whole_number(document.get("timeline"), 0),
+        paused=bool(document.get("pause")),
         eligible=not barred,
         priority=priority,
     )
@@ -174,25 +174,25 @@ def switch_text(value: object) -> str:
     return {"true": "on", "yes": "on", "1": "on", "false": "off", "no": "off"}.get(text, text)
 
 
-def _leader_in(found: Stored | None) -> LeaderKey | None:
-    return None if found is None else LeaderKey(found.value, found.revision, found.lease)
+def _leader_in(stored: Stored | None) -> LeaderKey | None:
+    return None if stored is None else LeaderKey(stored.value, stored.revision, stored.lease)
 
 
-def _sync_in(said: Any) -> Sync | None:
+def _sync_in(document: Any) -> Sync | None:
     """Like `patroni.dcs.SyncState`: None without a leader, or if the quorum is not a number."""
-    if not isinstance(said, Mapping) or not said.get("leader"):
+    if not isinstance(document, Mapping) or not document.get("leader"):
         return None
-    quorum = _whole_number(said.get("quorum") or 0, -1)
-    names = str(said.get("sync_standby") or "").split(",")
+    quorum = _whole_number(document.get("quorum") or 0, -1)
+    names = str(document.get("sync_standby") or "").split(",")
     standbys = tuple(name.strip() for name in names if name.strip())
-    return Sync(str(said["leader"]), standbys, quorum) if quorum >= 0 else None
+    return Sync(str(document["leader"]), standbys, quorum) if quorum >= 0 else None
 
 
 def _is_asked_for(patroni: Mapping[str, Stored]) -> bool:
     """Whether a switchover or failover is requested; after one, an empty document stays."""
-    said = stored_json(patroni, "failover")
-    if isinstance(said, Mapping):
-        return bool(said.get("leader") or said.get("member"))
+    request = stored_json(patroni, "failover")
+    if isinstance(request, Mapping):
+        return bool(request.get("leader") or request.get("member"))
     return bool(_stored_text(patroni, "failover").strip())
 
 
@@ -203,33 +203,33 @@ def _mode_in(config: Mapping[str, Any]) -> Mode:
 
 def _failsafe_in(patroni: Mapping[str, Stored]) -> frozenset[str] | None:
     """The members of failsafe mode; Patroni ignores an unreadable document, too."""
-    said = stored_json(patroni, "failsafe")
-    return frozenset(map(str, said)) if isinstance(said, Mapping) else None
+    members = stored_json(patroni, "failsafe")
+    return frozenset(map(str, members)) if isinstance(members, Mapping) else None
 
 
 def _timeline_in(patroni: Mapping[str, Stored]) -> int:
     """The current timeline: one more than the last in the history."""
-    said = stored_json(patroni, "history")
-    if not isinstance(said, list) or not said or not isinstance(said[-1], list):
+    history = stored_json(patroni, "history")
+    if not isinstance(history, list) or not history or not isinstance(history[-1], list):
         return 0
-    return _whole_number(said[-1][0], -1) + 1
+    return _whole_number(history[-1][0], -1) + 1
 
 
 def _position_in(patroni: Mapping[str, Stored]) -> int:
     """The leader's last known position; Patroni before 2.1 wrote it as a plain number."""
-    said = stored_json(patroni, "status" if _stored_text(patroni, "status") else "optime/leader")
-    return _whole_number(said.get("optime") if isinstance(said, Mapping) else said, 0)
+    status = stored_json(patroni, "status" if _stored_text(patroni, "status") else "optime/leader")
+    return _whole_number(status.get("optime") if isinstance(status, Mapping) else status, 0)
 
 
-def stored_json(among: Mapping[str, Stored], name: str) -> Any:
+def stored_json(keys: Mapping[str, Stored], name: str) -> Any:
     try:
-        return json.loads(_stored_text(among, name))
+        return json.loads(_stored_text(keys, name))
     except ValueError:
         return None
 
 
-def _stored_text(among: Mapping[str, Stored], name: str) -> str:
-    return among[name].value if name in among else ""
+def _stored_text(keys: Mapping[str, Stored], name: str) -> str:
+    return keys[name].value if name in keys else ""
 
 
 def _whole_number(value: Any, otherwise: int) -> int:

@@ -94,7 +94,7 @@ class PromotionGuard:
         self._peers: dict[str, _Peer] = {}
         self._began = self._answered = time.monotonic()
         self._view: EtcdView | None = None
-        self._view_at, self._said = 0.0, ""
+        self._view_at, self._last_message = 0.0, ""
 
     def wait_for_proof(self) -> None:
         """Return when this server may be promoted. Raises `PromotionRefused`."""
@@ -205,8 +205,8 @@ class PromotionGuard:
         wait_until(lambda: read_wal_report(self._own).end > end, 2.0)
 
     def _say_once(self, text: str) -> None:
-        if text != self._said:
-            self._said = text
+        if text != self._last_message:
+            self._last_message = text
             _say(text)
 
 

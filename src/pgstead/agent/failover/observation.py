@@ -192,17 +192,17 @@ def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:
         return {key[len(prefix) :]: key for key in keys if key.startswith(prefix)}
 
     def documents(prefix: str) -> dict[str, dict[str, Any]]:
-        found = {name: stored_json(keys, key) for name, key in below(prefix).items()}
-        return {name: document for name, document in found.items() if isinstance(document, dict)}
+        parsed = {name: stored_json(keys, key) for name, key in below(prefix).items()}
+        return {name: document for name, document in parsed.items() if isinstance(document, dict)}
 
     members = documents("members/")
     return EtcdView(
         cluster,
         term=cluster.leader.revision if cluster.leader else 0,
-        members={name: member_in_etcd(name, said) for name, said in members.items()},
+        members={name: member_in_etcd(name, document) for name, document in members.items()},
         addresses={
-            name: urlsplit(said.get("conn_url") or "").hostname or ""
-            for name, said in members.items()
+            name: urlsplit(document.get("conn_url") or "").hostname or ""
+            for name, document in members.items()
         },
         votes={
             name: Vote(
@@ -229,8 +229,8 @@ def etcd_view(keys: Mapping[str, EtcdValue]) -> EtcdView:
 
 def takeover_problems(tasks: Mapping[str, Mapping[str, Any]]) -> list[str]:
     """What keeps a member from taking over, by the reports of its agent's tasks."""
-    found = ((facts.get("unfit"), *facts.get("problems", ())) for facts in tasks.values())
-    return list(dict.fromkeys(problem for problems in found for problem in problems if problem))
+    reported = ((facts.get("unfit"), *facts.get("problems", ())) for facts in tasks.values())
+    return list(dict.fromkeys(problem for problems in reported for problem in problems if problem))
 
 
 def _last_leader(keys: Mapping[str, EtcdValue]) -> LastLeader | None:

@@ -75,8 +75,8 @@ class PacketFilter:
         with self._lock:
             self._write(state)
         if state == GATE_SHUT:
-            own = (endpoint_of(one, self._member.port) for one in self._member.addresses)
-            _end_sockets(" or ".join(f"src {one} or dst {one}" for one in own))
+            own = (endpoint_of(address, self._member.port) for address in self._member.addresses)
+            _end_sockets(" or ".join(f"src {address} or dst {address}" for address in own))
 
     def is_in_place(self) -> bool:
         """Whether the rules are there; a reload of a firewall may flush them."""
@@ -98,9 +98,9 @@ class PacketFilter:
 
         def declare(name: str, address: str, *, filled: bool) -> str:
             """Add a set for that address; gives nft's word for its family."""
-            found = ip_address(address)
-            element = f"elements = {{ {found} timeout {self.seconds}s }};" if filled else ""
-            sets.append(f"set {name} {{ type ipv{found.version}_addr; flags timeout; {element} }}")
+            parsed = ip_address(address)
+            element = f"elements = {{ {parsed} timeout {self.seconds}s }};" if filled else ""
+            sets.append(f"set {name} {{ type ipv{parsed.version}_addr; flags timeout; {element} }}")
             return "ip6" if ":" in address else "ip"
 
         def ports(*numbers: int) -> str:
@@ -125,13 +125,13 @@ class PacketFilter:
         text = _TABLE_TEXT.format(
             table=self.table,
             sets="\n  ".join(sets),
-            inbound="".join(f"{one};" for one in inbound),
-            outbound="".join(f"{one};" for one in outbound),
+            inbound="".join(f"{rule};" for rule in inbound),
+            outbound="".join(f"{rule};" for rule in outbound),
         )
         done = _filter_program("nft", "-f", "-", given=text)
         if done.returncode:
-            said = done.stderr.strip().partition("\n")[0]
-            raise OSError(f"nft: {said.rpartition('Error: ')[2]}")
+            error = done.stderr.strip().partition("\n")[0]
+            raise OSError(f"nft: {error.rpartition('Error: ')[2]}")
         self.gate, self.written = gate, time.monotonic()
 
 
@@ -151,14 +151,16 @@ def _patronis_sockets(peers: Sequence[str]) -> Iterator[tuple[str, str]]:
     for number in os.listdir("/proc/self/fd"):
         with suppress(OSError):
             own.add(f"ino:{os.fstat(int(number)).st_ino}")
-    which = " or ".join(f"dst {one}" for one in peers)
-    for line in _filter_program("ss", "-tnHe", "state", "established", which).stdout.splitlines():
-        words = line.split()
-        if f"uid:{os.getuid()}" in words and own.isdisjoint(words):
-            yield words[2], words[3]
+    selector = " or ".join(f"dst {peer}" for peer in peers)
+    for line in _filter_program(
+        "ss", "-tnHe", "state", "established", selector
+    ).stdout.splitlines():
+        columns = line.split()
+        if f"uid:{os.getuid()}" in columns and own.isdisjoint(columns):
+            yield columns[2], columns[3]
 
 
-def _end_sockets(which: str) -> None:
+def _end_sockets(selector: str) -> None:
     """Some kernels cannot; then those connections end with their next packet."""
     with suppress(OSError):
-        _filter_program("ss", "-tnK", "state", "connected", which)
+        _filter_program("ss", "-tnK", "state", "connected", selector)

@@ -45,7 +45,7 @@ ANSWER_SECONDS = 3.0
 
 def wal_report(state: list[str], identity: list[str]) -> WalReport:
     """From the rows of `STATE_QUERY` and of `END_QUERY`, as texts, asked in this order."""
-    recovering, received, backlog, waits_for_wal, told, sender, copied_at = state
+    recovering, received, backlog, waits_for_wal, configured, sender, copied_at = state
     end = WalEnd(int(identity[1]), parse_lsn(identity[2]))
     # WAL that it has received on a later timeline is not part of `end` before replay is there.
     has_streamed = bool(received) and parse_lsn(received) <= end.position
@@ -54,7 +54,7 @@ def wal_report(state: list[str], identity: list[str]) -> WalReport:
         primary=recovering != "t",
         replayed=has_streamed or waits_for_wal == "t",
         catching_up=bool(copied_at) and end < WalEnd(*map(int, copied_at.split())),
-        source=told if sender in ("", told) else "",
+        source=configured if sender in ("", configured) else "",
         backlog=int(backlog),
     )
 

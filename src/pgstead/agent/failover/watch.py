@@ -64,7 +64,7 @@ class Gatekeeper(threading.Thread):
 
     @property
     def followed(self) -> float:
-        return max((one.followed for one in list(self._followers.values())), default=0.0)
+        return max((probe.followed for probe in list(self._followers.values())), default=0.0)
 
     def learn(self, view: EtcdView, asked: float) -> None:
         """Ask the voters while this server is a primary that could be deposed."""
@@ -72,7 +72,7 @@ class Gatekeeper(threading.Thread):
         tenure = self.tenure.after(view, member.name, asked)
         self.tenure = tenure if self._own.server.primary else Tenure()
         last = self.tenure.view
-        wanted = {last.addresses.get(one, "") for one in last.voters} - {""} if last else set()
+        wanted = {last.addresses.get(name, "") for name in last.voters} - {""} if last else set()
         for address in set(self._followers) - wanted:
             self._followers.pop(address).ended = True
         for address in wanted - set(self._followers):
@@ -91,12 +91,12 @@ class Gatekeeper(threading.Thread):
             if state != self._packets.gate:
                 with suppress(OSError):  # the task reports a packet filter that fails
                     self._packets.set_gate(state)
-                    self._agent.event("decided", self._words(state))
+                    self._agent.event("decided", self._describe(state))
             time.sleep(self._stall / (20 if self.tenure.view else 2))
-        for one in self._followers.values():
-            one.ended = True
+        for probe in self._followers.values():
+            probe.ended = True
 
-    def _words(self, state: str) -> str:
+    def _describe(self, state: str) -> str:
         name = self._agent.member.name
         if state == GATE_OPEN:
             return f"{name} is open to clients again"
@@ -137,7 +137,7 @@ class FailoverWatch:
         self._ages = FailoverAges()
         self._promise, self._promised = _kept_promise(agent), float("-inf")
         self._packets.revoked = self._promise.address if self._promise else ""
-        self._term = self._told = self._calm_elections = 0
+        self._term = self._announced_term = self._calm_elections = 0
         self._check_filter_at = self._check_lease_at = 0.0
         self._lease_ends, self._filter_trouble, self._explained = False, "", False
         self._failure = ""
@@ -207,7 +207,7 @@ class FailoverWatch:
             (self._lease_ends, "does not renew its lease"),
             (stalled > self._commit_limit, f"has completed no commit for {self._commit_limit:g} s"),
         )
-        self._failure = next((words for holds, words in failures if holds), "")
+        self._failure = next((failure for holds, failure in failures if holds), "")
         return Observation(
             self._member.name,
             view,
@@ -231,8 +231,12 @@ class FailoverWatch:
         if self._leader is None or self._leader.unanswered_for(time.monotonic()) < self._stall / 5:
             self._calm_elections = self._etcd.elections
         self._packets.seconds = 2 * view.cluster.ttl + 20
-        if view.failovers.get(self._term) == me and self._told != self._term and self._promise:
-            self._told, old = self._term, self._promise.leader
+        if (
+            view.failovers.get(self._term) == me
+            and self._announced_term != self._term
+            and self._promise
+        ):
+            self._announced_term, old = self._term, self._promise.leader
             self._agent.event("done", f"deposed the leader {old}, so that a standby takes over")
         address = view.addresses.get(view.leader) if view.leader != me else None
         if view.term != self._term or address != (self._leader and self._leader.address):
@@ -256,8 +260,8 @@ class FailoverWatch:
     def _is_in_failsafe(self) -> bool:
         """Whether a leader without etcd has told this member that it goes on; if in doubt, yes."""
         with suppress(OSError):
-            _, said = web_request(f"{self._member.api}/patroni", self._member.tls, timeout=1)
-            return not isinstance(said, dict) or bool(said.get("failsafe_mode_is_active"))
+            _, status = web_request(f"{self._member.api}/patroni", self._member.tls, timeout=1)
+            return not isinstance(status, dict) or bool(status.get("failsafe_mode_is_active"))
         return True
 
     def _check_filter(self) -> None:
@@ -283,7 +287,7 @@ class FailoverWatch:
 
     def _report(self, seen: Observation) -> None:
         unfit = self._disk.trouble(time.monotonic(), self._commit_limit)
-        reason = seen.trouble or unfit or self._unreadiness(seen)
+        reason = seen.trouble or unfit or self._why_not_ready(seen)
         self._agent.report("failover", ready=not reason, reason=reason, unfit=unfit or None)
         if not seen.leader_failed:
             self._explained = False
@@ -291,7 +295,7 @@ class FailoverWatch:
             self._explained = True
             self._agent.event("seen", f"the leader {self._failure}, but {reason}")
 
-    def _unreadiness(self, seen: Observation) -> str:
+    def _why_not_ready(self, seen: Observation) -> str:
         view = seen.view
         if view is None:
             return "etcd does not answer"
@@ -340,9 +344,13 @@ class FailoverWatch:
         """Etcd on the leader's host is blocked only for speed: Patroni would wait for it."""
         login = self._member.etcd
         endpoints = login.endpoints if login else []
-        there = [int(one.split(":")[-1]) for one in endpoints if address_in(one) == promise.address]
+        ports = [
+            int(endpoint.split(":")[-1])
+            for endpoint in endpoints
+            if address_in(endpoint) == promise.address
+        ]
         try:
-            self._packets.block(promise.address, there if len(endpoints) > len(there) else ())
+            self._packets.block(promise.address, ports if len(endpoints) > len(ports) else ())
         except OSError as error:
             self._filter_trouble = f"no packet filter: {error}"
             raise

@@ -61,14 +61,16 @@ def _wait_for_complete_source(member: LocalMember, source: str) -> None:
 
 
 def _leaders_wal(member: LocalMember, dsn: str) -> LeaderWal | None:
-    given = _parameters(dsn)
-    route = {name: given[name] for name in ("port", "sslmode", "sslrootcert") if name in given}
+    parameters = _parameters(dsn)
+    route = {
+        name: parameters[name] for name in ("port", "sslmode", "sslrootcert") if name in parameters
+    }
 
     def ask(host: str) -> LeaderWal:
         with closing(SqlSession(member, host, crowded=True, **route)) as session:
             return LeaderWal.of(session.rows(LEADER_WAL_QUERY)[0])
 
-    (answer,) = ask_all(ask, [given.get("host", "")], _ANSWER_SECONDS)
+    (answer,) = ask_all(ask, [parameters.get("host", "")], _ANSWER_SECONDS)
     return answer if isinstance(answer, LeaderWal) else None
 
 
@@ -78,11 +80,11 @@ def _keep(member: LocalMember, dsn: str, cause: str) -> None:
         return
     try:
         leader = _leaders_wal(member, dsn)
-        words = keep_discarded_wal(member.programs, member.data, leader, cause)
+        message = keep_discarded_wal(member.programs, member.data, leader, cause)
     except OSError as error:
-        words = f"{cause} discards WAL that cannot be kept: {error}"
-    if words:
-        print(f"{member.name}: {words}", file=sys.stderr, flush=True)
+        message = f"{cause} discards WAL that cannot be kept: {error}"
+    if message:
+        print(f"{member.name}: {message}", file=sys.stderr, flush=True)
 
 
 def _main(file: str, verb: str, *argv: str) -> int:

@@ -52,24 +52,24 @@ def keep_discarded_wal(programs: str, data: str, leader: LeaderWal | None, cause
         write_durably(folder / file.name, file.read_bytes())
     start = f" from {format_lsn(min(starts.values()))} on" if starts else ""
     part = "" if kept == wanted else f" ({len(kept)} of {len(wanted)} segments fit)"
-    words = (
+    message = (
         f"{cause} discards its WAL{start}, which may hold commits that the leader lacks; it is kept"
         f" for {KEPT_DAYS} days in {folder}{part}"
     )
-    write_durably(folder / _ABOUT, json.dumps({"text": words}))
-    return words
+    write_durably(folder / _ABOUT, json.dumps({"text": message}))
+    return message
 
 
 def kept_wal(data: str) -> dict[str, str]:
     """What was said of each complete folder, by its name. Those that are too old are removed."""
-    found = {}
+    messages = {}
     for folder in sorted(discarded_wal_folder(data).glob("*")):
         with suppress(OSError, ValueError, KeyError):
             if time.time() - folder.stat().st_mtime > KEPT_DAYS * 24 * 3600:
                 shutil.rmtree(folder)
             else:
-                found[folder.name] = json.loads((folder / _ABOUT).read_bytes())["text"]
-    return found
+                messages[folder.name] = json.loads((folder / _ABOUT).read_bytes())["text"]
+    return messages
 
 
 def _holds_wal(file: Path) -> bool:

@@ -53,8 +53,8 @@ def _give_up_missing_slots(member: LocalMember) -> None:
     with open(f"{member.data}/patroni.dynamic.json", encoding="utf-8") as file:
         slots = guarded(json.load(file))
     api = (str(member.api), member.tls.ca, member.tls.certificate or "", member.tls.key or "")
-    if any(map(lacks, slots)) and (said := give_up_slots(lacks, BY_FAILOVER, *api)):
-        print(said, file=sys.stderr)
+    if any(map(lacks, slots)) and (outcome := give_up_slots(lacks, BY_FAILOVER, *api)):
+        print(outcome, file=sys.stderr)
 
 
 def after_promotion(member: LocalMember, roster: Roster, timeline: int, *, reload: bool) -> None:
@@ -80,12 +80,12 @@ def after_promotion(member: LocalMember, roster: Roster, timeline: int, *, reloa
     ask_all(clear_the_way, list({*roster.addresses, member.name}), 24 * 3600)
 
 
-def _main(file: str, *words: str) -> int:
+def _main(file: str, *argv: str) -> int:
     with open(file, "rb") as stream:
         settings = json.load(stream)
     member, roster = member_from(settings["member"]), roster_from(settings["roster"])
-    if words:
-        after_promotion(member, roster, int(words[0]), reload="reload" in words)
+    if argv:
+        after_promotion(member, roster, int(argv[0]), reload="reload" in argv)
         return 0
     try:
         before_promotion(member, roster)

@@ -563,6 +563,7 @@ def cautions(variables: PatroniServer, context: Context) -> tuple[str, ...]:
         *lifetime_cautions(variables),
         *(found.warning for found in findings(timings)),
         *_replication(variables.patroni),
+        *_weak_commits(variables),
         *_passwords(variables.postgres),
         *_networks(variables.postgres, context),
         *_package(variables, context),
@@ -577,6 +578,15 @@ def _replication(patroni: Patroni) -> Iterator[str]:
         yield (
             "patroni.synchronous_settings.strict is false: without a standby, the primary"
             " confirms writes that no other server has, and nobody can take over from it."
+        )
+
+
+def _weak_commits(variables: PatroniServer) -> Iterator[str]:
+    given = {param.key.lower(): str(param.value).lower() for param in variables.postgres.params}
+    if is_strict(variables.patroni) and given.get("synchronous_commit") == "remote_write":
+        yield (
+            "synchronous_commit is remote_write: a commit does not wait for a standby's disk, so"
+            " it may be lost if that standby loses power and the leader fails."
         )
 
 

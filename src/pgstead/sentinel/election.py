@@ -26,44 +26,44 @@ def promotion_obstacle(dcs: ClusterState, others: Iterable[Member]) -> str:
         return "replication is not synchronous, so data could be lost"
     if dcs.sync is None:
         return "there is no synchronous standby"
-    racing = [one for one in others if one.running and one.position > 0]
-    primary = next((one.name for one in racing if one.primary), None)
+    standbys = [member for member in others if member.running and member.position > 0]
+    primary = next((member.name for member in standbys if member.primary), None)
     if primary is not None:
         return f"{primary} is a primary already"
-    wins = [one for one in racing if _wins(one, racing, dcs, dcs.sync)]
-    return "" if wins else _why_none_wins(racing, dcs, dcs.sync)
+    winners = [member for member in standbys if _wins(member, standbys, dcs, dcs.sync)]
+    return "" if winners else _why_none_wins(standbys, dcs, dcs.sync)
 
 
-def _wins(one: Member, racing: list[Member], dcs: ClusterState, sync: Sync) -> bool:
-    if not one.eligible or one.timeline < dcs.timeline or _lags(one, dcs):
+def _wins(candidate: Member, standbys: list[Member], dcs: ClusterState, sync: Sync) -> bool:
+    if not candidate.eligible or candidate.timeline < dcs.timeline or _lags(candidate, dcs):
         return False
-    if dcs.failsafe and one.name not in dcs.failsafe:
+    if dcs.failsafe and candidate.name not in dcs.failsafe:
         return False
-    if dcs.mode is Mode.SYNCHRONOUS and one.name not in sync.members:
+    if dcs.mode is Mode.SYNCHRONOUS and candidate.name not in sync.members:
         return False
-    rivals = [each for each in racing if each.name in sync.members and each.eligible]
-    rivals = [each for each in rivals if each.name != one.name]
-    if any(_defers(one, each) for each in rivals if each.name != sync.leader):
+    rivals = [rival for rival in standbys if rival.name in sync.members and rival.eligible]
+    rivals = [rival for rival in rivals if rival.name != candidate.name]
+    if any(_defers(candidate, rival) for rival in rivals if rival.name != sync.leader):
         return False
     if dcs.mode is Mode.SYNCHRONOUS:
         return True
-    behind = [each for each in rivals if each.position <= one.position]
-    votes = len(behind) - (0 if one.name in sync.members else 1)
-    return votes >= sync.quorum or (one.name == sync.leader and behind == rivals)
+    behind = [rival for rival in rivals if rival.position <= candidate.position]
+    votes = len(behind) - (0 if candidate.name in sync.members else 1)
+    return votes >= sync.quorum or (candidate.name == sync.leader and behind == rivals)
 
 
-def _lags(one: Member, dcs: ClusterState) -> bool:
-    return dcs.position - one.position > dcs.most_lag
+def _lags(member: Member, dcs: ClusterState) -> bool:
+    return dcs.position - member.position > dcs.most_lag
 
 
-def _defers(one: Member, other: Member) -> bool:
+def _defers(candidate: Member, rival: Member) -> bool:
     """Whether the first would let the other one lead."""
-    return (other.position, other.priority) > (one.position, one.priority)
+    return (rival.position, rival.priority) > (candidate.position, candidate.priority)
 
 
-def _why_none_wins(racing: list[Member], dcs: ClusterState, sync: Sync) -> str:
-    late = ", ".join(sorted(one.name for one in racing if _lags(one, dcs)))
-    names = ", ".join(sorted(one.name for one in racing)) or "none"
+def _why_none_wins(standbys: list[Member], dcs: ClusterState, sync: Sync) -> str:
+    late = ", ".join(sorted(member.name for member in standbys if _lags(member, dcs)))
+    names = ", ".join(sorted(member.name for member in standbys)) or "none"
     lag = (
         f"; too far behind: {late} (maximum_lag_on_failover is {dcs.most_lag} bytes)"
         if late
