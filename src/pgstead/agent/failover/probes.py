@@ -128,8 +128,9 @@ class PeerProbe(Probe):
 
     def __init__(self, member: LocalMember, address: str, replicator: dict[str, str]) -> None:
         super().__init__(member, address, 1.0)
+        # Only a superuser may set the usual options.
         self._replication = SqlSession(
-            member, address, crowded=False, replication="true", **replicator
+            member, address, crowded=False, replication="true", options="", **replicator
         )
 
     def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
-
 from pgstead.machine import Package, Software, binary, directory_of, path
 from pgstead.membership import PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
@@ -48,8 +46,9 @@ def readiness_task(site: Site) -> Task | None:
         service for service in site.machine.software.services if service.name == "patroni"
     )
     program = service.command[0]
-    is_packaged = program == binary("patroni")
-    python = f"{directory_of('patroni') if is_packaged else posixpath.dirname(program)}/python3"
+    python = program.replace("/bin/patroni", "/bin/python3")
+    if program == binary("patroni"):
+        python = f"{directory_of('patroni')}/python3"
     settings = {"python": python, "configuration": path(FOLDER), "roster": roster(site)}
     return Task("readiness", "failover/readiness.py", settings)
 
