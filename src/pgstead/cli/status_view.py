@@ -46,9 +46,8 @@ def _below(status: Status) -> Iterator[Text]:
     for notice in status.notices:
         yield Text.assemble(("note: ", "yellow"), notice)
     for member in status.members:
-        for place in member.condition.kept if member.condition else ():
-            words = f"{member.machine}: old data in {place}; delete it when you no longer need it"
-            yield Text(words, style="dim")
+        for words in _kept(member.condition or Condition()):
+            yield Text(f"{member.machine}: {words}", style="dim")
     for sentence in filter(None, (*status.backups, status.alerts)):
         yield Text(sentence, style="dim")
     for sentence in (*status.upgrade, *status.imports):
@@ -63,6 +62,13 @@ def _below(status: Status) -> Iterator[Text]:
         yield Text(f"{who} {at} {kind}: {text}", style="dim")
     if status.whole:
         yield Text("All members are healthy.", style="green")
+
+
+def _kept(seen: Condition) -> Iterator[str]:
+    for place in seen.kept:
+        yield f"old data in {place}; delete it when you no longer need it"
+    for place in seen.discarded_wal:
+        yield f"discarded WAL in {place}; it may hold commits that the leader lacks"
 
 
 def _agents(status: Status) -> Iterator[Text]:
@@ -89,9 +95,10 @@ def _versions(sentences: Sequence[str]) -> Iterator[Text]:
 def _row(member: MemberStatus) -> list[Text]:
     state = member.state + (" (restart pending)" if member.pending_restart else "")
     state += ", never leads" if member.never_leads else ""
+    leads = member.healthy and member.role in ("leader", STANDBY_LEADER)
     return [
         Text(member.machine, style="bold"),
-        Text(member.role, style="green" if member.role in ("leader", STANDBY_LEADER) else ""),
+        Text(member.role, style="green" if leads else ""),
         Text(state, style="" if member.healthy else "red"),
         Text(member.address),
         Text("" if member.lag is None else format_size(member.lag)),
@@ -140,6 +147,7 @@ def as_json(status: Status) -> dict[str, Any]:
         "follows": status.follows,
         "sites": [asdict(link) for link in status.sites],
         "imports": list(status.imports),
+        "awaited": list(status.awaited),
     }
 
 
@@ -169,4 +177,5 @@ def _condition(seen: Condition) -> dict[str, Any]:
         "memory": asdict(seen.memory) if seen.memory else None,
         "log": [{**asdict(line), "at": line.at.isoformat()} for line in seen.log],
         "kept": list(seen.kept),
+        "discarded_wal": list(seen.discarded_wal),
     }

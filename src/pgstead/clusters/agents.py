@@ -117,8 +117,9 @@ def status_from(presence: str) -> AgentStatus:
     facts = tasks.get(FAILOVER)
     if facts is None:
         return AgentStatus(True, tuple(tasks), errors, takeover_problems=problems)
-    ready = bool(facts.get("ready")) and FAILOVER not in errors and not problems
-    reason = errors.get(FAILOVER) or _line(facts.get("reason") or "; ".join(problems))
+    error = errors.get(FAILOVER) or errors.get("readiness")
+    ready = bool(facts.get("ready")) and not error and not problems
+    reason = error or _line(facts.get("reason") or "; ".join(problems))
     reason = "" if ready else reason or "it is starting"
     return AgentStatus(True, tuple(tasks), errors, ready, reason, problems)
 

@@ -68,13 +68,15 @@ class LogLine:
 class Condition:
     """A machine's condition; `log` holds recent lines, the oldest first.
 
-    `kept` are old data folders that a rebuild left beside the one in use.
+    `kept` are old data folders that a rebuild left beside the one in use. `discarded_wal` are
+    folders with WAL that a rewind or a new copy has discarded.
     """
 
     disks: tuple[Disk, ...] = ()
     memory: Memory | None = None
     log: tuple[LogLine, ...] = ()
     kept: tuple[str, ...] = ()
+    discarded_wal: tuple[str, ...] = ()
 
     def troubles(self, *, healthy: bool) -> Iterator[str]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
@@ -145,6 +147,7 @@ def read(reach: Reach, folder: str, services: Iterable[str]) -> Condition:
         _memory(said),
         recent(logged, datetime.now(UTC)),
         tuple(line.removeprefix("kept ") for line in said if line.startswith("kept ")),
+        tuple(line.removeprefix("discarded ") for line in said if line.startswith("discarded ")),
     )
 
 

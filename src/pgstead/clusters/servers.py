@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -12,10 +14,14 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.errors import NotReady
 from pgstead.membership import StandaloneServer, is_following
 from pgstead.spec.backup import Backup
+from pgstead.waiting import wait
 
 if TYPE_CHECKING:
     from pgstead.machine import Machine
     from pgstead.platforms.base import Platform
+
+_PROMOTION_SECONDS = 30.0
+"""For a member that has just taken the leader key. Without the proof, it waits for longer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +55,13 @@ def leading(target: Servers) -> str:
     """The machine of the server that takes writes. Raises `NotReady` where none does."""
     if target.scope is None:
         return target.machines[0]
-    leader = patroni_view.leader(target.scope)
-    machine = target.scope.machine_of(leader) if leader else None
+    scope = target.scope
+    leader = patroni_view.leader(scope)
+    if leader and patroni_view.awaits_promotion(scope, leader):
+        leader, promoted = None, partial(patroni_view.promoted_leader, scope)
+        with suppress(NotReady):
+            leader = wait(promoted, deadline=_PROMOTION_SECONDS, what="a member to be promoted")
+    machine = scope.machine_of(leader) if leader else None
     if machine is None:
         raise NotReady(f"no member of {target.name} leads", hint="see `pgstead status`")
     return machine

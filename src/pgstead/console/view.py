@@ -264,7 +264,8 @@ def _leads(status: Status, first: str) -> str:
     if not servers:
         return ""
     if not first:
-        return "No server takes writes now."
+        waits = f": the cluster waits for {' or '.join(status.awaited)}" if status.awaited else ""
+        return f"No server takes writes now{waits}."
     if status.writes_wait:
         return f"{first} leads, but writes wait for a standby."
     follow = sum(one.healthy for one in servers if one.machine != first)

@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.stack }} takes no writes: Patroni has no leader"
-          description: "`pgstead status` says which members are down, and `pgstead logs --since 10m` why no standby takes over."
+          description: "`pgstead status` says which members are down, and for which the cluster waits. Bring those back, or see `pgstead failover`."
       - alert: SeveralLeaders
         expr: sum by (stack) (patroni_primary) > 1
         for: 1m

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from pgstead.agent.alerts.succession import takeover_problem
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.failover.cluster import FOLLOWS
 from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
@@ -140,9 +141,7 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
         problems=(*status.problems, *problems),
         lasting=(*status.lasting, *problems),
         agent_events=seen.events[-last:],
-        fast_failover=tuple(_readiness(session, seen, follows=status.follows))
-        if healthy and real
-        else (),
+        fast_failover=tuple(_readiness(session, seen, status)) if healthy and real else (),
     )
 
 
@@ -157,20 +156,19 @@ def _problems(session: Session, seen: Seen, machines: Collection[str]) -> Iterat
         for task, error in one.errors.items() if name in machines else ():
             yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
         if one.takeover_problems and name in machines:
-            words = f"{name} could not take over as the leader: {'; '.join(one.takeover_problems)}"
-            yield Problem(words, f"{name} takeover")
+            yield takeover_problem(name, one.takeover_problems)
 
 
-def _readiness(session: Session, seen: Seen, *, follows: bool = False) -> Iterator[str]:
+def _readiness(session: Session, seen: Seen, status: Status) -> Iterator[str]:
     clusters = session.blueprint.timings if _may_fail_over(session) else ()
     for cluster in clusters:
         name = f"{cluster.scope}: " if len(clusters) > 1 else ""
         members = _groups(session).patroni[cluster.scope].members
-        if why := FOLLOWS if follows else obstacle(cluster.settings):
+        if why := FOLLOWS if status.follows else obstacle(cluster.settings):
             yield f"{name}no fast failover: {why}"
         elif not any(one in seen.agents for one in members):
             yield f"{name}no fast failover yet: `pgstead up {session.file}` adds the agents"
-        elif why := _unready(seen, members):
+        elif why := _unready(seen, members) or ("there is no leader" if status.leaderless else ""):
             yield f"{name}fast failover is not ready: {why}"
         else:
             yield f"{name}{READY}"

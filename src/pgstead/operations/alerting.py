@@ -7,6 +7,7 @@ agents what they send.
 
 from __future__ import annotations
 
+import json
 import multiprocessing
 import os
 import signal
@@ -22,7 +23,10 @@ from typing import TYPE_CHECKING
 from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.alerts.notifier import Teller, Turn, log_line
 from pgstead.agent.alerts.problems import CHECKS, NO_SERVER, Filling, Notice, about, lost_words
+from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
 from pgstead.agent.daemon.keys import ALERT_TEST
+from pgstead.agent.daemon.member import member_from
+from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.patroni import lost_slots
 from pgstead.alerts import limits, service
 from pgstead.alerts.sender import send
@@ -40,6 +44,7 @@ from pgstead.membership import PatroniMember, StandaloneServer
 from pgstead.modules import upgrades
 from pgstead.modules.agent.alerts import watched_by
 from pgstead.modules.agent.software import has_checks
+from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session
@@ -187,7 +192,20 @@ def of_members(view: StackView) -> tuple[str, ...]:
     seen = look(view, groups, conditions=False)
     if groups.patroni and seen.patroni is None:
         return (*seen.problems, Problem(NO_SERVER, LEADERLESS))
+    if view.platform.kind == "local" and LEADERLESS in map(about, seen.problems):
+        return (*seen.problems, *waiting_problems(tuple(_awaited(view, groups)), view.file))
     return seen.problems
+
+
+def _awaited(view: StackView, groups: Groups) -> Iterator[str]:
+    """The service has no login to etcd, so it asks as a member's promotion guard does."""
+    for scope in groups.patroni.values():
+        for machine in scope.members:
+            with suppress(PgsteadError, ValueError):
+                settings = json.loads(view.platform.reach(machine).read(HOOK_SETTINGS) or "")
+                member, roster = member_from(settings["member"]), roster_from(settings["roster"])
+                yield from ask_awaited(member, read_view(member), roster)
+                break
 
 
 def of_conditions(

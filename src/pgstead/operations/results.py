@@ -6,9 +6,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.clients.pgbouncer import Pools
 from pgstead.clusters.agents import AgentEvent, AgentStatus
-from pgstead.clusters.condition import Condition
+from pgstead.clusters.condition import Condition, about
 from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.sentinel.events import Event
 
@@ -58,7 +59,7 @@ class Status:
     `agent_events` are the last of its agents', the oldest first. `fast_failover` is a sentence for
     each cluster whose agents have that task. `notices` are worth knowing, and no problems.
     `sites` are the one that it follows, or those that follow it. `imports` are sentences about
-    an import that goes well.
+    an import that goes well. `awaited` are the members without which no standby is promoted.
     """
 
     name: str
@@ -78,11 +79,17 @@ class Status:
     notices: tuple[str, ...] = ()
     sites: tuple[SiteLink, ...] = ()
     imports: tuple[str, ...] = ()
+    awaited: tuple[str, ...] = ()
 
     @property
     def follows(self) -> bool:
         """Whether its leader is a standby of another site."""
         return any(one.role == STANDBY_LEADER for one in self.members)
+
+    @property
+    def leaderless(self) -> bool:
+        """Whether its cluster has no leader, or only a member that waits for its promotion."""
+        return LEADERLESS in map(about, self.problems)
 
     @property
     def title(self) -> str:

@@ -21,6 +21,7 @@ from pgstead.agent.alerts.checks import (
 )
 from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.alerts.problems import IS_PAUSED, NO_LEADER, NO_STANDBY, Notice
+from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.agent.certificates.presented import expiry_problems
 from pgstead.clients import pgbouncer
 from pgstead.clients.etcd import EtcdClient
@@ -31,6 +32,7 @@ from pgstead.clusters import balancer, certificates, condition
 from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
+from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.postgres import site_links
@@ -110,13 +112,14 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     known = {one.machine: one for one in earlier.members} if earlier else {}
     readers, previous = Readers(), session.materials.server_passwords
     real = conditions and session.platform.kind != "memory"
-    with ThreadPoolExecutor(6) as pool:
+    with ThreadPoolExecutor(7) as pool:
         read = pool.submit(readers.read, groups, previous) if real else None
         reported = pool.submit(agents.look, session) if conditions else None
         importing = pool.submit(_import, session) if real else None
         upgrade = pool.submit(_upgrade, session, groups) if conditions else None
         settings = pool.submit(_settings, session, groups) if conditions else None
         asking = pool.submit(_programs, session) if conditions else None
+        succession = pool.submit(read_awaited, groups) if real else None
         seen = look(_made(session), groups, conditions=conditions, known=known)
     if resting := session.resting:
         seen = _resting(seen, resting)
@@ -146,11 +149,13 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     runs = {
         one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
     }
+    awaited = succession.result() if succession else earlier.awaited if earlier else ()
+    awaited = awaited if LEADERLESS in map(about, seen.problems) else ()
     now = Status(
         session.stack.name,
         session.platform.kind,
         _with_site_lag(seen.members, links),
-        (*_own(session), *seen.problems, *lasting),
+        (*_own(session), *seen.problems, *waiting_problems(awaited, session.file), *lasting),
         sentinel_events.events(session, SHOWN_EVENTS),
         seen.backups,
         sending,
@@ -162,6 +167,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
         notices=tuple(one for one in found if isinstance(one, Notice)),
         sites=links,
         imports=tuple(one for one in imports if not isinstance(one, Problem)),
+        awaited=awaited,
     )
     if reported:
         now = agents.added(session, now, reported.result(), SHOWN_EVENTS)
@@ -230,7 +236,7 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
         ),
         sites=links,
         agent_events=earlier.agent_events,
-        fast_failover=earlier.fast_failover,
+        fast_failover=() if now.leaderless and not earlier.leaderless else earlier.fast_failover,
         problems=(*dict.fromkeys((*now.problems, *earlier.lasting)),),
         backups=earlier.backups,
         alerts=earlier.alerts,
@@ -442,6 +448,9 @@ def _why(session: Session, seen: Collection[Status]) -> str:
         for one in each.members
         if not one.healthy and isinstance(session.machine(one.machine).membership, PatroniMember)
     ]
+    if any(each.leaderless for each in seen):
+        groups = group(session.machines, session.materials.server_passwords)
+        problems += waiting_problems(read_awaited(groups), session.file)
     words = condition.last_words(session.platform, down)
     return "; ".join(filter(None, (*problems, words)))
 
@@ -652,7 +661,7 @@ def _problems(
     yield from alike(members, lambda one, seen: seen.troubles(healthy=one.healthy))
     if patroni is None:
         return
-    if patroni.leader is None:
+    if patroni.leader is None or any(member.state == NO_WRITES for member in members):
         yield Problem(NO_LEADER, LEADERLESS)
     if patroni.paused:
         yield IS_PAUSED

@@ -16,6 +16,7 @@ from pgstead.clients.http import Unreachable
 from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import slots
+from pgstead.clusters.patroni.view import awaits_promotion
 from pgstead.clusters.pooler.pause import paused, wait_left
 from pgstead.errors import ClientError, NotReady, SpecError
 from pgstead.membership import LoadBalancer, PatroniMember
@@ -46,7 +47,9 @@ def switchover(
         members = patroni_members(session)
         view = view_of(members)
         leader = view.leader
-        if leader is None:
+        scopes = group(session.machines, session.materials.server_passwords).patroni
+        scope = scopes.get(view.scope) or scopes[members[0].scope]
+        if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")
         candidates = (to,) if to else _candidates(view)
         for name in candidates:
@@ -56,8 +59,6 @@ def switchover(
             return None
         session.hold_agents("switchover")
         named = None if to is None and _may_choose(view) else candidates[0]
-        scopes = group(session.machines, session.materials.server_passwords).patroni
-        scope = scopes.get(view.scope) or scopes[members[0].scope]
         found = (one.membership for one in session.machines)
         balancers = [one for one in found if isinstance(one, LoadBalancer)]
         return stoppable(

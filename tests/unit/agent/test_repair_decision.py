@@ -45,6 +45,13 @@ def test_what_holds_a_repair_back(
 
 
 @pytest.mark.parametrize(
+    ("role", "leader"), [("primary", "a"), ("standby_leader", "a"), ("replica", "")]
+)
+def test_no_repair_relies_on_a_member_that_has_only_the_leader_key(role: str, leader: str) -> None:
+    assert RepairView.of(CLUSTER | {"members/a": json.dumps({"role": role})}).leader == leader
+
+
+@pytest.mark.parametrize(
     ("ahead", "began_on", "has_control_file", "found"),
     [
         (None, "7/3", False, False),

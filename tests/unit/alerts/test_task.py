@@ -43,6 +43,7 @@ class World:
     no_webhook: set[int] = field(default_factory=set)
     shut_out: set[int] = field(default_factory=set)
     full: bool = False
+    reports: dict[int, dict[str, Any]] = field(default_factory=dict)
     found: dict[str, Any] = field(default_factory=dict)
     stored: dict[str, EtcdValue] = field(default_factory=dict)
     revision: int = 0
@@ -129,7 +130,7 @@ class World:
             key = f"{keys.PRESENCE_KEYS}m{one}"
             if one in running and one in served and one not in self.shut_out:
                 self.renewed[one] = self.now
-                self.put(key, {"tasks": {"alerts": {}}})
+                self.put(key, {"tasks": {"alerts": {}, **self.reports.get(one, {})}})
             elif served and self.now - self.renewed.get(one, 0) > 10:
                 self.stored.pop(key, None)
         if served and int(self.stored["leader"].value[1:]) not in served:
@@ -166,6 +167,8 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     ):
         monkeypatch.setattr(module, name, value)
     made.put("leader", "m1")
+    for host in HOSTS:  # only the role of the holder of the leader key counts
+        made.put(f"members/m{host}", {"role": "primary"})
     made.put("config", {"loop_wait": 5})
     made.run(120)
     assert made.news() == []
@@ -187,6 +190,37 @@ def test_a_lost_host_is_told_once_and_so_is_its_return(world: World, host: int) 
     world.off = set()
     world.run(300)
     assert world.news() == [f"over db-{host}", f"over etcd-{host}"]
+
+
+def test_a_member_that_has_only_the_leader_key_is_no_leader_and_its_wait_is_told(
+    world: World,
+) -> None:
+    world.put("members/m1", {"role": "replica"})
+    world.run(25)
+    assert world.news() == ["problem leader"]
+    world.reports[2] = {"succession": {"awaits": ["m3"]}}
+    world.run(25)
+    assert world.sent[0][1].text.startswith(
+        "shop: no member can be promoted: m3 may have acknowledged commits that the other members"
+        " lack; bring m3 back, or run `pgstead failover FILE`"
+    )
+    assert world.news() == ["problem succession"]
+    world.put("members/m1", {"role": "primary"})  # the agent's report may be a moment older
+    world.run(25)
+    assert world.news() == ["over leader", "over succession"]
+
+
+def test_a_member_that_could_not_take_over_is_told_until_it_could(world: World) -> None:
+    world.reports[3] = {"readiness": {"problems": ["its watchdog does not work"]}}
+    world.run(100)
+    assert "db-3 could not take over as the leader: its watchdog does not" in world.sent[0][1].text
+    assert world.news() == ["problem db-3 takeover"]
+    world.no_etcd = {1, 2}
+    world.run(200)
+    assert "over db-3 takeover" not in world.news()
+    world.no_etcd, world.reports = set(), {}
+    world.run(200)
+    assert "over db-3 takeover" in world.news()
 
 
 def test_the_next_sender_repeats_nothing_and_reminds(world: World) -> None:

@@ -47,7 +47,11 @@ def read(here: Here) -> Condition:
 def test_what_is_read_of_a_machine(tmp_path: Path) -> None:
     (tmp_path / "data" / "pg_wal").mkdir(parents=True)
     (tmp_path / "data.kept-20260504T120000").mkdir()
+    discarded = tmp_path / "data.discarded-wal" / "20260504T120000Z"
+    discarded.mkdir(parents=True)
+    (discarded / "about.json").touch()
     seen = read(Here(tmp_path))
+    assert seen.discarded_wal == (str(discarded),)
     (disk,) = seen.disks
     assert 0 < disk.free <= disk.size
     assert str(tmp_path).startswith(disk.mount)

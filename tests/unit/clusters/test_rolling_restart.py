@@ -180,6 +180,10 @@ class TestRemove:
         seen = replace(view(*nodes), expected=frozenset({"c", "d"}))
         assert rolling_restart.remove(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
 
+    def test_a_member_that_waits_for_its_promotion_hands_nothing_over(self) -> None:
+        seen = view(replace(LEADER, serving=False), standby("b"), standby("c"))
+        assert rolling_restart.remove(seen, "a") == Next(Do.WAIT, "it has no leader")
+
     def test_last_synchronous_standby_stays(self) -> None:
         assert rolling_restart.remove(view(LEADER, standby("b")), "b").do is Do.REFUSE
         assert rolling_restart.remove(view(LEADER, standby("b")), "a").do is Do.REFUSE

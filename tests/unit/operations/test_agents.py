@@ -10,6 +10,8 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
+from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.problems import NO_LEADER, Problem
 from pgstead.cli import status_view
 from pgstead.cli.app import app
 from pgstead.clusters.agents import AgentStatus, events_from, status_from, tasks_of
@@ -72,6 +74,32 @@ def test_why_fast_failover_is_not_ready_is_said_once_and_is_no_problem(tmp_path:
     without = status(write(tmp_path))
     assert "adds the agents" in without.fast_failover[0]
     assert without.whole
+
+
+@pytest.mark.parametrize(
+    ("facts", "problem"),
+    [
+        ({"problems": ["a", "b"]}, "postgres-2 could not take over as the leader: a; b"),
+        ({"unfit": "a", "problems": ["a"]}, "postgres-2 could not take over as the leader: a"),
+        ({"error": "a"}, "postgres-2: the agent's task readiness fails: a"),
+    ],
+)
+def test_fast_failover_is_not_ready_beside_a_member_that_could_not_take_over(
+    tmp_path: Path, facts: dict[str, object], problem: str
+) -> None:
+    agent = status_from(json.dumps({"tasks": {"failover": {"ready": True}, "readiness": facts}}))
+    found = status(write(tmp_path), READY, agent, READY)
+    assert found.problems == (problem,)
+    assert found.fast_failover[0].startswith("fast failover is not ready: postgres-2: a")
+    assert picture(found).servers[1].tone == "bad"
+
+
+def test_fast_failover_is_not_ready_without_a_leader(tmp_path: Path) -> None:
+    members = tuple(MemberStatus(name, "replica", "", "") for name in NAMES)
+    leaderless = Status("unit", "hosts", members, (Problem(NO_LEADER, LEADERLESS),))
+    with open_session(write(tmp_path)) as session:
+        found = agents.added(session, leaderless, agents.Seen(dict.fromkeys(NAMES, READY)), 5)
+    assert found.fast_failover == ("fast failover is not ready: there is no leader",)
 
 
 @pytest.mark.parametrize("text", ["", "7", "[1]", '{"tasks": 1}', '[{"at": 1e99}]', '[{"at": ""}]'])

@@ -209,3 +209,31 @@ def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
         machine = session.machine("postgres-1")
         seen = module._patroni(machine, machine.membership, ClusterView.parse(listed))
     assert (seen.state, seen.healthy) == (state, is_primary)
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_the_members_that_a_cluster_waits_for_are_named_until_it_has_a_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_promoted: bool
+) -> None:
+    """A quick look, as the console takes it, repeats them from the last complete one."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    file = tmp_path / "stack.yaml"
+    file.write_text(STACK)
+    up(file, ASKING)
+    listed = {"members": [{"name": "postgres-1", "role": "leader", "state": "running"}]}
+
+    def asked(machine: Machine, *_: object) -> MemberStatus:
+        waits = machine.name == "postgres-1" and not is_promoted
+        state = module.NO_WRITES if waits else "running"
+        return MemberStatus(machine.name, "any", state, "", healthy=not waits)
+
+    monkeypatch.setattr(module, "_view", lambda machines: ClusterView.parse(listed))
+    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(module, "_asked", asked)
+    earlier = Status("told", "memory", (), awaited=("postgres-2",))
+    with open_session(file) as session:
+        now = module.status(session, conditions=False, earlier=earlier)
+    advice = f"bring postgres-2 back, or run `pgstead failover {file}`"
+    assert now.leaderless is not is_promoted
+    assert any(advice in problem for problem in now.problems) is not is_promoted
+    assert status_view.as_json(now)["awaited"] == ([] if is_promoted else ["postgres-2"])

@@ -16,6 +16,9 @@ from pgstead.agent.alerts.problems import A_DAY, about
 LEADERLESS, NO_QUORUM, CUT_OFF = "leader", "quorum", "alone"
 """What the urgent problems are about. A member is `CUT_OFF` if it reaches too few of the others."""
 
+SUCCESSION = "succession"
+"""The subject of a cluster that waits for members before it promotes one. It is urgent too."""
+
 ALERT_DELAY, URGENT_DELAY = 60.0, 15.0
 """Seconds that a problem must last to be told, and must be gone to be over. A member that restarts
 is back sooner, and so is a leader after an ordinary failover."""
@@ -99,7 +102,8 @@ def _is_hidden(subject: str, seen: Iterable[str]) -> bool:
 
 
 def _alert_delay(subject: str) -> float:
-    return URGENT_DELAY if subject in (LEADERLESS, NO_QUORUM, CUT_OFF) else ALERT_DELAY
+    is_urgent = subject in (LEADERLESS, NO_QUORUM, CUT_OFF, SUCCESSION)
+    return URGENT_DELAY if is_urgent else ALERT_DELAY
 
 
 def due_alerts(stack: str, memory: Remembered, now: float) -> tuple[Alert, ...]:

@@ -24,6 +24,7 @@ from pgstead.agent.certificates.presented import (
     unverifying_context,
 )
 from pgstead.agent.common.wait import in_time
+from pgstead.agent.daemon.keys import LEADING_ROLES
 from pgstead.agent.daemon.member import LocalMember, Tls
 
 _PROBE_SECONDS = 3.0
@@ -102,7 +103,7 @@ def _page(machine: Mapping[str, Any], context: ssl.SSLContext, path: str) -> str
 def _probe_patroni(machine: Mapping[str, Any], context: ssl.SSLContext) -> Probed:
     said = json.loads(_page(machine, context, "/patroni") or "{}")
     state = wrong = said.get("state", "PostgreSQL does not answer")
-    leads = state == "running" and said.get("role") in ("primary", "master", "standby_leader")
+    leads = state == "running" and said.get("role") in LEADING_ROLES
     if state == "running":
         serves = leads or said.get("replication_state") == "streaming"
         wrong = "" if serves else "running, but not streaming"

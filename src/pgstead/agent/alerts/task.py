@@ -22,7 +22,14 @@ from pgstead.agent.alerts.findings import (
     problems_in,
     with_checked,
 )
-from pgstead.agent.alerts.news import ALERT_DELAY, CUT_OFF, LEADERLESS, LONGEST_DELAY, NO_QUORUM
+from pgstead.agent.alerts.news import (
+    ALERT_DELAY,
+    CUT_OFF,
+    LEADERLESS,
+    LONGEST_DELAY,
+    NO_QUORUM,
+    SUCCESSION,
+)
 from pgstead.agent.alerts.notifier import Notes, Teller
 from pgstead.agent.alerts.probes import (
     NO_ANSWER,
@@ -46,6 +53,7 @@ from pgstead.agent.alerts.problems import (
     rollback_words,
     uncopied_slots,
 )
+from pgstead.agent.alerts.succession import takeover_problem, waiting_problems
 from pgstead.agent.certificates.presented import Validity
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import Etcd, EtcdValue
@@ -59,11 +67,13 @@ from pgstead.agent.daemon.keys import (
     FINDING_KEYS,
     HOLD_KEY,
     LEADER_FINDINGS_KEY,
+    LEADING_ROLES,
     MAINTENANCE_KEY,
     PRESENCE_KEYS,
 )
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.failover.observation import takeover_problems
 
 _ALERTS_PAUSE = 5.0
 """Seconds between two looks at etcd."""
@@ -226,13 +236,18 @@ class ClusterAlerts(_AgentAlerts):
             return json.loads(self.keys[key].value)
         return {}
 
+    def _leader(self) -> str:
+        """The member in the leader key, once it is promoted."""
+        holder = self.keys["leader"].value if "leader" in self.keys else ""
+        return holder if self._json(f"members/{holder}").get("role") in LEADING_ROLES else ""
+
     def _publish(self) -> None:
         """Put this machine's findings into etcd, for whoever sends."""
         if not self.teller.recipient.listens:
             return
         name = self.members[self.me]
         found = {FINDING_KEYS + name: with_checked(self.own.latest(), self.me)}
-        if "leader" in self.keys and self.keys["leader"].value == name:
+        if self._leader() == name:
             found[LEADER_FINDINGS_KEY] = self.leading.latest()
         else:
             self.leading.forget()
@@ -270,9 +285,13 @@ class ClusterAlerts(_AgentAlerts):
         leads = any(one.leads for one in probed.values())
         self.teller.turn = lambda: True
         self.teller.beat(leads=leads)
-        problems = [*self._problems(probed, led="leader" in self.keys), *self._agent_problems()]
+        problems = [
+            *self._problems(probed, led=bool(self._leader())),
+            *self._waiting_problems(),
+            *self._agent_problems(),
+        ]
         agents = {f"{one} agent" for one in self.members}
-        checked = {*probed, *agents, LEADERLESS, NO_STANDBY, NO_QUORUM, CUT_OFF}
+        checked = {*probed, *agents, LEADERLESS, NO_STANDBY, NO_QUORUM, CUT_OFF, SUCCESSION}
         self.tell(problems, self._events(), checked)
         if ALERT_TEST_KEY in self.keys:
             self.teller.test(self.keys[ALERT_TEST_KEY].value, self.me, leads=leads)
@@ -320,7 +339,9 @@ class ClusterAlerts(_AgentAlerts):
         problems = [
             *(told or [Problem(f"{words}: no failover will happen", NO_QUORUM)]),
             *self._problems(probed, led=leads),
-            *(one for one in self.teller.lasting if about(one).endswith(" agent")),
+            # Only etcd has the agents' reports, so what they told of is not over.
+            *(one for one in self.teller.lasting if about(one).endswith((" agent", " takeover"))),
+            *(one for one in self.teller.lasting if about(one) == SUCCESSION and not leads),
         ]
         self.tell(problems, self._events(), {*probed, LEADERLESS, NO_QUORUM})
 
@@ -354,7 +375,7 @@ class ClusterAlerts(_AgentAlerts):
         return next(answering, next((one for one in able if probed[one].reached), self.me))
 
     def _probe(self) -> dict[str, Probed]:
-        whole = "leader" in self.keys and len(self._present()) == len(self.members)
+        whole = self._leader() and len(self._present()) == len(self.members)
         calm = whole and not (self.lost_at or any(one.wrong for one in self.probed.values()))
         if abs(time.time() - self.probed_at) >= (_CALM_PROBE_PAUSE if calm else _PROBE_PAUSE):
             self.probed_at = time.time()
@@ -426,6 +447,12 @@ class ClusterAlerts(_AgentAlerts):
             old = next(iter(ways.values()))["way"]["old"]
             yield Problem(rollback_words(old, why), f"{scope} way back")
 
+    def _waiting_problems(self) -> list[str]:
+        """For whom the cluster waits, as the first agent that says so."""
+        reports = (self._reports(machine).get(SUCCESSION, {}) for machine in self.members)
+        awaited = next((report["awaits"] for report in reports if report.get("awaits")), ())
+        return [] if self._leader() else waiting_problems(awaited, ANY_FILE)
+
     def _agent_problems(self) -> Iterator[str]:
         resting = self._resting()
         for machine in self.members:
@@ -435,6 +462,8 @@ class ClusterAlerts(_AgentAlerts):
             ]
             if machine in resting or not self.probed[machine].answers:
                 continue
+            if reasons := takeover_problems(reports):
+                yield takeover_problem(machine, reasons)
             if not reports:
                 words = f"its agent does not run; see `pgstead logs {ANY_FILE} {machine} agent`"
                 yield Problem(f"{machine}: {words}", f"{machine} agent")

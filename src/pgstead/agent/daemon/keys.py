@@ -1,5 +1,8 @@
 """The agents' keys in etcd, below the prefix of their Patroni cluster. Patroni ignores them."""
 
+LEADING_ROLES = ("primary", "master", "standby_leader")
+"""Patroni's roles of a member that leads. One that has only the leader key is still a `replica`."""
+
 AGENT_KEYS = "pgstead/"
 
 PRESENCE_KEYS = f"{AGENT_KEYS}agents/"

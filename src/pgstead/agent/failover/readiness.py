@@ -8,113 +8,146 @@ system may have removed what it needs to start.
 from __future__ import annotations
 
 import json
+import math
 import os
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any
 
-from pgstead.agent.common.process import reason_of, run_program
+from pgstead.agent.alerts.succession import read_view
+from pgstead.agent.common.process import TIMED_OUT, reason_of, run_program
 from pgstead.agent.common.wait import ask_all
-from pgstead.agent.daemon.libpq import SqlError
-from pgstead.agent.daemon.member import LocalMember, endpoint_of
+from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.cluster import stored_json
+from pgstead.agent.failover.observation import EtcdView
+from pgstead.agent.failover.patroni_trial import TRIAL_PROGRAM
 from pgstead.agent.failover.wal_reports import read_wal_report, wal_session
 from pgstead.agent.patroni.discarded_wal import kept_wal
 
-_ROUND_SECONDS, _ROUNDS_PER_TRIAL = 10, 30
-"""The trial of Patroni takes about a second of processor time. A failed one is repeated sooner."""
+_ROUND_SECONDS = 10.0
 
-_TRIAL = """\
-import json, sys
-import patroni.__main__, patroni.api, patroni.dcs.etcd3, patroni.ha, patroni.psycopg
-from patroni.config import Config
-from patroni.request import PatroniRequest
-ask, errors = PatroniRequest(Config(sys.argv[1])), {}
-for url in sys.argv[2:]:
-    try:
-        ask.request("GET", url, timeout=5, retries=0)
-    except Exception as error:
-        errors[url] = str(getattr(error, "reason", error))
-print(json.dumps(errors))
-"""
-"""Loads Patroni and its configuration, and asks the others as it does in an election."""
+_TRIAL_PAUSE, _RETRIAL_PAUSE = 300.0, 30.0
+"""Seconds between two trials, each of which starts an interpreter; fewer after one has failed."""
+
+_WATCHDOG = "watchdog"
 
 
 @task("readiness")
 def run_readiness(agent: Agent, settings: Mapping[str, Any]) -> None:
-    """A problem is reported once two trials in a row have found it."""
-    before: list[str] = []
-    tried: object = None
-    rounds = 0
+    readiness, announced = Readiness(agent, settings), agent.note("discarded-wal") or []
     while True:
         agent.pause(_ROUND_SECONDS)
-        _announce_discarded_wal(agent)
-        rounds, changed = rounds + 1, _changed_at(settings)
-        if changed == tried and rounds % (3 if before else _ROUNDS_PER_TRIAL):
-            continue
-        watchdog = _watchdog_problem(agent.member)
-        problems = [*watchdog, *problems_of(agent.member, settings)]
-        lasting = [problem for problem in problems if problem in before]
-        unfit = next((problem for problem in watchdog if problem in lasting), None)
-        agent.report("readiness", problems=lasting or None, unfit=unfit)
-        before, tried = problems, changed if problems == lasting else None
+        announced = announce_discarded_wal(agent, announced)
+        readiness.round()
 
 
-def problems_of(member: LocalMember, settings: Mapping[str, Any]) -> Iterator[str]:
-    """What would keep this member from taking over. A member that is down is none of that."""
-    port = int(str(member.api).rpartition(":")[2])
-    others = {
-        name: at for name, at in settings["roster"]["addresses"].items() if at != member.address
+class Readiness:
+    """Reports the problems that every trial has found for longer than Patroni's `ttl`.
+
+    A member that has died stays in etcd for so long, and one that restarts is back sooner.
+    """
+
+    def __init__(self, agent: Agent, settings: Mapping[str, Any]) -> None:
+        self._agent, self._settings = agent, settings
+        self._tried_at = -math.inf
+        self._tried_files: list[float] = []
+        self._found_at: dict[str, float] = {}
+
+    def round(self) -> None:
+        member, now = self._agent.member, time.monotonic()
+        files = self._file_times()
+        pause = _RETRIAL_PAUSE if self._found_at else _TRIAL_PAUSE
+        if files == self._tried_files and now - self._tried_at < pause:
+            return
+        view = read_view(member)
+        if view is None or view.held:  # a command may be halfway through these files
+            return
+        self._tried_at, self._tried_files = now, files
+        problems = dict(trial_problems(member, view, self._settings))
+        self._found_at = {subject: self._found_at.get(subject, now) for subject in problems}
+        lasting = {
+            subject: problem
+            for subject, problem in problems.items()
+            if now - self._found_at[subject] > view.cluster.ttl
+        }
+        self._agent.report(
+            "readiness", problems=list(lasting.values()) or None, unfit=lasting.get(_WATCHDOG)
+        )
+
+    def _file_times(self) -> list[float]:
+        """When Patroni's interpreter, its configuration and the certificates were last replaced."""
+        tls, times = self._agent.member.tls, []
+        for file in (self._settings["python"], self._settings["configuration"], tls.ca, tls.key):
+            with suppress(OSError):
+                times.append(os.stat(file or "").st_ctime)
+        return times
+
+
+def trial_problems(
+    member: LocalMember, view: EtcdView, settings: Mapping[str, Any]
+) -> Iterator[tuple[str, str]]:
+    """What would keep this member from taking over now, each with a subject that does not change.
+
+    It asks the members of the stack file that etcd lists as running. A member that never leads only
+    needs to be able to start.
+    """
+    roster = settings["roster"]
+    may_lead = member.name not in roster["never_lead"]
+    urls = {
+        name: stored_json(view.keys, f"members/{name}")["api_url"]
+        for name, peer in view.members.items()
+        if may_lead and peer.running and name != member.name and name in roster["addresses"]
     }
-    urls = {name: f"https://{endpoint_of(at, port)}/patroni" for name, at in others.items()}
-    argv = [settings["python"], "-c", _TRIAL, settings["configuration"], *urls.values()]
+    if may_lead and _watchdog_fails(member):
+        yield _WATCHDOG, "its watchdog does not work"
+    failure, errors = _try_patroni(settings, list(urls.values()))
+    if failure:
+        yield "start", f"its Patroni could not start again: {failure}"
+    for name, url in urls.items():
+        if url in errors:
+            yield f"Patroni {name}", f"its Patroni cannot ask {name}: {errors[url]}"
+
+    def ask_as_the_guard(name: str) -> None:
+        with closing(wal_session(member, view.addresses[name])) as session:
+            read_wal_report(session)
+
+    witnesses = list(urls) if view.cluster.is_strict else []
+    for name, error in zip(witnesses, ask_all(ask_as_the_guard, witnesses, 30)):
+        if error:
+            yield f"PostgreSQL {name}", f"it cannot ask the PostgreSQL of {name}: {error}"
+
+
+def _watchdog_fails(member: LocalMember) -> bool:
+    """Where a watchdog is required, Patroni checks for each answer that it may write to the device.
+
+    It does so on a standby too, and does not open the device (`is_healthy` in patroni.watchdog).
+    """
+    with suppress(OSError, AttributeError):
+        return bool(web_request(f"{member.api}/patroni", member.tls)[1].get("watchdog_failed"))
+    return False
+
+
+def _try_patroni(settings: Mapping[str, Any], urls: list[str]) -> tuple[str, dict[str, str]]:
+    """Why Patroni could not start, and its errors by URL. A machine that is too busy gives none."""
+    argv = [settings["python"], "-I", TRIAL_PROGRAM, settings["configuration"], *urls]
     try:
         done = run_program(argv, seconds=120)
-        failure = reason_of(done).rpartition("; ")[2] if done.returncode else ""
-        errors = {} if failure else json.loads(done.stdout.splitlines()[-1])
     except OSError as error:
-        failure, errors = str(error), {}
-    if failure:
-        yield f"its Patroni could not start again: {failure}"
-
-    def ask(name: str) -> list[str]:
-        _, said = web_request(urls[name], member.tls)
-        found = (
-            [f"its Patroni cannot ask {name}: {errors[urls[name]]}"] if urls[name] in errors else []
-        )
-        with closing(wal_session(member, others[name])) as session:
-            try:
-                read_wal_report(session)
-            except SqlError as error:
-                if said.get("state") == "running":
-                    found.append(f"it cannot ask the PostgreSQL of {name}: {error}")
-        return found
-
-    for answer in ask_all(ask, list(others), 30):
-        yield from () if isinstance(answer, Exception) else answer
+        return str(error), {}
+    if done.returncode == 0:
+        return "", json.loads(done.stdout.splitlines()[-1])
+    return "" if done.returncode == TIMED_OUT else reason_of(done).rpartition("; ")[2], {}
 
 
-def _watchdog_problem(member: LocalMember) -> list[str]:
-    with suppress(OSError, AttributeError):
-        if web_request(f"{member.api}/patroni", member.tls)[1].get("watchdog_failed"):
-            return ["its watchdog does not work"]
-    return []
-
-
-def _changed_at(settings: Mapping[str, Any]) -> list[float]:
-    """When Patroni's interpreter and its configuration were last replaced."""
-    times = []
-    for name in ("python", "configuration"):
-        with suppress(OSError):
-            times.append(os.stat(settings[name]).st_ctime)
-    return times
-
-
-def _announce_discarded_wal(agent: Agent) -> None:
-    kept, told = kept_wal(agent.member.data), agent.note("discarded-wal") or []
-    for name in sorted(kept.keys() - told):
+def announce_discarded_wal(agent: Agent, announced: list[str]) -> list[str]:
+    """Record an event for each new folder of discarded WAL. Returns the names of all of them."""
+    kept = kept_wal(agent.member.data)
+    for name in sorted(kept.keys() - announced):
         agent.event("seen", f"{agent.member.name}: {kept[name]}")
-    if sorted(kept) != told:
-        with suppress(OSError):
+    if sorted(kept) != announced:
+        with suppress(OSError):  # the disk may be full
             agent.keep("discarded-wal", sorted(kept))
+    return sorted(kept)

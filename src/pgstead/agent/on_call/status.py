@@ -18,14 +18,24 @@ from typing import Any
 from pgstead.agent.alerts.checks import CheckedServer, server_findings
 from pgstead.agent.alerts.problems import ANY_FILE, Notice
 from pgstead.agent.alerts.queries import ServerReader
+from pgstead.agent.alerts.succession import (
+    ask_awaited,
+    read_view,
+    takeover_problem,
+    waiting_problems,
+)
 from pgstead.agent.backups.server import Failure, run_tool
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import TIMED_OUT, reason_of
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import ask_all
-from pgstead.agent.daemon.member import Tls
+from pgstead.agent.daemon.keys import PRESENCE_KEYS
+from pgstead.agent.daemon.member import Tls, member_from
 from pgstead.agent.daemon.web import web_request
+from pgstead.agent.failover.cluster import stored_json
+from pgstead.agent.failover.observation import takeover_problems
+from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
 from pgstead.agent.on_call.probes import ASK_SECONDS, etcd_state, haproxy_rows, why_not
 from pgstead.agent.on_call.tools import etcd_tls, psql_call
@@ -113,6 +123,22 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
         elif not leads and leader and peer.name not in streams:
             found.problems.append(f"{peer.name} does not stream from the leader")
     return found
+
+
+def _succession(card: Card) -> Section:
+    """For whom the cluster waits, and who could not take over. Another section tells of etcd."""
+    settings = json.loads(text_of(card.files["agent"]))
+    member, section = member_from(settings["member"]), Section()
+    if (view := read_view(member)) is None:
+        return section
+    if task := settings["tasks"].get("succession"):
+        awaited = ask_awaited(member, view, roster_from(task["roster"]))
+        section.problems += waiting_problems(awaited, ANY_FILE)
+    for name in view.members:
+        presence = stored_json(view.keys, PRESENCE_KEYS + name) or {}
+        if reasons := takeover_problems(presence.get("tasks", {})):
+            section.problems.append(takeover_problem(name, reasons))
+    return section
 
 
 def _sql(card: Card, database: str, statements: str) -> str:
@@ -305,6 +331,8 @@ def _disks(cards: list[Card]) -> Section:
         if folder != "/":
             for old in (f"{glob.escape(folder)}.kept-*", f"{glob.escape(folder)}/*.kept-*"):
                 found.rows += [(one, "old data") for one in sorted(glob.glob(old))]
+            discarded = sorted(glob.glob(f"{glob.escape(folder)}.discarded-wal/*"))
+            found.rows += [(place, "discarded WAL") for place in discarded]
     return found
 
 
@@ -330,6 +358,8 @@ def _looks(cards: list[Card]) -> Iterator[tuple[str, Callable[[], Section]]]:
         yield "Inside this host's server", partial(_checks, server)
     else:
         yield POSTGRES, partial(_away, cards, POSTGRES)
+    if member:
+        yield "Failover", partial(_succession, member)
     yield ETCD, partial(_etcd, etcd) if etcd else partial(_away, cards, ETCD)
     yield "Load balancers", partial(_balancers, cards)
     if server and "backups" in server.files:

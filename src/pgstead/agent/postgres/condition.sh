@@ -1,4 +1,4 @@
-# condition FOLDER LINES: prints disk space, memory, kept copies, and fatal errors in the log.
+# condition FOLDER LINES: prints disk space, memory, kept data and WAL, and fatal errors in the log.
 #
 # The WAL and tablespaces may have disks of their own. A folder that is being copied again does not
 # exist for a while: its parent is on the same disk. PostgreSQL's own log files are there only if
@@ -13,6 +13,9 @@ done
 sed -n 's/^\(MemTotal\|MemAvailable\): *\([0-9]*\) kB$/\1 \2/p' /proc/meminfo
 for one in "$folder".kept-* "$folder"/member.kept-*; do
   [ ! -d "$one" ] || printf 'kept %s\n' "$one"
+done
+for one in "$folder".discarded-wal/*/about.json; do
+  [ ! -f "$one" ] || printf 'discarded %s\n' "${one%/*}"
 done
 [ -r "$folder/current_logfiles" ] || exit 0
 log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)

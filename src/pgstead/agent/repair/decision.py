@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from pgstead.agent.daemon.keys import HOLD_KEY, PRESENCE_KEYS, REPAIR_KEY
+from pgstead.agent.daemon.keys import HOLD_KEY, LEADING_ROLES, PRESENCE_KEYS, REPAIR_KEY
 from pgstead.agent.rebuild.conditions import COPYING, PAUSED_CLUSTER
 
 MOST_COPIES = 3
@@ -18,8 +18,9 @@ _COPIES_WINDOW, _ROOMS_WINDOW = 24 * 3600, 3600
 class RepairView(NamedTuple):
     """What etcd says of a cluster. `members` are the values that Patroni publishes.
 
-    It is `busy` while a command or another repair is at work. `obstacle` is what keeps repairs
-    back until a person acts.
+    The holder of the leader key is the `leader` only once it is promoted: until then it may lack
+    commits. The cluster is `busy` while a command or another repair is at work. `obstacle` is what
+    keeps repairs back until a person acts.
     """
 
     leader: str
@@ -41,9 +42,9 @@ class RepairView(NamedTuple):
             PAUSED_CLUSTER if json.loads(keys.get("config", "{}")).get("pause") else ""
         )
         busy = HOLD_KEY in keys or REPAIR_KEY in keys
-        return cls(
-            keys.get("leader", ""), below("members/"), busy, next(filter(None, obstacles), "")
-        )
+        members, holder = below("members/"), keys.get("leader", "")
+        leader = holder if members.get(holder, {}).get("role") in LEADING_ROLES else ""
+        return cls(leader, members, busy, next(filter(None, obstacles), ""))
 
     @property
     def copying(self) -> set[str]:

@@ -20,7 +20,8 @@ from pgstead.clusters.backups.timelines import (
 )
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
-from pgstead.clusters.servers import Servers, StackView, every_server, follows, leading
+from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.servers import Servers, StackView, every_server, follows
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.parallel import together
 from pgstead.spec.backup import Backup, backup_limits
@@ -206,11 +207,9 @@ def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
 
 
 def _best_first(target: Servers) -> Sequence[str]:
-    try:
-        first = leading(target)
-    except PgsteadError:
-        return target.machines
-    return (first, *(one for one in target.machines if one != first))
+    scope = target.scope
+    first = scope.machine_of(patroni_view.leader(scope) or "") if scope else None
+    return sorted(target.machines, key=lambda machine: machine != first)
 
 
 def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -167,7 +167,7 @@ class PatroniProvider(ClusterProvider):
         if FULL in changed:
             answers = together(status_of, scope.members)
             full = full_wal.found(self.platform, self.groups.machines, scope, answers)
-            leader = scope.machine_of(patroni_view.leader(scope) or "")
+            leader = scope.machine_of(patroni_view.promoted_leader(scope) or "")
             yield from full_wal.steps(self.platform, scope, full, leader=leader)
         if DAMAGED in changed:
             yield from rebuild_steps.mend(self.platform, scope)

@@ -227,10 +227,10 @@ def _remove(view: View, node: Node, rest: frozenset[str]) -> Next:
             Do.REFUSE,
             "no synchronous standby would be left, and strict mode allows no writes without one",
         )
-    if node.leader:
-        return _leader(view, node, rest, alone=Do.REFUSE)
     if view.leader is None:
         return Next(Do.WAIT, "it has no leader")
+    if node.leader:
+        return _leader(view, node, rest, alone=Do.REFUSE)
     return _standby_goes(view, rest) if strict else Next(Do.GO)
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
+from pgstead.agent.alerts.succession import awaited_members, lacks_leader
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
@@ -49,6 +50,21 @@ class Succession:
 
 def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
     """Raises `ClientError` if etcd does not answer."""
+    return _with_reports(_read_view(groups, scope), scope)
+
+
+def read_awaited(groups: Groups) -> tuple[str, ...]:
+    """The members without which no standby is promoted, as far as etcd answers."""
+    awaited: list[str] = []
+    for scope in groups.patroni.values():
+        with suppress(ClientError):
+            if lacks_leader(view := _read_view(groups, scope)):
+                seen = _with_reports(view, scope)
+                awaited += awaited_members(view, seen.roster, seen.reports)
+    return tuple(awaited)
+
+
+def _read_view(groups: Groups, scope: PatroniScope) -> EtcdView:
     stored = etcd_of(groups, scope).range(scope.prefix)
     keys = {
         entry.key.removeprefix(scope.prefix): EtcdValue(
@@ -56,6 +72,10 @@ def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
         )
         for entry in stored
     }
+    return etcd_view(keys)
+
+
+def _with_reports(view: EtcdView, scope: PatroniScope) -> Succession:
     members = scope.members.values()
     roster = Roster(
         {member.name: member.address for member in members},
@@ -64,7 +84,7 @@ def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
     asked = {member.name: partial(_wal_report, member) for member in members}
     answers = in_time(asked, ANSWER_SECONDS + 1)
     reports = {name: report for name, report in answers.items() if report}
-    return Succession(etcd_view(keys), roster, reports)
+    return Succession(view, roster, reports)
 
 
 def _wal_report(member: PatroniMember) -> WalReport | None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.clients.patroni import STARTING, ClusterMember, ClusterView, NodeStatus
-from pgstead.clusters.groups import PatroniScope, api
+from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import settings
 from pgstead.clusters.patroni.rolling_restart import Node, View
 from pgstead.errors import ClientError
@@ -39,8 +39,21 @@ def _ask(member: PatroniMember) -> tuple[ClusterView, dict[str, Any]] | None:
 
 
 def leader(scope: PatroniScope) -> str | None:
-    """The name of the leader, from the first member that answers; None if there is none."""
+    """The holder of the leader key, from the first member that answers; None if there is none."""
     return first_answer(_leader, scope.members) or None
+
+
+def promoted_leader(scope: PatroniScope) -> str | None:
+    """The holder of the leader key, unless it `awaits_promotion`."""
+    name = leader(scope)
+    return None if name is None or awaits_promotion(scope, name) else name
+
+
+def awaits_promotion(scope: PatroniScope, holder: str) -> bool:
+    """Whether the holder of the leader key says that it is still a standby. That may last."""
+    machine = scope.machine_of(holder)
+    status = status_of(scope.members[machine]) if machine else None
+    return status is not None and status.role == "replica"
 
 
 def _leader(member: PatroniMember) -> str | None:

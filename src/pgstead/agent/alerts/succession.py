@@ -1,0 +1,67 @@
+"""Why a cluster has no leader, and why a member could not take over: for `status` and alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
+
+from pgstead.agent.alerts.news import SUCCESSION
+from pgstead.agent.alerts.problems import Problem
+from pgstead.agent.daemon.etcd import Etcd
+from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import Roster, WalReport, addresses_of, awaited_words
+from pgstead.agent.failover.succession import predicted_proof
+from pgstead.agent.failover.wal_reports import read_wal_reports
+
+
+def lacks_leader(view: EtcdView) -> bool:
+    """Whether a strict cluster needs a promotion. The holder of the leader key may wait for it."""
+    holder = view.members.get(view.leader)
+    return view.cluster.is_strict and not view.cluster.paused and not (holder and holder.primary)
+
+
+def awaited_members(
+    view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]
+) -> tuple[str, ...]:
+    """The members without which no standby is promoted.
+
+    A holder of the leader key that does not answer may lead, or will lose the key.
+    """
+    is_unknown = not reports or (view.leader and view.leader not in reports)
+    if not lacks_leader(view) or is_unknown or any(report.primary for report in reports.values()):
+        return ()
+    proof = predicted_proof(view, roster, reports)
+    return () if proof.holds else proof.awaited
+
+
+def waiting_problems(awaited: Sequence[str], file: object) -> list[str]:
+    """For whom the cluster waits, and the two ways on; nothing if it waits for nobody."""
+    words = (
+        f"no member can be promoted: {awaited_words(awaited)}; bring"
+        f" {awaited[0] if len(awaited) == 1 else 'them'} back, or run `pgstead failover {file}`,"
+        " which shows what may be lost"
+    )
+    return [Problem(words, SUCCESSION)] if awaited else []
+
+
+def takeover_problem(machine: str, reasons: Sequence[str]) -> Problem:
+    words = f"{machine} could not take over as the leader: {'; '.join(reasons)}"
+    return Problem(words, f"{machine} takeover")
+
+
+def read_view(member: LocalMember) -> EtcdView | None:
+    """The cluster's keys, with that member's login; None if no member of etcd answers."""
+    assert member.etcd is not None  # noqa: S101 - it is a member of a cluster
+    with closing(Etcd(member.etcd, member.address, timeout=2.0)) as etcd:
+        for _ in member.etcd.endpoints:
+            with suppress(OSError):
+                return etcd_view(etcd.read())
+    return None
+
+
+def ask_awaited(member: LocalMember, view: EtcdView | None, roster: Roster) -> tuple[str, ...]:
+    """The `awaited_members`, as that member's machine sees them. It needs no agent."""
+    if view is None or not lacks_leader(view):
+        return ()
+    return awaited_members(view, roster, read_wal_reports(member, addresses_of(view, roster)))
