@@ -57,7 +57,7 @@ WITH_LITTLE_ROOM = (
     """
 from pgstead.cli import main
 from pgstead.platforms.openstack import user_data
-user_data.LIMIT = 7000
+user_data.LIMIT = 5000
 main()
 """,
 )
