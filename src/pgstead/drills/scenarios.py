@@ -11,7 +11,6 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from pgstead.clients.patroni import ClusterView
-from pgstead.clients.tls import pem_file
 from pgstead.clusters.groups import api
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import members, selection
@@ -24,6 +23,7 @@ from pgstead.drills.table import SECONDS
 from pgstead.drills.wire import Patience, connect
 from pgstead.errors import ClientError, NotReady
 from pgstead.parallel import side_by_side
+from pgstead.pem_files import pem_file
 from pgstead.waiting import wait
 
 WRITES_ARE_BACK = "write_outage <= 15s"

@@ -9,7 +9,6 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from functools import partial
 
-from pgstead.clients.tls import pem_file
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.fault import Damage
 from pgstead.drills.faults import cut, disk, freeze, machines, processes, selection
@@ -21,6 +20,7 @@ from pgstead.drills.table import FILLER, SECONDS
 from pgstead.drills.wire import Patience, connect
 from pgstead.errors import Refused
 from pgstead.membership import AGENT
+from pgstead.pem_files import pem_file
 from pgstead.platforms.faults import Breakage, HostFault
 
 LAG_RATE = 256_000
