@@ -293,7 +293,7 @@ def _before_discard(context: Context) -> Software:
     files = installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
     program = shlex.quote(f"{directory_of('postgresql')}/pg_rewind")
     text = (
-        f'#!/bin/sh\n[ $# != 1 ] || exec {program} "$1"\n'
+        f'#!/bin/sh\nset -eu\n[ $# != 1 ] || exec {program} "$1"\n'
         f'exec {_hook(context, BEFORE_DISCARD, "rewind")} {program} "$@"\n'
     )
     rewind = File(REWIND, text, mode=0o755, on_change=OnChange.RELOAD)
