@@ -35,6 +35,7 @@ NEED_SERVERS = (
     "inspection.tables",
     "inspection.terminate",
     "switchover.switchover",
+    "failover.failover",
     "promote.promote",
     "logs.logs",
     "backups.take.backup",
