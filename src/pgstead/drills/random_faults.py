@@ -89,8 +89,6 @@ class _Script:
             side_by_side(run, self.planned)
         finally:
             over.set()
-        with suppress(PgsteadError), setup.step():  # the round tries again, and reports a failure
-            overlap.restore()
 
     def _inject_and_lift(self, overlap: Overlap, setup: DrillSetup, entry: ScheduledFault) -> None:
         """A fault may be impossible now because of another, such as a kill of what is down."""
@@ -101,7 +99,7 @@ class _Script:
             text = f"skipped {name} on {member}: {error.message}"
             overlap.record(setup, Action.SKIPPED, name, member, text)
             return
-        if not entry.fault.needs:
+        if entry.fault.instant:
             return
         setup.stop.pause(entry.ends - entry.begins)
         try:

@@ -137,15 +137,14 @@ def _disturb(
 
 
 def _endure(setup: DrillSetup, damage: Damage, load: Clients, notes: _Notes) -> None:
-    """Wait for as long as the damage should last, or until all writers have recovered."""
+    """Wait for as long as the damage or its script lasts, or until all writers have recovered."""
     if isinstance(damage, Overlap):
         notes.steps = damage.steps
         try:
             damage.script(damage, setup, load)
         except (NotReady, ClientError) as error:
             notes.problem, notes.unaided = error.message, False
-            return
-        load.forget()
+        return
     if damage.hold:
         setup.stop.pause(max(damage.at + damage.hold - time.monotonic(), 0.0))
         notes.unaided = load.steady(Work.WRITE, STEADY)

@@ -95,9 +95,16 @@ class _Round:
             return wait(holds, deadline=seconds, what=what, interval=(0.2, 0.5), sleep=pause)
         return False
 
-    def writes_go_on(self, seconds: float) -> bool:
+    def await_writes(self) -> None:
+        """Raises `NotReady` unless all writers work from some moment on."""
         self.clients.forget()
-        return self.reaches(lambda: self.clients.steady(Work.WRITE, STEADY), "writes", seconds)
+        wait(
+            lambda: self.clients.steady(Work.WRITE, STEADY),
+            deadline=self.setup.patience,
+            what="all clients to write without a gap",
+            error=lambda: self.clients.halting(Work.WRITE),
+            sleep=self.setup.stop.pause,
+        )
 
     def number(self, member: str, query: str) -> int:
         scope = self.cluster.scope
@@ -120,18 +127,16 @@ class _Round:
         return [self.cluster.scope.machine_of(member.name) for member in standbys]
 
 
-def _fall_behind(round_: _Round) -> tuple[str, list[str], int]:
-    """Have a standby lag. Gives it, the other standbys, and a position of acknowledged commits."""
+def _fall_behind(round_: _Round) -> tuple[Injected, list[str], int]:
+    """Gives a standby's lag, the other standbys, and a position of acknowledged commits."""
     cluster = round_.cluster
     candidates = [name for name in cluster.standbys if not cluster.scope.members[name].never_leads]
     slow = min(candidates, key=lambda name: name in cluster.synchronous)
-    round_.inject(members.LAG, [slow])
+    (lag,) = round_.inject(members.LAG, [slow])
     round_.setup.table.fill(LAG)
     position = round_.number(cluster.leader, _FLUSHED)
-    # Commits that are acknowledged from now on lie beyond that position.
-    if not round_.writes_go_on(round_.setup.patience):
-        raise NotReady(f"writes stopped while only {slow} lagged")
-    return slow, [name for name in cluster.standbys if name != slow], position
+    round_.await_writes()  # these lie beyond that position
+    return lag, [name for name in cluster.standbys if name != slow], position
 
 
 def _await_lease(round_: _Round, slow: str, has_ended: Callable[[str | None], bool]) -> None:
@@ -141,8 +146,8 @@ def _await_lease(round_: _Round, slow: str, has_ended: Callable[[str | None], bo
 
 def _lagging_standby(round_: _Round) -> None:
     """No proof is possible while the others are off, so the cluster has to wait for one."""
-    slow, others, position = _fall_behind(round_)
-    powered_off = round_.inject(members.POWER_OFF, others)
+    lag, others, position = _fall_behind(round_)
+    slow, powered_off = lag.member, round_.inject(members.POWER_OFF, others)
     what = f"Patroni to name only {slow} as synchronous"
     is_alone = round_.reaches(lambda: round_.synchronous(slow) == [slow], what, NOTICING)
     round_.kill_leader()
@@ -153,18 +158,18 @@ def _lagging_standby(round_: _Round) -> None:
         round_.note("only-synchronous-standby-lags", slow, text)
     if round_.key_holder(slow) == slow:
         round_.note("lagging-standby-elected", slow, f"Patroni has elected {slow}")
-    round_.lift(powered_off)
+    round_.lift([lag, *powered_off])
 
 
 def _restarted_standby(round_: _Round) -> None:
     """The election waits for the others, which report too little WAL while they replay."""
     round_.setup.table.fill(REDO, row_bytes=1)
-    slow, others, _ = _fall_behind(round_)
+    lag, others, _ = _fall_behind(round_)
     # Patroni on the leader must not see them go, or it would change the key `sync`.
     leader = round_.cluster.leader
     powered_off = round_.inject(members.POWER_OFF, [leader, *others])
-    _await_lease(round_, slow, lambda holder: holder != leader)
-    round_.lift(powered_off[1:])
+    _await_lease(round_, lag.member, lambda holder: holder != leader)
+    round_.lift([lag, *powered_off[1:]])
 
 
 def _is_replaced(round_: _Round, seconds: float) -> bool:
@@ -233,7 +238,13 @@ class Scenario:
 
     def strike(self, cluster: DrilledCluster) -> Overlap:
         """Nothing is broken until the round runs the script."""
-        return Overlap(cluster, self.title, lambda *given: self.script(_Round(*given)))
+        return Overlap(cluster, self.title, self._run)
+
+    def _run(self, overlap: Overlap, setup: DrillSetup, clients: Clients) -> None:
+        """Writes have to come back while the leader is still dead or sick."""
+        round_ = _Round(overlap, setup, clients)
+        self.script(round_)
+        round_.await_writes()
 
 
 SCENARIOS: Mapping[str, Scenario] = {

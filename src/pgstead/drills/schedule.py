@@ -78,7 +78,7 @@ def schedule(
         fault = pick(weighted)
         # The leader is hit as often as two standbys.
         member = pick(standbys if fault in (LAG, LONG_READER) else (0, 0, *standbys))
-        lasts = SHORTEST + draw() * 1.5 * lease if fault.needs else 0.0
+        lasts = 0.0 if fault.instant else SHORTEST + draw() * 1.5 * lease
         new = ScheduledFault(fault, member, round(now, 1), round(now + lasts, 1))
         lasting = [other for other in planned if other.ends >= new.begins]
         if any(other.claims(shared) & new.claims(shared) for other in lasting):

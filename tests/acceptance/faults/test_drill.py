@@ -168,6 +168,17 @@ def test_without_a_terminal_nothing_is_broken_unasked(stack: Stack) -> None:
     assert stack.status()["whole"]
 
 
+@pytest.mark.exhaustive
+def test_a_random_drill_does_what_is_possible_here(stack: Stack) -> None:
+    drilled = stack.json("drill", "--yes", "--random", "--seed", "1", "--minutes", "2")
+    assert drilled["passed"]
+    assert "host-dead" in drilled["left_out"]
+    steps = [step for round_ in drilled["rounds"] for step in round_["steps"]]
+    assert {"injected", "lifted"} <= {step["action"] for step in steps}
+    assert drilled["left_out"].keys().isdisjoint(step["name"] for step in steps)
+    the_cluster_is_whole_and_the_table_gone(stack)
+
+
 def test_the_list_says_what_cannot_be_done_here_and_why(stack: Stack) -> None:
     told = {one["name"]: one for one in stack.json("drill", str(stack.file), "--list")}
     assert told.keys() == ALL.keys() | SCENARIOS.keys()

@@ -94,6 +94,16 @@ def test_packets_are_lost_in_a_table_of_its_own(inside: Inside, breaking: GuestB
     assert f"delete table inet {TABLE}" in inside.commands[-1][1]
 
 
+def test_a_cut_can_be_limited_to_a_port_a_size_and_a_rate() -> None:
+    peers = {"postgres-2": "10.0.0.2", "etcd-2": "10.0.0.2"}
+    cut = Cut("m", "", peers, sent=False, port=5432, larger_than=1400, beyond_rate=1000)
+    narrowed = "5432 meta length > 1400 limit rate over 1000 bytes/second drop"
+    assert [line for line in rules(cut).split("; ") if line.startswith("add rule")] == [
+        f"add rule inet {TABLE} input ip saddr 10.0.0.2 tcp {end} {narrowed}"
+        for end in ("sport", "dport")
+    ]
+
+
 def test_what_the_guest_lacks_is_told(inside: Inside, breaking: GuestBreaking) -> None:
     assert breaking.cannot(Breakage.CUT, "m") is None
     inside.answer = Finished(127, "", "nft: not found")

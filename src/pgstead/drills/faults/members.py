@@ -35,8 +35,8 @@ class MemberFault:
     """`strike` breaks the member that it is given; `refused` says why no member can be broken so.
 
     Two faults that `need` the same thing of a member cannot overlap there, since the repair of one
-    would end both. One that needs nothing is over at once. `weight` is how often the random drill
-    picks it.
+    would end both. `weight` is how often the random drill picks it. An `instant` one is over at
+    once, and is not lifted.
     """
 
     name: str
@@ -44,6 +44,7 @@ class MemberFault:
     refused: Callable[[DrilledCluster], str | None] = selection.nothing
     needs: tuple[str, ...] = ()
     weight: int = 1
+    instant: bool = False
 
 
 POWER, FILTER, DISK, REPLAY = "power", "packet filter", "disk", "replay"
@@ -186,10 +187,18 @@ MEMBER_FAULTS: Mapping[str, MemberFault] = {
         MemberFault("etcd-power-off", _power_off_etcd, selection.no_etcd, (POWER,)),
         MemberFault("frozen", freeze.freeze_machine, partial(_cannot, Breakage.FREEZE), (POWER,)),
         MemberFault("postgres-frozen", freeze.freeze_postgres, _NO_SIGNAL, (POWER,)),
-        MemberFault("postgres-killed", partial(processes.kill, "postgres"), _NO_SIGNAL, weight=3),
-        MemberFault("patroni-killed", partial(processes.kill, "patroni"), _NO_SIGNAL),
-        MemberFault("restart", _restart, weight=2),
-        MemberFault("agent-killed", partial(_signal_agent, signal.SIGKILL), _no_agents),
+        MemberFault(
+            "postgres-killed",
+            partial(processes.kill, "postgres"),
+            _NO_SIGNAL,
+            weight=3,
+            instant=True,
+        ),
+        MemberFault("patroni-killed", partial(processes.kill, "patroni"), _NO_SIGNAL, instant=True),
+        MemberFault("restart", _restart, needs=(POWER,), weight=2, instant=True),
+        MemberFault(
+            "agent-killed", partial(_signal_agent, signal.SIGKILL), _no_agents, instant=True
+        ),
         MemberFault("agent-frozen", partial(_signal_agent, signal.SIGSTOP), _no_agents, (POWER,)),
         MemberFault("cut", _partition, _NO_CUT, (FILTER,)),
         MemberFault("cut-sent", partial(_partition, received=False), _NO_CUT, (FILTER,)),
