@@ -105,7 +105,7 @@ def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path
                 stack,
                 f"before machine.{leader}: push",
                 f"after machine.{pushed}: push",
-                f"after machine.{reloaded}: reload agent",
+                f"after machine.{reloaded}: remove old programs",
             )
             # This Patroni has not read its new files, and still calls the former program.
             programs = shell(host_of(lab, stack, pushed), f"ls {PROGRAMS}").split()

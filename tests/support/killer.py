@@ -35,6 +35,7 @@ from pgstead.operations.upgrades import major as major_upgrade
 from pgstead.platforms.local import LocalPlatform
 
 MOST_RUNS = 300
+HELD_SECONDS = 300
 NO_POINT_LEFT = "no end in sight"
 
 
@@ -153,7 +154,8 @@ def once() -> None:
 def halfway() -> None:
     """Run the command of `sys.argv` until it stands at all points in the JSON of `HELD_AT`."""
     points = tuple(json.loads(os.environ["HELD_AT"]))
-    all_there = threading.Barrier(len(points), partial(os.kill, os.getpid(), signal.SIGKILL))
+    die = partial(os.kill, os.getpid(), signal.SIGKILL)
+    all_there = threading.Barrier(len(points), die, timeout=HELD_SECONDS)
 
     class Holder(Killer):
         def _point(self, name: str) -> None:
