@@ -18,8 +18,9 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import yaml
@@ -36,6 +37,7 @@ from support.webhook import webhook
 
 FAULTS = ("leader-dead", "leader-unplugged", "leader-frozen", "postgres-frozen", "bulk-load")
 MEDIAN, P95, MEGABYTES, PERCENT = 3.0, 4.0, 60, 3
+SLOWER = 0.3
 
 STALL = 0.7
 """Seconds for which the leader's host stands still; the default limit is 1."""
@@ -49,9 +51,10 @@ while :; do dd if=/dev/zero of=/var/tmp/bench-small bs=8k count=500 oflag=dsync 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A stack on hosts that `ssh` reaches by their names."""
+    """A stack on hosts that `ssh` reaches by their names, and the pgstead that runs it."""
 
     file: Path
+    program: Path = PGSTEAD
 
     @property
     def hosts(self) -> list[str]:
@@ -63,7 +66,7 @@ class Cluster:
         return f"pgstead_{yaml.safe_load(self.file.read_text())['name']}_*"
 
     def says(self, command: str, *words: str) -> str:
-        return seconds([PGSTEAD, command, self.file, *words])[1].strip()
+        return seconds([self.program, command, self.file, *words])[1].strip()
 
     def healthy(self) -> Any:
         """Its status, once all is well."""
@@ -94,7 +97,7 @@ def on(host: str, script: str) -> str:
 
 
 @contextmanager
-def three_hosts() -> Iterator[Path]:
+def three_hosts(program: Path = PGSTEAD) -> Iterator[Path]:
     """The file of a stack that is up; it goes with its hosts."""
     with (
         running(dict.fromkeys(THREE, "bookworm"), on_disk=True) as lab,
@@ -116,8 +119,8 @@ def three_hosts() -> Iterator[Path]:
         }
         file = Path(folder) / "stack.yaml"
         file.write_text(yaml.safe_dump(document))
-        note(f"three hosts: up after {seconds([PGSTEAD, 'up', file, '--yes'])[0]:.0f} s")
-        cluster = Cluster(file)
+        note(f"three hosts: up after {seconds([program, 'up', file, '--yes'])[0]:.0f} s")
+        cluster = Cluster(file, program)
         lived_in.before_backup(admin := cluster.says("dsn", "--admin"), slot=False)
         cluster.says("backup", "--full")
         lived_in.after_backup(admin)
@@ -130,7 +133,7 @@ def outages(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
     report = ROOT / "build" / f"failover-{fault}.html"
     report.parent.mkdir(exist_ok=True)
     options = ["--rounds", str(rounds), "--report", str(report), "--format", "json", "--yes"]
-    argv = [str(PGSTEAD), "drill", str(cluster.file), "--fault", fault, *options]
+    argv = [str(cluster.program), "drill", str(cluster.file), "--fault", fault, *options]
     said = subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=False).stdout
     report.with_suffix(".json").write_text(said)
     document = json.loads(said or "{}")
@@ -154,6 +157,20 @@ def outages(cluster: Cluster, fault: str, rounds: int) -> list[Measure]:
         *([Measure(f"{fault}: the old leader answers reads for", reads)] if reads else []),
         Measure(f"{fault}: stale reads", (series["stale_reads"] or 0,), ""),
         *(Measure(f"{fault}: {what}", (count,), "", 0) for what, count in counts.items()),
+    ]
+
+
+def compared(earlier: Cluster, fault: str, rounds: int) -> list[Measure]:
+    """The outages with an earlier pgstead, and with this one after its `up` on the same hosts."""
+    before = outages(earlier, fault, rounds)
+    cluster = Cluster(earlier.file)
+    cluster.says("up", "--yes")
+    after = outages(cluster, fault, rounds)
+    slower = median(after[0].values) - median(before[0].values)
+    return [
+        *(replace(measure, name=f"before, {measure.name}") for measure in before),
+        *after,
+        Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER),
     ]
 
 
@@ -230,14 +247,17 @@ class Wanted:
     stalls: int = 5
     idle: int = 30
     stack: Path | None = None
+    before: Path | None = None
 
 
 def parts(cluster: Cluster, wanted: Wanted) -> Iterator[list[Measure]]:
+    if wanted.before:
+        yield compared(replace(cluster, program=wanted.before), wanted.faults[0], wanted.rounds)
     if wanted.idle:
         yield idle(cluster, wanted.idle)
     if wanted.stalls:
         yield stalls(cluster, wanted.stalls)
-    for fault in wanted.faults if wanted.rounds else ():
+    for fault in wanted.faults[bool(wanted.before) :] if wanted.rounds else ():
         yield outages(cluster, fault, wanted.rounds)
     if wanted.load:
         yield under_load(cluster, wanted.load)
@@ -250,7 +270,8 @@ def measure(wanted: Wanted | None = None) -> list[Measure]:
         note(f"failover: skipped, {reason}")
         return []
     try:
-        with nullcontext(wanted.stack) if wanted.stack else three_hosts() as file:
+        program = wanted.before or PGSTEAD
+        with nullcontext(wanted.stack) if wanted.stack else three_hosts(program) as file:
             for part in parts(Cluster(file), wanted):
                 show(part)
                 sys.stdout.flush()
@@ -268,10 +289,14 @@ def main() -> None:
     parser.add_argument("--stalls", type=int, default=0, help=f"how many, of {STALL} s each")
     parser.add_argument("--idle", type=int, default=0, metavar="SECONDS", help="to watch agents")
     parser.add_argument("--stack", type=Path, help="a stack that is up on hosts made for tests")
+    parser.add_argument(
+        "--before", type=Path, metavar="PGSTEAD", help="an earlier one, to compare the first fault"
+    )
     given = parser.parse_args()
     amounts = {name: getattr(given, name) for name in ("rounds", "load", "stalls", "idle")}
     chosen = amounts if any(amounts.values()) else {}
-    keep(measure(Wanted(faults=given.fault or FAULTS, stack=given.stack, **chosen)))
+    faults = given.fault or FAULTS
+    keep(measure(Wanted(faults=faults, stack=given.stack, before=given.before, **chosen)))
 
 
 if __name__ == "__main__":
