@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from support.ledger import writing
+from support.members import eventually, members, session_of
 from support.stack import SMALL, Stack, stack_in
 
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
@@ -74,6 +75,30 @@ def test_a_restart_and_a_restore_without_a_leader(stack: Stack) -> None:
         stack.run("stop", file, name, "--yes")
     stack.run("restore", file, "--latest", "--yes")
     follows(stack)
+
+
+def test_commits_that_it_alone_has_acknowledged_survive_the_leader(stack: Stack) -> None:
+    """Patroni elects nobody. The sentinel nominates the other standby, which copies the WAL."""
+    write(stack, {})
+    stack.up()
+    leader, servers = stack.leader(), members(stack)
+    (other,) = servers.postgres.keys() - {leader, "postgres-1"}
+    with session_of(stack) as session:
+        platform = session.platform
+        platform.power_off(other, platform.power(other).boot)
+        with psycopg.connect(stack.dsn()) as client:  # more than one segment
+            client.execute("create table filler as select generate_series(1, 400000)")
+        fill(stack)
+        platform.power_off(leader, platform.power(leader).boot)
+        platform.start(other)
+        eventually(lambda: not servers.one(other, "select pg_is_in_recovery()"), 180)
+        platform.start(leader)
+    follows(stack)
+    assert stack.leader() == other
+    assert (
+        "copying the WAL of postgres-1"
+        in stack.run("logs", str(stack.file), other, "-n", "9999").stdout
+    )
 
 
 def test_a_major_upgrade(stack: Stack) -> None:

@@ -32,6 +32,7 @@ RULES = {
             "agent/failover/guard.py": "it waits for as long as the proof is missing",
             "agent/failover/probes.py": "the rounds of a service",
             "agent/failover/watch.py": "the rounds of a service",
+            "agent/patroni/before_discard.py": "it waits for as long as no member is promoted",
         },
     ),
     "quote_literal": (

@@ -7,6 +7,7 @@ It needs no agent. `succession.guard_step` decides, and this file observes and a
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import threading
 import time
@@ -43,6 +44,7 @@ _SERVER_DOWN_SECONDS = 10.0
 """Patroni starts no server while this program runs."""
 
 _SEGMENT_SIZE = "SELECT setting FROM pg_settings WHERE name = 'wal_segment_size'"
+_RECEIVERS = "SELECT pid FROM pg_stat_get_activity(NULL) WHERE backend_type = 'walreceiver'"
 
 
 class PromotionRefused(Exception):
@@ -147,6 +149,7 @@ class PromotionGuard:
         ):
             _say(f"{step.member} is the better candidate, and gets the leader key")
         elif isinstance(step, FetchWal):
+            self._say_once(f"copying the WAL of {step.member}, which has more but cannot lead")
             self._fetch(addresses_of(view, self._roster)[step.member], own.end)
         return isinstance(step, Promote) and self._record(view, own.end, step)
 
@@ -200,7 +203,12 @@ class PromotionGuard:
                 name = segment_at(end.timeline, position, size)
                 query = f"SELECT encode(pg_read_binary_file('pg_wal/{name}'), 'hex')"
                 content = bytes.fromhex(source.rows(query)[0][0])
+                if read_wal_report(self._own).end != end:  # it gets WAL in another way
+                    break
                 write_durably(f"{self._member.data}/pg_wal/{name}", content, only_writer=True)
+        # Replay looks into pg_wal only after the receiver, which may wait for a dead host, ends.
+        for (pid,) in self._own.rows(_RECEIVERS):
+            os.kill(int(pid), signal.SIGTERM)
         self._own.rows("SELECT pg_reload_conf()")  # it wakes the startup process
         wait_until(lambda: read_wal_report(self._own).end > end, 2.0)
 

@@ -68,6 +68,8 @@ def guard_step(
         return Promote()
     if is_better and not patient:
         return HandOver(best)
+    # A member whose Patroni has not reported it yet may become the better candidate.
+    sources = [name for name in sources if name in view.members and view.members[name].running]
     if sources and own.replayed and not patient:
         return FetchWal(sources[0])
     return AwaitProof(proof.ahead + proof.awaited)
