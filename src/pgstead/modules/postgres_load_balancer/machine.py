@@ -76,6 +76,7 @@ CONFIGURATION = "/etc/haproxy/haproxy.cfg"
 TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
 GRACE = "/etc/haproxy/grace.lua"
+ROUTE = "/etc/haproxy/route.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 MASTER_SOCKET = f"{RUN}/master.sock"
@@ -203,6 +204,7 @@ def _haproxy(
             configuration,
             _reload(variables, context),
             *_grace(variables.haproxy, context),
+            *_route(context),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
         services=(_service(variables, context),),
@@ -253,6 +255,13 @@ def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
         answer=POSTGRES_ANSWER,
     )
     return (_lua(GRACE, text),)
+
+
+def _route(context: Context) -> tuple[File, ...]:
+    """A Lua script that leaves a leader which is out of reach to the other load balancers."""
+    if context.balancers == 1:
+        return ()
+    return (_lua(ROUTE, render("pgstead.agent", "load_balancer/route.lua.j2")),)
 
 
 def _lua(place: str, text: str) -> File:
@@ -313,7 +322,7 @@ def _configuration(
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
-        grace_script=path(GRACE) if _grace(haproxy, context) else "",
+        scripts=[path(file.path) for file in (*_grace(haproxy, context), *_route(context))],
         others=sharing_with(variables, context, address),
         steady_port=_steady_port(variables, context),
         virtual_ip_script=path(LUA),
