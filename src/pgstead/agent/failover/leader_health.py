@@ -14,7 +14,7 @@ from pgstead.agent.failover.probes import (
     PeerProbe,
 )
 
-COMMIT_SECONDS = 6.0
+COMMIT_SECONDS = 5.0
 """How much longer than `stall` a leader that answers may go without flushing or sending any WAL."""
 
 
@@ -58,13 +58,13 @@ class LeaderHealth:
         """
         if not (self.has_answered and any(peer.answered for peer in self._peers.values())):
             return 0.0
-        return min(self._commit_waits_for(now), self._disk.good_for(now))
+        return min(self.commit_waits_for(now), self._disk.good_for(now))
 
     def ask_peers(
         self, member: LocalMember, addresses: Collection[str], login: dict[str, str], now: float
     ) -> None:
         """Ask the other standbys for as long as a commit waits."""
-        wanted = set(addresses) if self._commit_waits_for(now) > SLOW_DISK_SECONDS else set()
+        wanted = set(addresses) if self.commit_waits_for(now) > SLOW_DISK_SECONDS else set()
         for address in self._peers.keys() - wanted:
             self._peers.pop(address).ended = True
         for address in wanted - self._peers.keys():
@@ -75,5 +75,6 @@ class LeaderHealth:
         for probe in (self._answers, self._commits, *self._peers.values()):
             probe.ended = True
 
-    def _commit_waits_for(self, now: float) -> float:
+    def commit_waits_for(self, now: float) -> float:
+        """Seconds for which the trial commit has waited without any WAL arriving here."""
         return min(self._commits.silence(now), now - self._own.advanced, now - self.since)

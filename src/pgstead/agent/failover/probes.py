@@ -116,7 +116,7 @@ class CommitProbe(Probe):
         self._own = own
 
     def _ask(self, session: SqlSession, asked: float) -> None:
-        if asked - self._own.advanced > self.interval and session.rows(_SESSIONS_WAIT):
+        if asked - self._own.advanced > self.interval / 2 and session.rows(_SESSIONS_WAIT):
             session.rows(_TRIAL_COMMIT)
 
 

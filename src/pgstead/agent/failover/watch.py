@@ -178,7 +178,9 @@ class FailoverWatch:
             time.sleep(self._stall / 4)
         while time.monotonic() < until:
             time.sleep(tick)
-            if self._lateness(time.monotonic()) > self._stall / 3:
+            now = time.monotonic()
+            has_stalled = self._leader and self._leader.stalled_for(now) > self._commit_limit
+            if self._lateness(now) > self._stall / 3 or (has_stalled and not self._failure):
                 return
 
     def _lateness(self, now: float) -> float:
@@ -192,9 +194,11 @@ class FailoverWatch:
 
     def _observe(self) -> Observation:
         self._check_filter()
-        if self._leader is not None and self._silence(time.monotonic()) > self._stall / 3:
-            self._etcd.avoid(self._leader.address)
-        asked = time.monotonic()
+        asked, leader = time.monotonic(), self._leader
+        if leader and (
+            leader.silent_for(asked) > self._stall / 3 or leader.commit_waits_for(asked) > 1.0
+        ):
+            self._etcd.avoid(leader.address)
         try:
             view = etcd_view(self._etcd.read())
             self._follow(view, asked)

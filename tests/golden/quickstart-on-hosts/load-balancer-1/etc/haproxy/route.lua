@@ -3,7 +3,8 @@
 -- leader's PostgreSQL, or only with small packets. Such a leader gets the weight 0 here. That closes
 -- the port and gives up a virtual address, so that clients go to another load balancer.
 
-local ANSWER = 1.2 -- seconds; a lost SYN is sent again after one
+local CONNECT = 1.2 -- seconds; a lost SYN is sent again after one
+local QUICK, SLOW = 0.2, 0.7 -- seconds for an answer
 local PAUSE = 2 -- seconds between two trials while all is well and there are sessions
 
 -- A request for GSS encryption of that size. PostgreSQL answers it before any login, and logs
@@ -13,11 +14,12 @@ local function request(size)
 end
 local SMALL, LARGE = request(8), request(9500)
 
-local function ask(server, question)
+local function ask(server, question, seconds)
   local host, port = server:get_addr():match("^(.*):(%d+)$")
   local socket = core.tcp()
-  socket:settimeout(ANSWER)
+  socket:settimeout(CONNECT)
   local connected = socket:connect(host, tonumber(port))
+  socket:settimeout(seconds)
   local answered = connected and socket:send(question) and socket:receive(1)
   socket:close()
   return connected, answered
@@ -25,10 +27,10 @@ end
 
 -- A server that answers no request at all is busy or frozen. Another load balancer would not help.
 local function is_out_of_reach(server)
-  local connected, answered = ask(server, LARGE)
+  local connected, answered = ask(server, LARGE, SLOW)
   if answered then return false end
   if not connected then return true end
-  return select(2, ask(server, SMALL)) and not select(2, ask(server, LARGE))
+  return select(2, ask(server, SMALL, QUICK)) and not select(2, ask(server, LARGE, SLOW))
 end
 
 -- By the server's name: when it was last in reach, and how many trials have failed since.
@@ -63,6 +65,6 @@ core.register_task(function()
         if is_closed then server:set_weight("1") end
       end
     end
-    core.msleep(500)
+    core.msleep(300)
   end
 end)
