@@ -60,11 +60,13 @@ def test_the_primary_is_asked_for_by_its_present_name(make: Make, balancer: Tree
         "bind 10.1.0.9:5432",
         "server postgres-1 10.1.0.5:5432 track primary_checks/postgres-1",
     ]
+    promoted = '"role": "(primary|master|standby_leader)"'
     assert sections["backend primary_checks"] == [
         "timeout connect 15s",
         "option httpchk",
-        "http-check send meth OPTIONS uri /primary",
+        "http-check send meth GET uri /primary",
         "http-check expect status 200",
+        f"http-check expect error-status L7STS ok-status L7OK rstring '{promoted}'",
         "server postgres-1 10.1.0.5:5432 check " + check,
     ]
 

@@ -8,6 +8,7 @@ from pgstead.cli.app import app
 from pgstead.cli.failure import guarded
 from pgstead.engine.plan import Action, Plan
 from pgstead.errors import Refused
+from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
 from pgstead.operations import plan as planning
 from pgstead.operations.destroy import destroy
 from pgstead.operations.session import open_session
@@ -50,7 +51,8 @@ def test_a_newer_one_changes_nothing_and_new_members_follow(file: Path) -> None:
     file.write_text(STACK.format(3, ""))
     changes = {one.address: one for one in plan(file).pending if one.kind == "machine"}
     for old in ("machine.postgres-1", "machine.postgres-2"):  # their agents can now fail over
-        assert all("agent" in key or "package:" in key for key in changes[old].changed)
+        others = changes[old].changed.keys() - {f"file:{HOOK_SETTINGS}"}  # it lists the members
+        assert all("agent" in key or "package:" in key for key in others)
         assert not changes.pop(old).exclusive
     assert set(changes) == {"machine.postgres-3", "machine.load-balancer-1"}
     assert versions(file) == ["17", "17", "17"]

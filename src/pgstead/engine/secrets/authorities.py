@@ -35,8 +35,8 @@ class Authorities:
     def __init__(self, rows: Rows, now: datetime) -> None:
         self._rows, self._now = rows, now
         self._wanted: dict[str, Authority] = {}
-        self._given: dict[str, Authority] = {}
-        """The user's own authorities that have a key, by their certificates."""
+        self._untried: dict[str, Authority] = {}
+        """The user's own authorities, by certificate, until strict verification was tried."""
         self._requests: dict[str, CertificateRequest] = {}
         self._steps: dict[str, trust.RotationStep] = {}
         self._expiring: dict[str, None] = {}
@@ -56,7 +56,7 @@ class Authorities:
                 check_authority(name, given)
                 self._wanted[name] = given
                 if given.key:
-                    self._given[given.certificate] = given
+                    self._untried[given.certificate] = given
         if name not in self._wanted:
             place = name if source == 1 else f"{name}/{source}"
             row = self._rows.get(f"authority/{place}", lambda: self._make(name))
@@ -113,9 +113,11 @@ class Authorities:
     def _for_strict_verifiers(self, certificate: str, request: CertificateRequest) -> str:
         """What stands for an authority. It is stored, since a replaced one has no key any more."""
         place = f"remembered/strict-authority/{read(certificate).fingerprint}"
-        given = self._given.get(certificate)
-        if self._rows.find(place) is None and given and request.server:
-            self._rows.keep(place, {"value": for_strict_verifiers(given, request)})
+        given = self._untried.pop(certificate, None) if request.server else None
+        if given and self._rows.find(place) is None:
+            restated = for_strict_verifiers(given, request)
+            if restated != certificate:
+                self._rows.keep(place, {"value": restated})
         self._rows.ask(place)
         row = self._rows.find(place)
         return str(row["value"]) if row else certificate
