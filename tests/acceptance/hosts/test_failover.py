@@ -84,16 +84,12 @@ def scenario(stack: Stack, name: str) -> tuple[dict[str, Any], dict[str, str]]:
 @pytest.fixture
 def default_lease(stack: Stack) -> Iterator[None]:
     """For drills that wait until the leader's lease has ended."""
-
-    def patch(settings: dict[str, Any]) -> dict[str, Any]:
-        patroni = members(stack).api(stack.leader())
-        before = patroni.config()
-        patroni.patch_config(settings)
-        return {name: before[name] for name in settings}
-
-    before = patch({"ttl": 20, "retry_timeout": 8, "loop_wait": 2})
+    servers = members(stack)
+    patroni = servers.api(next(iter(servers.postgres)))
+    timings, before = {"ttl": 20, "retry_timeout": 8, "loop_wait": 2}, patroni.config()
+    patroni.patch_config(timings)
     yield
-    patch(before)
+    patroni.patch_config({name: before[name] for name in timings})
 
 
 @pytest.mark.usefixtures("default_lease")
