@@ -13,6 +13,7 @@ from pgstead.clusters.groups import Groups, Previous, group, never
 from pgstead.clusters.health import of_groups
 from pgstead.clusters.patroni import member as patroni_member
 from pgstead.clusters.patroni.rolling_restart import Do, Next
+from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.plan import RUNNING
 from pgstead.engine.resource import Data, Observed, Recorded, Resource, Step, Steps
@@ -94,7 +95,11 @@ class MachineProvider:
         def steps() -> Steps:
             if machine is not None and isinstance(machine.membership, EtcdMember):
                 yield from self.etcd.leave_before_replacement(machine, recorded)
-            yield from self.platform.delete(recorded, data=Data.KEEP)
+            removal = self.platform.delete(recorded, data=Data.KEEP)
+            if machine is not None and isinstance(member := machine.membership, PatroniMember):
+                scope = self.groups.patroni[member.scope]
+                removal = StandbyCopies(scope, member.name).around(removal)
+            yield from removal
             yield from self.create(resource, recorded=recorded)
 
         yield from self.disturbed(resource.address.removeprefix(PREFIX), steps())
@@ -102,11 +107,13 @@ class MachineProvider:
     def delete(self, recorded: Recorded, *, data: Data) -> Steps:
         """Leave the cluster, if there is one left, then stop and remove the machine."""
         place = recorded_members.read(recorded.place)
+        removal = self.platform.delete(recorded, data=data)
         if place is not None and place.kind == "etcd" and place.group in self.groups.etcd:
             yield from self.etcd.leave(place)
         elif place is not None and place.kind == "patroni" and place.group in self.groups.patroni:
             yield from self.patroni.leave(place)
-        yield from self.platform.delete(recorded, data=data)
+            removal = self.patroni.copies_of(place).around(removal)
+        yield from removal
         if place is not None and place.kind == "patroni":
             yield from self.patroni.after_leaving(place)
 

@@ -23,10 +23,12 @@ from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.failover.observation import etcd_view
+from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.failover.wal_reports import read_wal_reports
 from pgstead.agent.patroni.discarded_wal import keep_discarded_wal
 from pgstead.agent.patroni.first_copy import rewind_to_any_site
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
+from pgstead.agent.rebuild.standby_copies import wait_for_other_standby
 
 _ANSWER_SECONDS = 30
 
@@ -93,7 +95,10 @@ def _main(file: str, verb: str, *argv: str) -> int:
     member = member_from(settings["member"])
     if verb == "copy":
         dsn = dict(word.partition("=")[::2] for word in argv).get("--connstring", "")
-        _wait_for_complete_source(member, _parameters(dsn).get("host", ""))
+        source = _parameters(dsn).get("host", "")
+        _wait_for_complete_source(member, source)
+        if os.path.isdir(f"{member.data}/pg_wal"):
+            wait_for_other_standby(member, roster_from(settings["roster"]), source)
         _keep(member, dsn, "a new copy")
         print("this method makes no copy, and leaves that to the next one", file=sys.stderr)
         return 1

@@ -8,12 +8,13 @@ from datetime import datetime
 from functools import partial
 
 from pgstead.clients.postgres import Login, connect
-from pgstead.clusters import condition
+from pgstead.clusters import condition, recorded_members
 from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import Groups, PatroniScope, api
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL
+from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import lost_password
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.engine.lost import has_served
@@ -156,18 +157,22 @@ class PatroniMachines:
     def leave(self, place: RecordedMember) -> Steps:
         """Steps until a former member may be stopped for good."""
         scope = self.groups.patroni[place.group]
-        first = scope.first
-        leaving = PatroniMember(
-            scope=scope.name,
-            namespace=first.namespace,
-            name=place.name,
-            address=place.address,
-            operator=first.operator,
-            settings=first.settings,
-            access=first.access,
-            api_port=place.port,
-        )
-        yield from patroni_steps.make_gone(scope, leaving)
+        yield from patroni_steps.make_gone(scope, _former(scope, place), self._all_former(scope))
+
+    def copies_of(self, place: RecordedMember) -> StandbyCopies:
+        """What keeps the commits that a former member has acknowledged."""
+        scope = self.groups.patroni[place.group]
+        return StandbyCopies(scope, place.name, self._all_former(scope))
+
+    def _all_former(self, scope: PatroniScope) -> dict[str, PatroniMember]:
+        """The members that have left the stack file, by name. Any of them may still lead."""
+        places = (recorded_members.read(known.place) for known in self.recorded.values())
+        return {
+            place.name: _former(scope, place)
+            for place in places
+            if place and (place.kind, place.group) == ("patroni", scope.name)
+            if scope.machine_of(place.name) is None
+        }
 
     def after_leaving(self, place: RecordedMember) -> Steps:
         """Steps after the machine is gone: the others forget it; the last one removes the keys."""
@@ -200,6 +205,20 @@ class PatroniMachines:
     def _delete_keys(self, place: RecordedMember) -> None:
         cluster = self.groups.etcd[place.etcd_cluster]
         as_root(cluster, self.previous).delete_prefix(place.prefix)
+
+
+def _former(scope: PatroniScope, place: RecordedMember) -> PatroniMember:
+    first = scope.first
+    return PatroniMember(
+        scope=scope.name,
+        namespace=first.namespace,
+        name=place.name,
+        address=place.address,
+        operator=first.operator,
+        settings=first.settings,
+        access=first.access,
+        api_port=place.port,
+    )
 
 
 def _loaded(member: PatroniMember) -> datetime | None:

@@ -35,6 +35,7 @@ from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition
 from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
@@ -243,6 +244,8 @@ def steps(
     `kept` is called with the folder that holds it then.
     """
     name = found.member.name
+    if found.verdict.do in (Rebuild.KEEP, Rebuild.COPY):
+        yield from StandbyCopies(scope, name).steps()
     if found.verdict.do is Rebuild.KEEP:
         yield Step(f"keep the old data of {name}", partial(_keep, platform, found, kept))
     if found.verdict.do in (Rebuild.KEEP, Rebuild.COPY):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 from pgstead.clients.patroni import NodeStatus, PatroniClient
@@ -340,10 +341,17 @@ def make_rest(scope: PatroniScope, name: str) -> Steps:
     )
 
 
-def make_gone(scope: PatroniScope, leaving: PatroniMember) -> Steps:
-    """Steps until a member that has left the scope may be stopped for good."""
+def make_gone(
+    scope: PatroniScope,
+    leaving: PatroniMember,
+    former: Mapping[str, PatroniMember] = MappingProxyType({}),
+) -> Steps:
+    """Steps until a member that has left the scope may be stopped for good.
+
+    `former` are all that have left it, by name.
+    """
     expected = frozenset(member.name for member in scope.members.values())
-    everyone = replace(scope, members={**scope.members, leaving.name: leaving})
+    everyone = replace(scope, members={**scope.members, **former, leaving.name: leaving})
     yield from _until_go(
         everyone,
         f"removing {leaving.name}",
