@@ -52,6 +52,10 @@ class Unreachable(PlatformError):
     """A host, or a cloud, that does not answer: nothing of it can be seen."""
 
 
+class NoAnswer(Unreachable):
+    """Something that a command needs did not answer before the command's deadline."""
+
+
 class ClientError(PgsteadError):
     """A server (etcd, Patroni, PostgreSQL, HAProxy) answered with an error or not at all."""
 

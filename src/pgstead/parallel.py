@@ -8,6 +8,8 @@ from concurrent.futures import wait as wait_for
 from functools import partial
 from typing import TypeVar
 
+from pgstead.deadline import inheriting
+
 K = TypeVar("K")
 V = TypeVar("V")
 
@@ -21,9 +23,9 @@ def first_answer(function: Callable[[V], K | None], values: Mapping[str, V]) -> 
     One is asked first. If it has no answer, or is slow, all others are asked side by side;
     those that hang are not waited for.
     """
-    pool = ThreadPoolExecutor(max(1, len(values)))
+    pool, ask = ThreadPoolExecutor(max(1, len(values))), inheriting(function)
     try:
-        return _first_answer([partial(pool.submit, function, value) for value in values.values()])
+        return _first_answer([partial(pool.submit, ask, value) for value in values.values()])
     finally:
         pool.shutdown(wait=False)
 
@@ -45,4 +47,4 @@ def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K
 def side_by_side(function: Callable[[V], K], values: Collection[V]) -> list[K]:
     """`function` of every value, in their order. An error is raised once all have ended."""
     with ThreadPoolExecutor(max(1, len(values))) as pool:
-        return list(pool.map(function, values))
+        return list(pool.map(inheriting(function), values))

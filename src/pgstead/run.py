@@ -9,12 +9,16 @@ from __future__ import annotations
 import os
 import pwd
 import shlex
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
+from pgstead import deadline
 from pgstead.errors import CommandFailed, MissingSoftware
 
 TAIL_LINES = 15
@@ -42,7 +46,7 @@ def run(
     timeout: float = 60.0,
     check: bool = True,
 ) -> Finished:
-    """Run a program to its end.
+    """Run a program to its end, or until the caller's `deadline`.
 
     Args:
         argv: The program and its arguments.
@@ -60,23 +64,23 @@ def run(
         CommandFailed: It ended with an error, or did not end in time.
     """
     words = tuple(str(word) for word in argv)
+    deadline.check()
     try:
-        done = subprocess.run(
+        process = subprocess.Popen(
             words,
-            input=stdin,
-            stdin=subprocess.DEVNULL if stdin is None else None,
+            stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE,
             stdout=output or subprocess.PIPE,
             stderr=output or subprocess.PIPE,
             env=None if env is None else dict(env),
             cwd=cwd,
-            timeout=timeout,
-            check=False,
             encoding="utf-8",
             errors="replace",
             # Ctrl-C on the terminal is for pgstead alone, which lets the program finish.
             start_new_session=True,
             **identity(user),
         )
+        collect = _output_by_deadline if deadline.is_set() else _output
+        stdout, stderr = collect(process, stdin, timeout)
     except subprocess.TimeoutExpired as error:
         raise CommandFailed(
             f"{shlex.join(words)} did not end within {timeout:g} s",
@@ -84,10 +88,36 @@ def run(
         ) from error
     except OSError as error:
         raise _not_started(words, error) from error
-    finished = Finished(words, done.returncode, done.stdout or "", done.stderr or "")
+    finished = Finished(words, process.returncode, stdout or "", stderr or "")
     if check and finished.code != 0:
         raise failure(finished)
     return finished
+
+
+def _output(process: subprocess.Popen[str], stdin: str | None, timeout: float) -> tuple[str, str]:
+    with process:
+        try:
+            return process.communicate(stdin, timeout)
+        except BaseException:
+            process.kill()
+            raise
+
+
+def _output_by_deadline(
+    process: subprocess.Popen[str], stdin: str | None, timeout: float
+) -> tuple[str, str]:
+    """Another thread waits for the program: one that hangs in a disk does not die when killed."""
+
+    def kill() -> None:
+        if process.returncode is None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+    with deadline.ended_at_exit(kill):
+        try:
+            return deadline.Question(partial(_output, process, stdin, timeout)).answer()
+        finally:
+            kill()
 
 
 def identity(user: str | None) -> dict[str, Any]:

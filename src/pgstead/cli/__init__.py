@@ -27,7 +27,7 @@ def main() -> None:
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # or it reads every package's metadata
     from pgstead.cli.app import app_for  # noqa: PLC0415 - keeps importing the package cheap
     from pgstead.cli.failure import guarded  # noqa: PLC0415
-    from pgstead.cli.signals import install  # noqa: PLC0415
+    from pgstead.cli.signals import install, leave  # noqa: PLC0415
 
     install()
     _escape_unprintable()
@@ -36,7 +36,7 @@ def main() -> None:
         lambda: _with_passphrase(lambda: app_for(words)(args=words, standalone_mode=False))
     )
     gc.freeze()  # else Python looks for garbage in all modules as it ends: a fifth of a second
-    sys.exit(code)
+    leave(code)
 
 
 def _with_passphrase(command: Callable[[], object]) -> object:

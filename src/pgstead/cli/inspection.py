@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.signals import abandon_threads
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, warn
 from pgstead.errors import SpecError
 
@@ -61,11 +62,10 @@ def activity(
         _end(file, pid, machine, terminate=cancel is None, yes=yes, form=form)
         return
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.cli.reading import reading  # noqa: PLC0415
     from pgstead.operations import inspection  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
 
-    with telling(), open_session(file) as session:
+    with reading(file) as session:
         seen = inspection.activity(
             session, machine=machine, database=database, everything=everything
         )
@@ -81,7 +81,7 @@ def _end(
 ) -> None:
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
     from pgstead.operations import inspection  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.session import running_session  # noqa: PLC0415
 
     def accept(found: Backend) -> bool:
         view.show_session(found, err())
@@ -91,7 +91,8 @@ def _end(
             return confirm("End this session, and roll back its transaction?", yes=yes)
         return confirm("Cancel this statement?", yes=yes)
 
-    with open_session(file) as session:
+    abandon_threads()
+    with running_session(file) as session:
         end = inspection.terminate if terminate else inspection.cancel
         ended = end(session, pid, accept=accept, machine=machine)
     if form is Format.JSON:
@@ -125,11 +126,10 @@ def queries(
 ) -> None:
     """Show which statements cost most, on the leader and the standbys."""
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.cli.reading import reading  # noqa: PLC0415
     from pgstead.operations import inspection  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
 
-    with telling(), open_session(file) as session:
+    with reading(file) as session:
         if seconds is not None and seconds > 0:
             say(f"measuring for {seconds:g} s")
         seen = inspection.queries(
@@ -157,16 +157,27 @@ def tables(
     ] = "size",
     limit: Limit = 20,
     database: Database = None,
+    seconds: Annotated[
+        float,
+        typer.Option(
+            "--wait",
+            metavar="SECONDS",
+            min=0,
+            help="Wait so much longer for each database; one with very many tables needs it.",
+            show_default=False,
+        ),
+    ] = 0.0,
     form: Output = Format.TEXT,
 ) -> None:
     """Show what takes the space, dead rows, the last vacuum, and unused indexes."""
     from pgstead.cli import inspection_view as view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.cli.reading import reading  # noqa: PLC0415
     from pgstead.operations import inspection  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
 
-    with telling(), open_session(file) as session:
-        seen = inspection.tables(session, order=order, limit=limit, database=database)
+    with reading(file, seconds) as session:
+        seen = inspection.tables(
+            session, order=order, limit=limit, database=database, more_seconds=seconds
+        )
     warn([*map(str, seen.unanswered), *seen.notes])
     if form is Format.JSON:
         print_json(view.as_json(seen))

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
+from typing import NoReturn
 
 INTERRUPTED = 130
 """128 + SIGINT, as shells have it."""
@@ -48,7 +50,32 @@ class Stopping:
 
 def exit_at_once() -> None:
     """Have Ctrl-C and SIGTERM end the process with code 0: an import may swallow an exception."""
-    _handle(lambda *_: os._exit(0))
+    _handle(lambda *_: _exit_now(0))
+
+
+_abandoning = threading.Event()
+
+
+def abandon_threads() -> None:
+    """Say that this command only reads, so that its end need not wait for threads that hang."""
+    _abandoning.set()
+
+
+def leave(code: int) -> NoReturn:
+    """End the process at the end of a command."""
+    if not _abandoning.is_set() or threading.active_count() == 1:
+        sys.exit(code)
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        with suppress(OSError):
+            stream.flush()
+    _exit_now(code)
+
+
+def _exit_now(code: int) -> NoReturn:
+    from pgstead.deadline import end_leftovers  # noqa: PLC0415 - start-up time; loaded by now
+
+    end_leftovers()
+    os._exit(code)
 
 
 def take_hangup() -> None:

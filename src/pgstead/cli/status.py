@@ -12,6 +12,7 @@ from pgstead.cli.arguments import (
     Output,
     StackFile,
 )
+from pgstead.cli.signals import abandon_threads
 from pgstead.cli.terminal import Format, out, print_json, warn
 from pgstead.errors import SpecError
 
@@ -37,23 +38,24 @@ def status(
     """Show each machine's role, state and replication lag, and what fails applications.
 
     TL is the timeline, disk how full its fullest disk is, cert the days until the first certificate
-    expires. Exits with 1 if there is a problem (!), but not for a note.
+    expires. Exits with 1 if there is a problem (!), but not for a note. What does not answer in
+    time is a problem; --wait gives it longer.
     """
     if watch:
         if seconds:
             raise SpecError("give one of --wait and --watch")
         from pgstead.cli.status_watch import show_changes  # noqa: PLC0415 - start-up time
 
+        abandon_threads()
         with suppress(KeyboardInterrupt):
             show_changes(file, form)
         return 0
     from pgstead.cli import status_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import telling  # noqa: PLC0415
+    from pgstead.cli.reading import reading  # noqa: PLC0415
     from pgstead.clients.http import keeping_connections  # noqa: PLC0415
-    from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.status import status_once_whole  # noqa: PLC0415
 
-    with telling(), keeping_connections(), open_session(file) as session:
+    with keeping_connections(), reading(file, seconds) as session:
         seen = status_once_whole(session, seconds)
     if session.lacking:
         warn([session.lacking.message])

@@ -55,10 +55,10 @@ def _in_place(looks: Iterator[Look], console: Console) -> None:
 
 
 def _line_by_line(looks: Iterator[Look], console: Console, form: Format) -> None:
-    """Print each poll that shows something new, once disks and backups are known too."""
+    """Print each poll that shows something new; "healthy" only once all is checked."""
     before: object = None
     for look in looks:
-        if not (look.complete or look.error):
+        if not look.complete and look.status and look.status.whole:
             continue
         said = _document(look) if form is Format.JSON else _text(look, console)
         if said != before:

@@ -763,6 +763,8 @@ def _opened(
     """
     import psycopg  # noqa: PLC0415 - heavy: a tenth of a second
 
+    from pgstead.clients.postgres_connection import BoundedConnection  # noqa: PLC0415
+
     said: list[str] = []
     major = 0
     simple = {"cursor_factory": psycopg.ClientCursor, "prepare_threshold": None}
@@ -771,7 +773,7 @@ def _opened(
     def attempt() -> psycopg.Connection[Any] | None:
         nonlocal major
         try:
-            connection = psycopg.connect(
+            connection = BoundedConnection.connect(
                 **verified(login, ca, seconds),
                 application_name="pgstead",
                 options=pgoptions(major, statement_timeout=f"{STATEMENT_SECONDS}s"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -10,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 
 from pgstead import agent
 from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, shortages
-from pgstead.agent.common.wait import in_time
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
+from pgstead.deadline import Question, is_set
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.platforms.base import Platform
@@ -25,14 +26,17 @@ __all__ = [
     "Memory",
     "Problem",
     "about",
+    "ask",
     "last_words",
-    "look",
     "read",
     "recent",
 ]
 
 SECONDS = 5.0
-"""For all machines together; one that has not answered by then is left out."""
+"""For all machines together, unless the caller has a deadline."""
+
+COMMAND_SECONDS = 60.0
+"""Longer than a deadline: a machine that hangs is to be late, not to fail and be left out."""
 
 RECENT = timedelta(minutes=5)
 """How old a line of the log may be. A server that keeps crashing writes more often."""
@@ -101,20 +105,21 @@ class Condition:
                 yield Problem(disk.filling, f"disk {disk.mount} filling")
 
 
-def look(platform: Platform, machines: Iterable[Machine]) -> dict[str, Condition]:
-    """The condition of each machine that holds data and answers in time, by name."""
-    asked = {one.name: _asking(platform, one) for one in machines if _folder(one)}
-    return {name: found for name, found in in_time(asked, SECONDS).items() if found}
+def ask(platform: Platform, machines: Iterable[Machine]) -> dict[str, Question[Condition | None]]:
+    """Ask each machine that holds data, by name. The answer is None if it cannot be reached."""
+    seconds = math.inf if is_set() else SECONDS
+    holding = (machine for machine in machines if _folder(machine))
+    return {machine.name: Question(_asking(platform, machine), seconds) for machine in holding}
 
 
 def _asking(platform: Platform, machine: Machine) -> Callable[[], Condition | None]:
-    def ask() -> Condition | None:
+    def condition() -> Condition | None:
         with suppress(PgsteadError):
             services = [one.name for one in machine.software.services if one.name in LOGGING]
             return read(platform.reach(machine.name), path(_folder(machine)), services)
         return None
 
-    return ask
+    return condition
 
 
 def last_words(platform: Platform, machines: Iterable[str]) -> str:
@@ -138,7 +143,7 @@ def read(reach: Reach, folder: str, services: Iterable[str]) -> Condition:
     Raises `PlatformError` if it cannot be reached.
     """
     words = agent.command("postgres/condition.sh", folder, str(LOG_LINES))
-    said = reach.run(words, timeout=SECONDS).stdout.splitlines()
+    said = reach.run(words, timeout=COMMAND_SECONDS).stdout.splitlines()
     logged = [line.removeprefix("log ") for line in said if line.startswith("log ")]
     for service in services:
         logged += reach.logs(service, lines=LOG_LINES)

@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pgstead.agent.alerts.succession import takeover_problem
@@ -16,6 +17,7 @@ from pgstead.clusters import agents
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import Groups, group, was_made
+from pgstead.deadline import Question
 from pgstead.engine.plan import MACHINE, RUNNING, Action, Plan
 from pgstead.engine.resource import Present, Recorded
 from pgstead.errors import PgsteadError
@@ -133,7 +135,7 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
     healthy = {one.machine for one in status.members if one.healthy}
     judged = healthy if any(_problems(session, seen, healthy)) and session.is_idle else set()
     if seen.missing(judged):
-        seen = _once_running(session, judged, RETURNING)
+        seen = Question(partial(_once_running, session, judged, RETURNING)).answer_or(seen)
     problems, real = tuple(_problems(session, seen, judged)), status.platform != "memory"
     return replace(
         status,

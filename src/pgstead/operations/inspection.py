@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
 
+from pgstead import deadline
 from pgstead.clusters.groups import group
 from pgstead.clusters.inspection import activity as _activity
 from pgstead.clusters.inspection import queries as _queries
@@ -16,7 +17,7 @@ from pgstead.clusters.inspection.queries import Queries
 from pgstead.clusters.inspection.servers import Server, ask_servers
 from pgstead.clusters.inspection.tables import Tables
 from pgstead.clusters.postgres.provider import targets
-from pgstead.errors import NotReady, Refused, SpecError
+from pgstead.errors import NoAnswer, NotReady, Refused, SpecError
 from pgstead.membership import LoadBalancer
 from pgstead.operations.session import Session
 from pgstead.operations.site_refusals import is_following
@@ -24,10 +25,10 @@ from pgstead.operations.site_refusals import is_following
 __all__ = ["activity", "cancel", "queries", "tables", "terminate"]
 
 _SECONDS = 8.0
-"""For a server that freezes in the middle of an answer."""
+"""For a server's answer, unless the caller's deadline is earlier."""
 
-_TABLES_SECONDS = 60.0
-"""The same, for going through all of its databases."""
+_FIRST_SHARE = 0.4
+"""Of the caller's deadline, for a question that comes before the main one."""
 
 _LONGEST_SAMPLE = 3600.0
 
@@ -77,7 +78,7 @@ def cancel(
         )
     if not accept(found):
         return None
-    _activity.signal(_servers(session, found.machine)[0], found, terminate=False)
+    _signal(session, found, terminate=False)
     return found
 
 
@@ -91,8 +92,20 @@ def terminate(
     found = _session(session, pid, machine)
     if not accept(found):
         return None
-    _activity.signal(_servers(session, found.machine)[0], found, terminate=True)
+    _signal(session, found, terminate=True)
     return found
+
+
+def _signal(session: Session, backend: Backend, *, terminate: bool) -> None:
+    """One statement, so a deadline cannot leave it half done."""
+    server = _servers(session, backend.machine)[0]
+    deadline.in_time(
+        partial(_activity.signal, server, backend, terminate=terminate),
+        lambda: NoAnswer(
+            f"{backend.machine} did not answer in time; session {backend.pid} may still run",
+            hint=f"see `pgstead inspect activity {session.file}`",
+        ),
+    )
 
 
 def _session(session: Session, pid: int, machine: str | None) -> Backend:
@@ -159,6 +172,7 @@ def queries(
         )
     if seconds is not None:
         time.sleep(seconds)  # the measurement itself
+        deadline.renew(deadline.SECONDS)
         before, servers = counted, [one for one in servers if one.machine in counted]
         after, lost = ask_servers(servers, _queries.read, _SECONDS)
         counted = {name: _queries.between(before[name], one) for name, one in after.items()}
@@ -170,18 +184,32 @@ def queries(
 
 
 def tables(
-    session: Session, *, order: str = "size", limit: int = 20, database: str | None = None
+    session: Session,
+    *,
+    order: str = "size",
+    limit: int = 20,
+    database: str | None = None,
+    more_seconds: float = 0.0,
 ) -> Tables:
     """The largest tables, or with the `order` dead those with most dead rows; and unused indexes.
 
+    A server is left out if one of its databases takes too long; it gets `more_seconds` for each.
     Raises `NotReady` without a leader, `ClientError` if no server answers.
     """
     _must_fit(order, _tables.ORDERS, limit)
     servers = _servers(session, None)
     _must_know(servers, database)
-    follows = is_following(session)
-    ask = partial(_tables.read, order=order, limit=limit, database=database, follows=follows)
-    stored, missing = ask_servers(servers, ask, _TABLES_SECONDS)
+    following = deadline.Question(partial(is_following, session), _SECONDS, _FIRST_SHARE)
+    follows, seconds = following.answer_or(late=False), _SECONDS + more_seconds
+    ask = partial(
+        _tables.read,
+        order=order,
+        limit=limit,
+        database=database,
+        follows=follows,
+        seconds_each=seconds,
+    )
+    stored, missing = ask_servers(servers, ask, seconds)
     if not follows and all(one.standby for one in stored.values()):
         raise NotReady(
             "; ".join(("no leader answers, and only it knows the dead rows", *map(str, missing))),
@@ -230,7 +258,9 @@ def _must_know(servers: Sequence[Server], database: str | None) -> None:
         with server.reading() as reader:
             return [one.shown for one in reader.databases()]
 
-    known = {name for each in ask_servers(servers, names, _SECONDS)[0].values() for name in each}
+    with deadline.within(share=_FIRST_SHARE):
+        answers = ask_servers(servers, names, _SECONDS)[0]
+    known = {name for each in answers.values() for name in each}
     if database not in known:
         raise SpecError(
             f"there is no database {database!r}", hint=f"name one of {', '.join(sorted(known))}"

@@ -12,13 +12,15 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from pgstead import deadline
 from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.results import Status
-from pgstead.operations.session import Session, open_session
+from pgstead.operations.session import Session, open_session, state_is_silent
 from pgstead.operations.status import status
 
 T = TypeVar("T")
@@ -219,29 +221,31 @@ class Watcher:
 
     def _look(self, number: int) -> Look:
         try:
-            opened = self._open()
-            earlier = opened.known
-            seen = status(opened.session, conditions=False, earlier=earlier)
-            opened.usable = True
-            if opened.mistake:
-                words = f"the stack file has a mistake; {opened.mistake.message}"
-                seen = replace(seen, problems=(*seen.problems, words))
-            changing = holder_of(opened.session.state)
-            opened.complete(changing)  # not before: it would delay the first look
-            return Look(
-                number,
-                datetime.now(UTC),
-                seen,
-                complete=earlier is not None,
-                changing=changing,
-                mistake=opened.mistake,
-            )
+            return deadline.in_time(partial(self._ask, number), partial(state_is_silent, self.file))
         except PgsteadError as error:
             failed = error
         except Exception as error:  # noqa: BLE001 - the next look may work
             failed = PgsteadError(f"internal error: {type(error).__name__}: {error}")
         self._close_session()
         return Look(number, datetime.now(UTC), error=failed)
+
+    def _ask(self, number: int) -> Look:
+        opened = self._open()
+        earlier, changing = opened.known, holder_of(opened.session.state)
+        seen = status(opened.session, conditions=False, earlier=earlier)
+        opened.usable = True
+        if opened.mistake:
+            words = f"the stack file has a mistake; {opened.mistake.message}"
+            seen = replace(seen, problems=(*seen.problems, words))
+        opened.complete(changing)  # not before: it would delay the first look
+        return Look(
+            number,
+            datetime.now(UTC),
+            seen,
+            complete=earlier is not None,
+            changing=changing,
+            mistake=opened.mistake,
+        )
 
     def _open(self) -> _Opened:
         """The session; another one once the stack file or the state's materials have changed.
@@ -261,6 +265,7 @@ class Watcher:
                 session = closing.enter_context(open_session(self.file))
                 made_from = file, session.state.version()
                 session.use_running()
+                deadline.check()  # a later look may have opened its own session meanwhile
                 opened = _Opened(session, made_from, closing.pop_all(), known)
         except SpecError as error:
             if before is None:

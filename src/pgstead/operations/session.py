@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pgstead import redaction, spec
+from pgstead import deadline, redaction, spec
 from pgstead.agent.daemon.keys import ALERTS_TASK, HOLD_KEY
 from pgstead.agent.patroni.lost_slots import BY_RESTORE
 from pgstead.clients.etcd import EtcdClient
@@ -30,6 +30,7 @@ from pgstead.engine.state.store import State
 from pgstead.errors import (
     ClientError,
     MissingSoftware,
+    NoAnswer,
     PgsteadError,
     PlatformError,
     Refused,
@@ -44,7 +45,7 @@ from pgstead.operations.state.location import Machines, open_stack_state
 from pgstead.platforms.base import HasHosts, IsRemote, SharesAddresses
 from pgstead.sentinel import service
 from pgstead.sentinel.lock import held
-from pgstead.waiting import waiting_for
+from pgstead.waiting import under_way, waiting_for
 
 if TYPE_CHECKING:
     from pgstead.clusters.groups import EtcdCluster
@@ -208,7 +209,7 @@ class Session:
     def read(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""
         with suppress(PlatformError):
-            return self.platform.reach(machine).read(path)
+            return _unless_late(lambda: self.platform.reach(machine).read(path))
         return None
 
     def _status(self, address: str) -> str | None:
@@ -229,7 +230,7 @@ class Session:
             return None
         with suppress(ClientError):
             place = (member.address, member.client_port)
-            return ask(EtcdClient([place], member.operator)) or None
+            return _unless_late(partial(ask, EtcdClient([place], member.operator))) or None
         return None
 
     @cached_property
@@ -638,6 +639,11 @@ class Session:
         return _without_servers(found, away) if away else found
 
 
+def _unless_late(ask: Callable[[], str | None]) -> str | None:
+    """Under a deadline, a machine that hangs gets a small share of it, and then counts as down."""
+    return deadline.Question(ask, share=0.2).answer_or(None) if deadline.is_set() else ask()
+
+
 def _without_servers(found: Mapping[str, Observed], away: Iterable[str]) -> Mapping[str, Observed]:
     """Expect no answer from a server whose machine is known to be away."""
     from pgstead.clusters.postgres.content import ANY, guc_key  # noqa: PLC0415 - seldom
@@ -816,6 +822,33 @@ def open_session(
         ):
             session.brought_back = _bring_back(session, leaving=command == DESTROY)
         yield session
+
+
+@contextmanager
+def running_session(file: Path) -> Iterator[Session]:
+    """Open a stack that is up, only to read, by the caller's deadline or within the usual time.
+
+    Raises `NoAnswer` if its state does not answer, and the errors of `open_session`.
+    """
+    with ExitStack() as closing:
+
+        def opened() -> Session:
+            session = closing.enter_context(open_session(file))
+            session.use_running()
+            _ = session.machines
+            return session
+
+        yield deadline.in_time(opened, partial(state_is_silent, file))
+
+
+def state_is_silent(file: Path) -> NoAnswer:
+    """The error of a command that does not get as far as asking the stack's servers."""
+    waits = ", ".join(dict.fromkeys(wait.what for wait in under_way()))
+    return NoAnswer(
+        f"the state of {file} could not be read in time" + f", waiting for {waits}" * bool(waits),
+        hint="check the place that keeps it: the file's folder, the database in `state.url`, or the"
+        " machines and their platform. On a host, `pgstead-host` works without the state",
+    )
 
 
 def _bring_back(session: Session, *, leaving: bool) -> tuple[str, ...]:

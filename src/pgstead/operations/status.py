@@ -1,17 +1,22 @@
-"""Check a stack: all members are asked in parallel."""
+"""Check a stack: all members are asked in parallel, under one `deadline`.
+
+What is not answered in time is a problem: the stack is healthy only if that was seen.
+"""
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
+from pgstead import deadline
 from pgstead.agent.alerts.checks import (
     CheckedServer,
     checks_failed,
@@ -20,7 +25,7 @@ from pgstead.agent.alerts.checks import (
     shown_name,
 )
 from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.problems import IS_PAUSED, NO_LEADER, NO_STANDBY, Notice
+from pgstead.agent.alerts.problems import CHECKS, IS_PAUSED, NO_LEADER, NO_STANDBY, Notice
 from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.agent.certificates.presented import expiry_problems
 from pgstead.clients import pgbouncer
@@ -40,6 +45,7 @@ from pgstead.clusters.postgres.checks import Answers, Readers
 from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
 from pgstead.connection import host_port
+from pgstead.deadline import Question
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import Machine
 from pgstead.membership import (
@@ -55,11 +61,12 @@ from pgstead.operations import agents, sentinel_events
 from pgstead.operations.disks import disk_problems, missing_disk
 from pgstead.operations.journal import Unreadable
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
-from pgstead.operations.session import Session
+from pgstead.operations.session import Session, state_is_silent
 from pgstead.operations.switchover import NEVER, view_of
-from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.waiting import latest, wait
+
+T = TypeVar("T")
 
 PRIMARY = "primary"
 """HAProxy's proxy that must have exactly one server up."""
@@ -69,6 +76,12 @@ SERVING = 90.0
 
 BETWEEN_LOOKS = 0.5
 """Seconds between two checks while waiting for a stack: each asks every member."""
+
+_POWER_SECONDS = 5.0
+"""For the platform to say whether a machine is on: `status --watch` asks that at every look."""
+
+_CLUSTER_SHARE = 0.4
+"""Of the deadline, for a cluster to describe itself: its members are asked after that."""
 
 SHOWN_EVENTS = 5
 """How many of the sentinel's latest events are shown, and how many of the agents'."""
@@ -83,6 +96,7 @@ NO_WRITES = "takes no writes"
 NO_SPACE = "no space"
 NO_QUORUM = "etcd has no quorum, so there is no failover"
 NO_DISK = "disk missing"
+_HOST_IS_LATE = "no answer in time from its host or platform"
 _AWAY = (STOPPED, MAINTENANCE, NO_DISK)
 
 WHOLE = "the stack"
@@ -104,74 +118,127 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     """Every machine's role and health; with `conditions` also its disk, log, settings and checks.
 
     Without them it only says whether the stack works now, which it may do even with a full disk;
-    or it repeats what an `earlier` look has found out about them. Raises `StateError` if the stack
-    never came up.
+    or it repeats what an `earlier` look has found out about them. It answers by the caller's
+    deadline, or within `deadline.SECONDS`. Raises `StateError` if the stack never came up, and
+    `NoAnswer` if its state does not answer.
     """
     session.use_running()
     groups = group(session.machines, session.materials.server_passwords)
+    look_once = partial(_status, session, groups, earlier, conditions=conditions)
+    return deadline.in_time(look_once, partial(state_is_silent, session.file))
+
+
+def _status(
+    session: Session, groups: Groups, earlier: Status | None, *, conditions: bool
+) -> Status:
+    """All is asked at the start, so that a question that hangs takes no time from another."""
     known = {one.machine: one for one in earlier.members} if earlier else {}
     readers, previous = Readers(), session.materials.server_passwords
     real = conditions and session.platform.kind != "memory"
-    with ThreadPoolExecutor(7) as pool:
-        read = pool.submit(readers.read, groups, previous) if real else None
-        reported = pool.submit(agents.look, session) if conditions else None
-        importing = pool.submit(_import, session) if real else None
-        upgrade = pool.submit(_upgrade, session, groups) if conditions else None
-        settings = pool.submit(_settings, session, groups) if conditions else None
-        asking = pool.submit(_programs, session) if conditions else None
-        succession = pool.submit(read_awaited, groups) if real else None
-        seen = look(_made(session), groups, conditions=conditions, known=known)
-    if resting := session.resting:
-        seen = _resting(seen, resting)
-    if any(one.state == STOPPED for one in seen.members):
-        seen = _planned(seen, session)
-    leads = seen.patroni is None or seen.patroni.leader is not None
-    wrong = settings.result() if settings else ()
-    if not (conditions or leads):
-        wrong = tuple(_refused_logins(session, groups))
-    sending, unsent = _alerts(session) if conditions else ("", ())
+    parts: dict[str, Question[Any]] = {}
+
+    def ask(what: str, question: Callable[[], T]) -> Question[T]:
+        parts[what] = Question(question)
+        return parts[what]
+
+    patroni = _ask_patroni(session.machines)
+    own = ask("the state", lambda: tuple(_own(session)))
+    events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
+    read = reported = importing = sites = upgrade = settings = alerts = asking = None
+    if real:
+        read = ask("the servers' checks", partial(readers.read, groups, previous))
+        importing = ask("the import", partial(_import, session))
+        sites = ask(
+            "the link to the other site",
+            lambda: site_links.look(groups, patroni.answer_or(None), session.file),
+        )
+        settings = ask("roles and settings", partial(_settings, session, groups))
+    if conditions:
+        reported = ask("the agents", partial(agents.look, session))
+        upgrade = ask("the way back from the upgrade", partial(_upgrade, session, groups))
+        alerts = ask("the alerts", partial(_alerts, session))
+        asking = Question(partial(_programs, session))  # only advice
+    succession = Question(partial(read_awaited, groups)) if real else None
+    seen = _look(_made(session), groups, patroni, known, conditions=conditions)
+    seen = _planned(_resting(seen, session.resting), session)
+    writes_wait = Question(partial(_writes_wait, session.machines, seen.patroni, seen.members))
+    running = [one.machine for one in seen.members if one.healthy]
+    wrong: tuple[str, ...] = ()
+    if not conditions and seen.patroni is not None and seen.patroni.leader is None:
+        wrong = Question(lambda: tuple(_refused_logins(session, groups))).answer_or(())
     found: list[Problem] = []
     if read:
-        running = [one.machine for one in seen.members if one.healthy]
-        answers = readers.again(read.result(), groups, previous, running)
+        answers = readers.again(read.answer_or({}), groups, previous, running)
         found = checked(seen.members, answers, session.file)
+    if settings:
+        wrong, late = settings.answer_or(((), ()))
+        found += _late_servers([name for name in late if name in running], found, session.file)
+    sending, unsent = alerts.answer_or(("", ())) if alerts else ("", ())
     told = set(map(about, wrong))  # a role of the stack file, whose password `up` repairs
     failing = [
         one
         for one in found
         if not isinstance(one, Notice) and about(one).split(" ", 2)[-1] not in told
     ]
-    links, apart = site_links.look(groups, seen.patroni, session.file) if real else ((), ())
-    imports = importing.result() if importing else ()
+    links, apart = sites.answer_or(((), ())) if sites else ((), ())
+    imports = importing.answer_or(()) if importing else ()
     stuck = (one for one in imports if isinstance(one, Problem))
+    unanswered = [_unchecked(what) for what, part in parts.items() if not part.is_answered()]
     lasting = (*apart, *failing, *seen.expiring, *wrong, *seen.overdue, *unsent, *stuck)
-    programs = asking.result() if asking else {}
+    lasting += (*seen.unanswered, *unanswered)
+    programs = asking.answer_or({}) if asking else {}
     runs = {
         one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
     }
-    awaited = succession.result() if succession else earlier.awaited if earlier else ()
-    awaited = awaited if LEADERLESS in map(about, seen.problems) else ()
+    awaited = _awaited(seen, succession, earlier)
     now = Status(
         session.stack.name,
         session.platform.kind,
         _with_site_lag(seen.members, links),
-        (*_own(session), *seen.problems, *waiting_problems(awaited, session.file), *lasting),
-        sentinel_events.events(session, SHOWN_EVENTS),
+        (*own.answer_or(()), *seen.problems, *waiting_problems(awaited, session.file), *lasting),
+        events.answer_or(()),
         seen.backups,
         sending,
         versions.sentences(programs),
         lasting,
-        _writes_wait(session.machines, seen.patroni, seen.members),
-        upgrade.result() if upgrade else (),
+        writes_wait.answer_or(late=False),
+        upgrade.answer_or(()) if upgrade else (),
         tuple(sorted(filter(None, runs))),
         notices=tuple(one for one in found if isinstance(one, Notice)),
         sites=links,
         imports=tuple(one for one in imports if not isinstance(one, Problem)),
         awaited=awaited,
     )
-    if reported:
-        now = agents.added(session, now, reported.result(), SHOWN_EVENTS)
+    if reported and reported.is_answered():
+        now = agents.added(session, now, reported.answer(), SHOWN_EVENTS)
     return now if earlier is None else _with_earlier(now, earlier)
+
+
+def _unchecked(what: str) -> Problem:
+    return Problem(f"{what} could not be checked: no answer in time", f"unchecked {what}")
+
+
+def _late_servers(machines: Iterable[str], found: Iterable[Problem], file: Path) -> list[Problem]:
+    """Servers that are said to run and hang in a query, unless their checks have failed too."""
+    told = set(map(about, found))
+    return [
+        Problem(
+            f"{name}: PostgreSQL runs, but did not answer a query in time; see"
+            f" `pgstead logs {file} {name}`",
+            f"{name} {CHECKS}",
+        )
+        for name in machines
+        if f"{name} {CHECKS}" not in told
+    ]
+
+
+def _awaited(
+    seen: Seen, succession: Question[tuple[str, ...]] | None, earlier: Status | None
+) -> tuple[str, ...]:
+    """The members that a cluster without a leader waits for."""
+    if LEADERLESS not in map(about, seen.problems):
+        return ()
+    return succession.answer_or(()) if succession else earlier.awaited if earlier else ()
 
 
 def _with_site_lag(
@@ -290,7 +357,8 @@ class Seen:
 
     `patroni` is None if none of its members answers. `problems` are those of the members, and if
     they were asked for, of the machines' conditions; `overdue` are those of the backups, of which
-    `backups` has a sentence each, and `expiring` those of the certificates.
+    `backups` has a sentence each, and `expiring` those of the certificates. `unanswered` says what
+    could not be checked by the caller's deadline.
     """
 
     members: tuple[MemberStatus, ...]
@@ -299,6 +367,7 @@ class Seen:
     backups: tuple[str, ...] = ()
     overdue: tuple[str, ...] = ()
     expiring: tuple[str, ...] = ()
+    unanswered: tuple[str, ...] = ()
 
 
 def look(
@@ -313,39 +382,68 @@ def look(
     From those that are `known` it takes what is slow to find out: conditions and certificates, if
     it does not look at them, and whether a machine without an API is on.
     """
-    with ThreadPoolExecutor(len(view.machines) + 3) as pool:
-        backups = pool.submit(_backups, view) if conditions else None
-        looking = pool.submit(condition.look, view.platform, view.machines if conditions else ())
-        real = conditions and view.platform.kind != "memory"
-        presented = pool.submit(certificates.look, view.machines if real else ())
-        etcd = pool.submit(_etcd_roles, groups)
-        clusters = Clusters(_view(view.machines), etcd.result())
-        silent = {
-            one.name: known[one.name]
-            for one in view.machines
-            if one.name in known and isinstance(one.membership, _WITHOUT_API)
-        }
+    return _look(view, groups, _ask_patroni(view.machines), known, conditions=conditions)
 
-        def member(machine: Machine) -> MemberStatus:
-            seen = silent.get(machine.name) or _member(machine, clusters, view, looking)
-            lacked = machine.name in known and known[machine.name].state == NO_DISK
-            return _with_disk(seen, machine, view) if conditions or lacked else seen
 
-        asked = pool.map(member, view.machines)
-        found = {**{name: one.condition for name, one in known.items()}, **looking.result()}
-        ends = {name: one.certificate_expires for name, one in known.items()}
-        for name, validity in presented.result().items():
-            ends[name] = datetime.fromtimestamp(validity.ends, UTC)
-        members = tuple(
-            replace(
-                one, condition=found.get(one.machine), certificate_expires=ends.get(one.machine)
-            )
-            for one in asked
+def _ask_patroni(machines: Iterable[Machine]) -> Question[ClusterView | None]:
+    return Question(partial(_view, machines), share=_CLUSTER_SHARE)
+
+
+def _look(
+    view: StackView,
+    groups: Groups,
+    patroni: Question[ClusterView | None],
+    known: Mapping[str, MemberStatus],
+    *,
+    conditions: bool,
+) -> Seen:
+    real = conditions and view.platform.kind != "memory"
+    backups = Question(partial(_backups, view)) if conditions else None
+    inside = condition.ask(view.platform, view.machines if conditions else ())
+    presenting = Question(partial(certificates.look, view.machines if real else ()))
+    etcd = Question(partial(_etcd_roles, groups), share=_CLUSTER_SHARE)
+    trouble = Question(view.platform.trouble)
+
+    def member(machine: Machine) -> MemberStatus:
+        before = known.get(machine.name)
+        if before and isinstance(machine.membership, _WITHOUT_API):
+            return before
+        is_etcd = isinstance(machine.membership, EtcdMember)
+        clusters = (
+            Clusters(None, etcd.answer_or({})) if is_etcd else Clusters(patroni.answer_or(None), {})
         )
-    problems = tuple(_problems(view, clusters.patroni, members))
-    told, overdue = backups.result() if backups else ((), ())
-    expiring = tuple(expiry_problems(presented.result(), view.file))
-    return Seen(members, clusters.patroni, problems, told, overdue, expiring)
+        seen = Question(partial(_asked, machine, clusters, view)).answer_or(_silent(machine))
+        if not seen.healthy or isinstance(machine.membership, _WITHOUT_API):
+            seen = _with_power(seen, view, inside.get(machine.name))
+        lacked = before is not None and before.state == NO_DISK
+        return _with_disk(seen, machine, view) if conditions or lacked else seen
+
+    asked = [(machine, Question(partial(member, machine))) for machine in view.machines]
+    answered = [question.answer_or(_silent(machine)) for machine, question in asked]
+    found = {name: one.condition for name, one in known.items()}
+    reached = inside.keys() - {one.machine for one in answered if one.reason == _HOST_IS_LATE}
+    found |= {name: now for name in reached if (now := inside[name].answer_or(None))}
+    presented = presenting.answer_or({})
+    ends = {name: one.certificate_expires for name, one in known.items()}
+    ends |= {name: datetime.fromtimestamp(valid.ends, UTC) for name, valid in presented.items()}
+    members = tuple(
+        replace(one, condition=found.get(one.machine), certificate_expires=ends.get(one.machine))
+        for one in answered
+    )
+    cluster = patroni.answer_or(None)
+    problems = tuple(_problems(view, cluster, members, trouble.answer_or("")))
+    told, overdue = backups.answer_or(((), ())) if backups else ((), ())
+    expiring = tuple(expiry_problems(presented, view.file))
+    parts: dict[str, Question[Any] | None] = {
+        "the platform": trouble,
+        "the backups": backups,
+        "the certificates": presenting,
+        **{
+            f"the disks and log of {m.machine}": inside.get(m.machine) for m in members if m.healthy
+        },
+    }
+    late = (what for what, part in parts.items() if part and not part.is_answered())
+    return Seen(members, cluster, problems, told, overdue, expiring, tuple(map(_unchecked, late)))
 
 
 def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -379,6 +477,8 @@ def _resting(seen: Seen, machines: Mapping[str, str]) -> Seen:
 
 def _planned(seen: Seen, session: Session) -> Seen:
     """What was seen, where machines that `up` has yet to create are not just called stopped."""
+    if not any(member.state == STOPPED for member in seen.members):
+        return seen
     recorded = session.state.recorded()
     new = {one.machine for one in seen.members if f"machine.{one.machine}" not in recorded}
     words = f"not created yet; `pgstead up {session.file}` does that"
@@ -410,10 +510,21 @@ def _own(session: Session) -> Iterable[str]:
 def status_once_whole(session: Session, seconds: float) -> Status:
     """The status once the stack is healthy, or after so many seconds.
 
+    After a look that took most of its time, the next has twice as much: the stack may be slow.
     Raises `StateError` if the stack never came up.
     """
+    allowed, end = deadline.SECONDS, time.monotonic() + seconds + deadline.SECONDS
+
+    def look_once() -> Status:
+        nonlocal allowed
+        with deadline.within(min(allowed, end - time.monotonic())):
+            seen = status(session)
+            if deadline.left() < allowed / 2:
+                allowed *= 2
+        return seen
+
     return latest(
-        lambda: status(session),
+        look_once,
         lambda seen: seen.whole,
         deadline=seconds,
         interval=(BETWEEN_LOOKS, BETWEEN_LOOKS),
@@ -455,18 +566,25 @@ def _why(session: Session, seen: Collection[Status]) -> str:
     return "; ".join(filter(None, (*problems, words)))
 
 
-def _settings(session: Session, groups: Groups) -> tuple[str, ...]:
-    """Roles that are shut out, refused settings, lost slots, and indexes in an old order."""
-    if session.platform.kind == "memory":
-        return ()
+def _settings(session: Session, groups: Groups) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Roles that are shut out, refused settings, lost slots, and indexes in an old order.
+
+    It also gives the machines whose server did not answer in time.
+    """
     previous = session.materials.server_passwords
     found: list[str] = []
-    targets = postgres.targets(groups)
-    for address, seen in together(
-        lambda one: postgres_problems.look(one, previous), targets
-    ).items():
+    late: list[str] = []
+    asked = {
+        address: Question(partial(postgres_problems.look, target, previous))
+        for address, target in postgres.targets(groups).items()
+    }
+    for address, question in asked.items():
+        seen = question.answer()
         found += (*_shut_out(session, address, seen.shut_out), *seen.others)
-    return (*found, *session.lost_slots)
+        late += seen.late
+        if seen.lacks_settings:
+            found.append(_unchecked(f"the settings and slots of {address.partition('.')[2]}"))
+    return (*found, *session.lost_slots), tuple(late)
 
 
 def _refused_logins(session: Session, groups: Groups) -> Iterable[str]:
@@ -502,25 +620,42 @@ def _etcd_roles(groups: Groups) -> dict[str, str]:
     return found
 
 
-def _member(
-    machine: Machine, clusters: Clusters, view: StackView, looking: Future[Any]
+def _silent(machine: Machine) -> MemberStatus:
+    """A member whose server has not said by the deadline how it is."""
+    member, role, address = machine.membership, "", ""
+    if isinstance(member, EtcdMember):
+        role, address = "etcd", host_port(member.address, member.client_port)
+    elif isinstance(member, PatroniMember | LoadBalancer | StandaloneServer):
+        roles = {PatroniMember: "patroni", LoadBalancer: "load balancer"}
+        role, address = (
+            roles.get(type(member), "standalone"),
+            host_port(member.address, member.port),
+        )
+    return MemberStatus(machine.name, role, SILENT, address, healthy=False)
+
+
+def _with_power(
+    seen: MemberStatus, view: StackView, inside: Question[Condition | None] | None
 ) -> MemberStatus:
-    seen = _asked(machine, clusters, view)
-    if seen.healthy and not isinstance(machine.membership, _WITHOUT_API):
-        return seen
-    looking.exception()  # wait: its own processes there would make a machine look as if it were on
+    """A member as stopped, if its machine is off."""
+    if inside is not None:  # the processes of that question would make the machine look on
+        inside.is_done_within(min(condition.SECONDS, deadline.left() / 2))
+    seconds = _POWER_SECONDS if deadline.is_set() else math.inf
     try:
-        power = view.platform.power(machine.name)
+        power = Question(partial(view.platform.power, seen.machine), seconds).answer_or(None)
     except PgsteadError as error:  # unknown: assume that it is on
         return replace(seen, reason=error.message)
+    if power is None:
+        return replace(seen, healthy=False, reason=_HOST_IS_LATE)
     return seen if power.on else replace(seen, state=STOPPED, lag=None, healthy=False)
 
 
 def _with_disk(seen: MemberStatus, machine: Machine, view: StackView) -> MemberStatus:
     """A member that is down, with its missing disk as the reason if it has one."""
-    if not seen.healthy and (reason := missing_disk(view.platform, machine)):
-        return replace(seen, state=NO_DISK, lag=None, reason=reason)
-    return seen
+    if seen.healthy or seen.reason == _HOST_IS_LATE:
+        return seen
+    reason = Question(partial(missing_disk, view.platform, machine)).answer_or("")
+    return replace(seen, state=NO_DISK, lag=None, reason=reason) if reason else seen
 
 
 def _asked(machine: Machine, clusters: Clusters, view: StackView) -> MemberStatus:
@@ -643,12 +778,12 @@ def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
 
 
 def _problems(
-    view: StackView, patroni: ClusterView | None, members: tuple[MemberStatus, ...]
+    view: StackView, patroni: ClusterView | None, members: tuple[MemberStatus, ...], trouble: str
 ) -> Iterable[str]:
     if all(member.state == STOPPED for member in members):
         yield Problem(f"the stack is stopped; start it with `pgstead start {view.file}`", WHOLE)
         return
-    if trouble := view.platform.trouble():
+    if trouble:
         yield f"{trouble}; `pgstead up {view.file}` repairs this"
     missing = {one.machine: one.reason for one in members if one.state == NO_DISK}
     yield from (Problem(words, first) for first, words in disk_problems(missing).items())

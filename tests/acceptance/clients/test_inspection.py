@@ -18,7 +18,7 @@ from pgstead.operations import inspection
 from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import chromium
-from support.stack import Stack, stack_in
+from support.stack import Stack, assert_no_crash, stack_in
 from support.stack_edits import require
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
@@ -315,21 +315,46 @@ def test_a_reader_that_holds_up_a_standbys_replay_is_the_root(
     assert replay["lock"] == "AccessExclusiveLock on public.replayed"
 
 
-@pytest.mark.exhaustive
-def test_a_frozen_standby_is_left_out(stack: Stack, sessions: Sessions) -> None:
+def test_a_frozen_standby_is_named_and_keeps_no_command_from_ending(
+    stack: Stack, sessions: Sessions
+) -> None:
+    """Patroni keeps its session, so the cluster goes on listing the standby as streaming."""
     sessions.open("create table quiet (id int)", "create index on quiet (id)")
-    postmaster = psutil.Process(sessions.pid(sessions.standby())).parent()
+    session = sessions.standby()
+    standby = next(name for name, role in stack.roles().items() if role != "leader")
+    postmaster = psutil.Process(sessions.pid(session)).parent()
     assert postmaster
     postmaster.send_signal(signal.SIGSTOP)
     try:
-        seen = inspect(stack, "tables")
-        assert "is left out" in text(stack, "activity")
+        status, tables = stack.status(code=1), inspect(stack, "tables")
+        for words, number in (("status", signal.SIGINT), ("inspect activity", signal.SIGTERM)):
+            assert (
+                interrupted(stack, words, number, session.info.hostaddr, session.info.port) == 130
+            )
     finally:
         with suppress(psutil.Error):
             postmaster.send_signal(signal.SIGCONT)
-    assert len(seen["unanswered"]) == 1
-    assert seen["tables"]
-    assert not seen["unused_indexes"]
+    assert any(problem.startswith(f"{standby}: ") for problem in status["problems"])
+    others = [member for member in status["members"] if member["machine"] != standby]
+    assert all(member["healthy"] for member in others)
+    assert next(member for member in others if member["role"] == "leader")["disks"]
+    assert [server["machine"] for server in tables["unanswered"]] == [standby]
+    assert tables["tables"]
+    assert not tables["unused_indexes"]
+
+
+def interrupted(stack: Stack, words: str, number: int, *frozen: object) -> int:
+    """The exit code of a command that gets a signal while it waits for the frozen server."""
+    with stack.start(*words.split(), str(stack.file)) as command:
+        process = psutil.Process(command.pid)
+        wait(
+            lambda: any(link.raddr == frozen for link in process.net_connections()),
+            deadline=120,
+            what=f"{words} to connect",
+        )
+        command.send_signal(number)
+        assert_no_crash(command.communicate(timeout=120)[1])
+    return command.returncode
 
 
 @pytest.mark.exhaustive

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import zlib
@@ -214,3 +215,28 @@ def test_everything_after_the_command_is_the_tools() -> None:
     for words in (["--stack"], ["psq"], ["status", "--stack", "a"]):
         with pytest.raises(Failure):
             parse(words)
+
+
+def test_a_section_that_hangs_is_a_problem_and_holds_neither_the_command_nor_its_output(
+    tmp_path: Path,
+) -> None:
+    """Like a wait for a hanging disk, this one outlives SIGKILL: a child of the section does."""
+    os.mkfifo(disk := tmp_path / "disk")
+    script = f"""
+import os, types
+from pgstead.agent.on_call import status
+def hang():
+    os.fork()
+    open({str(disk)!r}).read()
+status.STATUS_SECONDS = 3
+status._looks = lambda _: [("Disks", hang), ("etcd", lambda: status.Section([("leader",)]))]
+os._exit(print(status.show_status([types.SimpleNamespace(stack="shop")]), flush=True) or 0)
+"""
+    try:
+        words = [sys.executable, "-c", script]
+        output = subprocess.run(
+            words, capture_output=True, text=True, check=True, timeout=60
+        ).stdout
+    finally:
+        os.close(os.open(disk, os.O_RDWR))
+    assert output.endswith("etcd\n  leader\n\nProblems\n  Disks: no answer within 3 s\n1\n")

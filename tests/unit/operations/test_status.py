@@ -9,6 +9,7 @@ from pgstead.cli import status_view
 from pgstead.clients.patroni import ClusterView, NodeStatus, PatroniClient
 from pgstead.clusters import condition
 from pgstead.clusters.condition import Condition, Disk, Memory
+from pgstead.deadline import Question
 from pgstead.engine.state.lock import lock
 from pgstead.errors import PlatformError
 from pgstead.machine import Machine
@@ -87,8 +88,10 @@ def test_a_full_disk_is_a_problem_once_and_has_figures(
     )
     monkeypatch.setattr(
         condition,
-        "look",
-        lambda _, machines: {m.name: full for m in machines if m.name.startswith("postgres")},
+        "ask",
+        lambda _, machines: {
+            m.name: Question(lambda: full) for m in machines if m.name.startswith("postgres")
+        },
     )
     with open_session(file) as session:
         told, serving = module.status(session), module.status(session, conditions=False)

@@ -36,6 +36,9 @@ from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.wal import segment_at, segment_begin, timeline_of
 
+INFO_SECONDS = 10
+"""For the repository to list its backups."""
+
 _AT_ONCE = 8
 """Folders that are listed at the same time."""
 
@@ -75,7 +78,7 @@ class Listing:
     caught_up: bool = False
 
 
-def read_stanza(server: Server, seconds: float = 10) -> Stanza:
+def read_stanza(server: Server, seconds: float = INFO_SECONDS) -> Stanza:
     """This cluster's backups. Raises `Failure` if they cannot be read, or are another cluster's."""
     found = read_info(server.backrest("--output=json", "info", seconds=seconds))
     check_mounted(server)

@@ -12,6 +12,7 @@ from typing import Any
 from pgstead.agent.backups.damaged_pages import DamagedFile, damaged_files
 from pgstead.agent.backups.listing import (
     GLANCE,
+    INFO_SECONDS,
     THOROUGH,
     Effort,
     Listing,
@@ -50,13 +51,18 @@ class Survey:
     damaged: tuple[DamagedFile, ...] = ()
 
 
-def backups_state(server: Server, *, thorough: bool = False) -> Survey:
+def backups_state(
+    server: Server, *, thorough: bool = False, seconds: float = INFO_SECONDS
+) -> Survey:
     """How the backups are. Unless `thorough`, most of the archive is as it was listed before."""
-    return survey(server, THOROUGH if thorough else GLANCE)
+    return survey(server, THOROUGH if thorough else GLANCE, seconds)
 
 
-def survey(server: Server, effort: Effort) -> Survey:
-    """Look at the repository and at this machine, and note the result for the exporter."""
+def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Survey:
+    """Look at the repository and at this machine, and note the result for the exporter.
+
+    The repository has so many `seconds` for its first answer.
+    """
     waiting = waiting_files(server).values()
     found = Survey(
         waiting=len(waiting),
@@ -66,7 +72,7 @@ def survey(server: Server, effort: Effort) -> Survey:
         backup_idle=_backup_idle(server),
     )
     try:
-        stanza = read_stanza(server)
+        stanza = read_stanza(server, seconds)
         listing = list_archive(server, stanza, effort)
     except Failure as error:
         found = replace(found, error=error.message)

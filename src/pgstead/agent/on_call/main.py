@@ -10,9 +10,10 @@ import sys
 from typing import NoReturn
 
 from pgstead.agent.backups.server import Failure
-from pgstead.agent.common.process import run_attached, run_program
+from pgstead.agent.common.process import run_program
+from pgstead.agent.common.wait import ask_all
 from pgstead.agent.on_call.cards import CARDS, COMMAND, PROGRAM_FILE, load_cards
-from pgstead.agent.on_call.status import show_status
+from pgstead.agent.on_call.status import STATUS_SECONDS, show_status
 from pgstead.agent.on_call.tools import TOOLS, become
 
 USAGE = """\
@@ -84,6 +85,22 @@ def _through_sudo(words: list[str]) -> NoReturn:
     _replace_by([sudo, COMMAND, *words])
 
 
+def _show_all(programs: dict[str, str]) -> int:
+    """The status of each stack. They are asked at the same time, so that waits do not add up."""
+    commands = [[sys.executable, "-IS", file, "--stack", name] for name, file in programs.items()]
+    codes: list[int] = []
+    for name, done in zip(programs, ask_all(run_program, commands, STATUS_SECONDS + 1.5)):
+        print("\n" * bool(codes), end="")
+        if isinstance(done, Exception):
+            print(f"Stack {name}: {done}")
+            codes.append(1)
+        else:
+            print(done.stdout, end="", flush=True)
+            print(done.stderr, end="", file=sys.stderr, flush=True)
+            codes.append(abs(done.returncode))
+    return max(codes)
+
+
 def _carry_out(words: list[str]) -> int:
     stack, command, rest = parse(words)
     if command == "help":
@@ -97,11 +114,7 @@ def _carry_out(words: list[str]) -> int:
         if command != "status":
             hint = f"choose one: pgstead-host --stack {next(iter(programs))} {command}"
             raise Failure(f"this host has several stacks: {names}", hint=hint)
-        codes: list[int] = []
-        for name, program in programs.items():
-            print("\n" * bool(codes), end="", flush=True)
-            codes.append(run_attached([sys.executable, "-IS", program, "--stack", name]))
-        return max(map(abs, codes))
+        return _show_all(programs)
     stack = next(iter(programs), "") if stack is None else stack
     if stack not in programs:
         raise Failure(f"this host has no stack {stack}", hint=f"it has {names or 'none'}")
@@ -134,4 +147,4 @@ def main(words: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    os._exit(main(sys.argv[1:]))  # threads may still wait for a server or a disk
+    os._exit(main(sys.argv[1:]))  # threads may still wait for a server

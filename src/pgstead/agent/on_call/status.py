@@ -26,7 +26,7 @@ from pgstead.agent.alerts.succession import (
 )
 from pgstead.agent.backups.server import Failure, run_tool
 from pgstead.agent.common.files import read_text
-from pgstead.agent.common.process import TIMED_OUT, reason_of
+from pgstead.agent.common.process import TIMED_OUT, reason_of, time_limited
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import ask_all
@@ -37,13 +37,17 @@ from pgstead.agent.failover.cluster import stored_json
 from pgstead.agent.failover.observation import takeover_problems
 from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.on_call.cards import BALANCER, ETCD, POSTGRES, Card, Peer, elsewhere, text_of
+from pgstead.agent.on_call.isolation import ask_isolated
 from pgstead.agent.on_call.probes import ASK_SECONDS, etcd_state, haproxy_rows, why_not
 from pgstead.agent.on_call.tools import etcd_tls, psql_call
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 
+SQL_SECONDS = 8
 BACKUP_SECONDS = 10.0
-STATUS_SECONDS = 15.0
+STATUS_SECONDS = 13.0
+"""For all sections together, so that the command answers within 15 s."""
+
 FULL_DISK = 0.9
 LATE_WAL_SECONDS = 300
 DAY_SECONDS = 86400
@@ -142,11 +146,14 @@ def _succession(card: Card) -> Section:
 
 
 def _sql(card: Card, database: str, statements: str) -> str:
-    """What this host's server answers. Raises `OSError`."""
+    """What this host's server answers. Raises `OSError`; `TimeoutError` if it hangs."""
     for more in ({}, AS_WAL_SENDER):
-        login = {"dbname": database, "options": pgoptions(), "connect_timeout": "3", **more}
+        login = {"dbname": database, "options": pgoptions(), **more}
         call = psql_call(card, ["-XAtqw", "-d", conninfo(**login), "-c", statements])
-        done = run_tool(["runuser", "-u", call.user, "--", *call.words], None, 2 * ASK_SECONDS)
+        words = ["runuser", "-u", call.user, "--", *time_limited(call.words, SQL_SECONDS)]
+        done = run_tool(words, None, SQL_SECONDS + 1)
+        if done.returncode == TIMED_OUT:
+            raise TimeoutError("no answer in time")
         if done.returncode == 0:
             return str(done.stdout.strip())
         if NO_CONNECTION_LEFT not in done.stderr:
@@ -166,8 +173,15 @@ def _standalone(card: Card) -> Section:
 
 def _checks(card: Card) -> Section:
     """Those of `pgstead status`, for this host's server. Other sections tell if it is down."""
+
+    def ask(database: str, statements: str) -> str:
+        try:
+            return _sql(card, database, statements)
+        except TimeoutError:  # the reader would skip that query, as it does one that fails
+            raise Failure(f"PostgreSQL of {card.own.name} did not answer in time") from None
+
     try:
-        facts = ServerReader().facts(lambda database: nullcontext(partial(_sql, card, database)))
+        facts = ServerReader().facts(lambda database: nullcontext(partial(ask, database)))
     except OSError as error:
         return Section([(f"not checked: {error}",)])
     free = min((shutil.disk_usage(one).free for one in card.folders), default=None)
@@ -376,17 +390,24 @@ def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
         yield "  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip()
 
 
+def _rows_and_problems(title: str, look: Callable[[], Section]) -> tuple[object, object]:
+    try:
+        section = look()
+    except Exception as error:  # noqa: BLE001 - the other sections still count
+        section = Section([("unknown",)], [f"{title}: {why_not(error)}"])
+    return section.rows, section.problems
+
+
 def show_status(cards: list[Card]) -> int:
     """Print it. The exit code is 1 if there is a problem."""
     looks, problems = list(_looks(cards)), []
     print(f"Stack {cards[0].stack}, seen from {socket.gethostname()}", flush=True)
-    for (title, _), found in zip(looks, ask_all(lambda one: one[1](), looks, STATUS_SECONDS)):
-        if isinstance(found, Exception):
-            section = Section([("unknown",)], [f"{title}: {why_not(found)}"])
-        else:
-            section = found
+    questions = [partial(_rows_and_problems, title, look) for title, look in looks]
+    for (title, _), answer in zip(looks, ask_isolated(questions, STATUS_SECONDS)):
+        late = f"{title}: no answer within {STATUS_SECONDS:g} s"
+        section = Section(*answer) if answer else Section([("unknown",)], [late])
         if section.rows:
-            print("", title, *_table(section.rows), sep="\n")
+            print("", title, *_table(section.rows), sep="\n", flush=True)
         problems += section.problems
     print("\nProblems" if problems else "\nNo problem is seen from this host.")
     for problem in problems:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
+from functools import partial
 from typing import Any, TypeVar
 
+from pgstead import deadline
 from pgstead.agent.alerts.backups import backup_facts, backup_problems, backup_warnings
 from pgstead.agent.backups.damaged_pages import DamagedFile
+from pgstead.agent.backups.listing import INFO_SECONDS
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.timelines import (
@@ -23,13 +26,18 @@ from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import Servers, StackView, every_server, follows
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.parallel import together
+from pgstead.parallel import side_by_side
 from pgstead.spec.backup import Backup, backup_limits
 from pgstead.waiting import waiting_for
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 
 LONGEST = calls.LONGEST
+
+_LATE = "it or the repository did not answer in time"
+
+_ANSWERING = 2.0
+"""Seconds for reaching a machine, starting the backup program there, and its answer."""
 
 NONE_WHILE_FOLLOWING = "none are taken here while it follows another site"
 
@@ -85,6 +93,10 @@ class Backups:
     backup_idle_seconds: int = 0
     leader_error: str = ""
     follows: bool = False
+
+
+_Answer = tuple[Backups | None, str]
+"""What a machine knows of the backups, and why that is not all."""
 
 
 def targets(session: StackView, name: str | None = None) -> tuple[Servers, ...]:
@@ -167,28 +179,53 @@ def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backu
     """The backups; or why they cannot be listed, with what the leader knows by itself."""
     queue = (session.stack.backup or Backup()).queue
 
-    def ask(machine: str) -> tuple[Backups | None, str]:
+    def ask(machine: str) -> _Answer:
         seconds = LONGEST if thorough else 120  # each request to the repository has its own limit
+        request: dict[str, Any] = {"thorough": thorough, "seconds": _repository_seconds()}
         try:
-            answer = calls.ask(session, machine, "state", thorough=thorough, timeout=seconds)
+            answer = calls.ask(session, machine, "state", timeout=seconds, **request)
         except PgsteadError as error:
             return None, error.message
         why = f"{machine}: {answer['error']}" if answer["error"] else ""
         return replace(backups_of(target.name, answer, queue), follows=following), why
 
     following = follows(target)
-    best, *others = _best_first(target)
-    first, error = ask(best)
+    asked = _answers(ask, *_best_first(target))
+    first, error = next(asked)
     if first and not error:
         return first, ""
-    # A repository that hangs does so for each of them: do not add that up.
-    answers = together(ask, {one: one for one in others}).values()
+    answers = list(asked)
     for found, why in answers:
         if found and not why:
             return replace(found, leader_error=error if first else ""), ""
     said = "; ".join((error, *(why for _, why in answers)))
     words = f"the backups of {target.name} cannot be listed: {said}"
     return first or Backups(target.name, (), 0), words
+
+
+def _repository_seconds() -> int:
+    """The machine gives up on the repository before our deadline, to tell what it knows itself."""
+    return int(max(1.0, min(INFO_SECONDS, deadline.real_seconds(deadline.left() - _ANSWERING))))
+
+
+def _answers(ask: Callable[[str], _Answer], best: str, *others: str) -> Iterator[_Answer]:
+    """The best machine's answer, then those of the others, if the caller goes on.
+
+    A repository that hangs does so for each of them, so the others are asked side by side. Under a
+    deadline, they begin once the best one has used half of the time.
+    """
+    if not deadline.is_set():
+        yield ask(best)
+        yield from side_by_side(ask, others)
+        return
+    late = {name: (None, f"{name}: {_LATE}") for name in (best, *others)}
+    first = deadline.Question(partial(ask, best))
+    if is_prompt := first.is_done_within(deadline.left() / 2):
+        yield first.answer_or(late[best])
+    rest = {name: deadline.Question(partial(ask, name)) for name in others}
+    if not is_prompt:
+        yield first.answer_or(late[best])
+    yield from (question.answer_or(late[name]) for name, question in rest.items())
 
 
 def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:

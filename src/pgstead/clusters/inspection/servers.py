@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, LiteralString, TypeVar, cast
 
-from pgstead.agent.common.wait import ask_all
+from pgstead import deadline
 from pgstead.clients.postgres import CONNECT_SECONDS, INVALID_DATABASE, PostgresClient
 from pgstead.clusters.groups import Previous
 from pgstead.clusters.inspection import texts
@@ -141,15 +142,16 @@ def ask_servers(
     """The answers by machine, and who gave none in time. Raises `ClientError` if nobody did."""
     answers: dict[str, T] = {}
     missing = []
-    for server, answer in zip(servers, ask_all(ask, servers, seconds), strict=True):
-        if isinstance(answer, TimeoutError):
-            missing.append(Unanswered(server.machine, str(answer)))
-        elif isinstance(answer, ClientError):
-            missing.append(Unanswered(server.machine, reason(answer)))
-        elif isinstance(answer, Exception):
-            raise answer
-        else:
-            answers[server.machine] = answer
+    late = f"no answer within {round(min(seconds, deadline.left())):g} s"
+    asked = {server.machine: deadline.Question(partial(ask, server), seconds) for server in servers}
+    for machine, question in asked.items():
+        if not question.is_answered():
+            missing.append(Unanswered(machine, late))
+            continue
+        try:
+            answers[machine] = question.answer()
+        except ClientError as error:
+            missing.append(Unanswered(machine, reason(error)))
     if not answers:
         reasons = "; ".join(f"{one.machine}: {one.reason}" for one in missing)
         raise ClientError(f"no PostgreSQL server answers ({reasons})", hint="see `pgstead status`")

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from pgstead import deadline
 from pgstead.clusters.inspection import texts
 from pgstead.clusters.inspection.servers import Database, Reader, Server, Unanswered, reason
 from pgstead.errors import ClientError
@@ -198,9 +199,18 @@ class Stored:
 
 
 def read(
-    server: Server, *, order: str, limit: int, database: str | None, follows: bool = False
+    server: Server,
+    *,
+    order: str,
+    limit: int,
+    database: str | None,
+    follows: bool = False,
+    seconds_each: float = 0.0,
 ) -> Stored:
-    """Go through its databases, one at a time; as a leader does, where the cluster `follows`."""
+    """Go through its databases, one at a time; as a leader does, where the cluster `follows`.
+
+    Each database has `seconds_each`, even beyond the caller's deadline: many are no sign of a hang.
+    """
     found = {}
     with server.reading() as reader:
         standby, now, wal = reader.rows(SERVER)[0]
@@ -213,6 +223,7 @@ def read(
     for one in databases:
         if one.closed:
             continue
+        deadline.renew(seconds_each)
         size = DatabaseSize(server.machine, one.shown, None)
         try:
             with server.reading(one.name) as reader:

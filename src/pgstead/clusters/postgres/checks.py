@@ -5,18 +5,21 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
+from pgstead import deadline
 from pgstead.agent.alerts.queries import ServerReader, SqlAsker
 from pgstead.clients.postgres import CONNECT_SECONDS, Denied
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups
 from pgstead.clusters.postgres.provider import Target, connected, targets
 from pgstead.errors import ClientError
-from pgstead.parallel import together
 
 PATIENT_SECONDS = 10
 """For a second login to a server that is said to run: it may be merely busy."""
+
+LATE = "no answer in time"
 
 Answers = Mapping[str, Mapping[str, Any] | str]
 """By machine, a server's facts, or why it did not tell them."""
@@ -65,7 +68,7 @@ class Readers:
             except OSError as error:
                 return str(error)
 
-        said = together(ask, {name: name for name in servers})
+        said = deadline.answers({name: partial(ask, name) for name in servers}, LATE)
         return {name: one for name, one in said.items() if one is not None}
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,22 +20,26 @@ from pgstead.clusters.postgres.provider import (
     earlier_passwords,
     given_parameters,
 )
+from pgstead.deadline import Question
 from pgstead.errors import ClientError
-from pgstead.parallel import together
 
 
 class Problems(NamedTuple):
     """`shut_out` says why roles cannot log in, by role.
 
-    They keep the sessions that they have, so nothing else shows it until these end.
+    They keep the sessions that they have, so nothing else shows it until these end. `late` are the
+    machines whose server did not answer by the caller's deadline, and `lacks_settings` tells the
+    same of the cluster's settings and slots.
     """
 
     shut_out: Mapping[str, str]
     others: tuple[str, ...]
+    late: tuple[str, ...] = ()
+    lacks_settings: bool = False
 
 
 def look(target: Target, previous: Previous) -> Problems:
-    """Ask all servers, over one connection to each; those that do not answer are left out."""
+    """Ask all servers, over one connection to each; those that are down are left out."""
     configurations: dict[str, Configuration] = {}
 
     def ask(machine: str) -> Problems | ClientError | None:
@@ -50,17 +53,20 @@ def look(target: Target, previous: Previous) -> Problems:
             return error
         return None
 
-    with ThreadPoolExecutor(2) as pool:
-        given = pool.submit(given_parameters, target)
-        unsafe = pool.submit(_unsafe, target, previous)
-        said = together(ask, {name: name for name in target.servers}).values()
+    given = Question(partial(given_parameters, target))
+    unsafe = Question(partial(_unsafe, target, previous))
+    asked = {name: Question(partial(ask, name)) for name in target.servers}
+    late = tuple(name for name, question in asked.items() if not question.is_answered())
+    said = [question.answer() for name, question in asked.items() if name not in late]
     primary = next((one for one in said if isinstance(one, Problems)), None)
     if primary is None:
         denied = next((one for one in said if isinstance(one, Denied)), None)
         primary = Problems({target.access.superuser.name: denied.message} if denied else {}, ())
     seen = {name: configurations[name] for name in target.servers if name in configurations}
-    refused = _not_in_effect(target, seen, given.result())
-    return Problems(primary.shut_out, (*refused, *primary.others, *unsafe.result()))
+    refused = _not_in_effect(target, seen, given.answer_or(None))
+    others = (*refused, *primary.others, *unsafe.answer_or(()))
+    is_complete = given.is_answered() and unsafe.is_answered()
+    return Problems(primary.shut_out, others, late, lacks_settings=not is_complete)
 
 
 def _of_primary(

@@ -117,11 +117,13 @@ def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[P
     """With that host, or else with the one that takes writes. Raises `ClientError`."""
     import psycopg  # noqa: PLC0415 - heavy
 
+    from pgstead.clients.postgres_connection import BoundedConnection  # noqa: PLC0415
+
     hosts = host or ",".join(url.hosts)
     login = Login(hosts, url.port, url.user, "", "", database or url.database)
     with pem_file(url.ca) as ca:
         try:
-            connection = psycopg.connect(
+            connection = BoundedConnection.connect(
                 host=login.host,
                 port=url.port,
                 user=url.user,

@@ -12,8 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from pgstead import agent
-from pgstead.agent.common.wait import in_time
+from pgstead import agent, deadline
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.backups.full_wal import has_backups
@@ -113,7 +112,7 @@ def look(
     if platform.kind == "memory":
         return {}
     asked = {one.name: _asking(platform, one, local, seconds) for one in machines if _programs(one)}
-    answers = in_time(asked, seconds)
+    answers = deadline.answers(asked, None, seconds)
     return {name: found for name in asked if (found := answers.get(name)) is not None}
 
 

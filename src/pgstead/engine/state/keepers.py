@@ -14,7 +14,9 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
+from pgstead import deadline
 from pgstead.engine.state.copies import Copy, read_copy
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import PgsteadError, Unreachable
@@ -88,7 +90,10 @@ def ask_all(
     enough: Callable[[Answers], bool] = lambda _: False,
     seconds: float = STORE_SECONDS,
 ) -> Answers:
-    """Ask all at once; those that are slower than `enough` of the others count as silent."""
+    """Ask all at once; those that are slower than `enough` of the others count as silent.
+
+    So do those that have not answered after so many `seconds`, or by the caller's deadline.
+    """
     found: dict[str, Answer | PgsteadError] = {}
     news = threading.Condition()
 
@@ -102,10 +107,17 @@ def ask_all(
         return {name: found.get(name) or Unreachable(f"{name} does not answer") for name in keepers}
 
     for name in keepers:
-        threading.Thread(target=hear, args=(name,), name="keeper", daemon=True).start()
+        deadline.Question(partial(hear, name))
+
+    def wait_for(condition: Callable[[], bool], longest: float) -> bool:
+        end = time.monotonic() + longest
+        while not condition() and (rest := min(end - time.monotonic(), deadline.left())) > 0:
+            news.wait(rest)
+        return condition()
+
     with news, waiting_for("the machines that keep the state", seconds):
-        if news.wait_for(lambda: len(found) == len(keepers) or enough(heard()), seconds):
-            news.wait_for(lambda: len(found) == len(keepers), HESITATION)
+        if wait_for(lambda: len(found) == len(keepers) or enough(heard()), seconds):
+            wait_for(lambda: len(found) == len(keepers), HESITATION)
         return heard()
 
 

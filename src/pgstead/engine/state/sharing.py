@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
+from pgstead.deadline import within
 from pgstead.engine.secrets.materials import RECOVERY
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state import keepers as keeping
@@ -32,6 +33,9 @@ from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachabl
 
 LOOK_SECONDS = 10.0
 """How long a command that only looks waits for the machines, if it has a working copy."""
+
+LOOK_SHARE = 0.4
+"""Of a command's deadline, if there is a working copy: the command needs the rest for itself."""
 
 FRESH_SECONDS = 5.0
 """For how long what the machines said about the lock is not asked again."""
@@ -162,7 +166,8 @@ class Sharing:
 
         hurried = self._version is not None and not locking
         seconds = LOOK_SECONDS if hurried else keeping.STORE_SECONDS
-        self._answers = keeping.ask_all(self._ways, ("read",), enough=enough, seconds=seconds)
+        with within(share=LOOK_SHARE if hurried else 1.0):
+            self._answers = keeping.ask_all(self._ways, ("read",), enough=enough, seconds=seconds)
         self._asked_at = time.monotonic()
 
     def _is_later(self, version: Version) -> bool:

@@ -11,13 +11,13 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pgstead import agent, redaction
+from pgstead import agent, deadline, redaction
 from pgstead.engine.plan import MACHINE
 from pgstead.engine.resource import Recorded
 from pgstead.engine.secrets.vault import Vault
 from pgstead.engine.state.copies import Label, Version
-from pgstead.engine.state.sharing import needs_passphrase
-from pgstead.errors import PgsteadError, PlatformError, StateError
+from pgstead.engine.state.sharing import LOOK_SHARE, needs_passphrase
+from pgstead.errors import NoAnswer, PgsteadError, PlatformError, StateError
 from pgstead.machine import File
 from pgstead.operations import platforms
 from pgstead.parallel import together
@@ -134,7 +134,9 @@ class GuestKeepers:
         """The machines with a label, as the hypervisors or the cloud list them."""
         self._state = state
         try:
-            self._found = () if self.ignores_labels else self._chosen(self._labelled(), state)
+            self._found = (
+                () if self.ignores_labels else self._chosen(self._labelled_in_time(state), state)
+            )
             self.has_read_labels = True
         except PlatformError:
             if not state.recorded():
@@ -151,6 +153,15 @@ class GuestKeepers:
         if self.wake and not state.recorded():
             together(self._platform().start, {name: name for name in names})
         return {name: partial(self._send, name) for name in names}
+
+    def _labelled_in_time(self, state: State) -> tuple[Found, ...]:
+        if not deadline.is_set():
+            return self._labelled()
+        share = LOOK_SHARE / 2 if state.recorded() else 1.0
+        found = deadline.Question(self._labelled, share=share).answer_or(None)
+        if found is None:
+            raise NoAnswer(f"{self.stack.platform.kind} did not list the machines in time")
+        return found
 
     def _labelled(self) -> tuple[Found, ...]:
         platform = self._platform()
