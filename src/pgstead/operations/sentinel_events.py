@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import operator
 from contextlib import suppress
 from pathlib import Path
 
 from pgstead.errors import PlatformError
 from pgstead.operations.session import Session
 from pgstead.sentinel import service
+from pgstead.sentinel.decision import NO_QUORUM
 from pgstead.sentinel.events import Event, parse
+from pgstead.waiting import latest
+
+_RETURNING = 5.0
+"""Seconds that a sentinel gets to notice that etcd is back."""
 
 
 def log_file(session: Session) -> Path:
@@ -18,14 +24,40 @@ def log_file(session: Session) -> Path:
 
 def events(session: Session, last: int) -> tuple[Event, ...]:
     """The last events of the stack's sentinels, the oldest first."""
-    texts = [_text(log_file(session))]
-    for one in session.machines:
-        if one.name.startswith(service.NAME):
-            with suppress(PlatformError):
-                texts.append(session.platform.reach(one.name).read(service.EVENTS) or "")
+    texts = [_text(log_file(session)), *_logs(session).values()]
     # One line more: the last may be half written.
     found = [event for text in texts for event in parse(text.splitlines()[-last - 1 :])]
     return tuple(sorted(found, key=lambda event: event.at)[-last:])
+
+
+def without_etcd(session: Session) -> dict[str, str]:
+    """The sentinels among the stack's machines that cannot use etcd, each with the reason."""
+
+    def reasons() -> dict[str, str]:
+        last = {name: parse(text.splitlines()[-1:]) for name, text in _logs(session).items()}
+        return {
+            name: event.text.removeprefix(f"{NO_QUORUM}: ")
+            for name, logged in last.items()
+            for event in logged
+            if event.text.startswith(NO_QUORUM)
+        }
+
+    if not reasons() or not session.is_idle:
+        return {}
+    what = "the sentinel to reach etcd"
+    return latest(reasons, operator.not_, deadline=_RETURNING, interval=(0.2, 0.5), what=what)
+
+
+def _logs(session: Session) -> dict[str, str]:
+    """The event log of each machine that runs a sentinel."""
+    texts: dict[str, str] = {}
+    for machine in session.machines:
+        if machine.name.startswith(service.NAME):
+            with suppress(PlatformError):
+                texts[machine.name] = (
+                    session.platform.reach(machine.name).read(service.EVENTS) or ""
+                )
+    return texts
 
 
 def _text(file: Path) -> str:

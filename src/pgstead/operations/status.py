@@ -144,9 +144,10 @@ def _status(
     patroni = _ask_patroni(session.machines)
     own = ask("the state", lambda: tuple(_own(session)))
     events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
-    read = reported = importing = sites = upgrade = settings = alerts = asking = None
+    read = cut_off = reported = importing = sites = upgrade = settings = alerts = asking = None
     if real:
         read = ask("the servers' checks", partial(readers.read, groups, previous))
+        cut_off = ask("the sentinel", partial(sentinel_events.without_etcd, session))
         importing = ask("the import", partial(_import, session))
         sites = ask(
             "the link to the other site",
@@ -173,23 +174,15 @@ def _status(
     if settings:
         wrong, late = settings.answer_or(((), ()))
         found += _late_servers([name for name in late if name in running], found, session.file)
+    if cut_off:
+        found += _cut_off_sentinels(cut_off.answer_or({}), seen.members, session.file)
     sending, unsent = alerts.answer_or(("", ())) if alerts else ("", ())
-    told = set(map(about, wrong))  # a role of the stack file, whose password `up` repairs
-    failing = [
-        one
-        for one in found
-        if not isinstance(one, Notice) and about(one).split(" ", 2)[-1] not in told
-    ]
     links, apart = sites.answer_or(((), ())) if sites else ((), ())
     imports = importing.answer_or(()) if importing else ()
     stuck = (one for one in imports if isinstance(one, Problem))
-    unanswered = [_unchecked(what) for what, part in parts.items() if not part.is_answered()]
-    lasting = (*apart, *failing, *seen.expiring, *wrong, *seen.overdue, *unsent, *stuck)
-    lasting += (*seen.unanswered, *unanswered)
+    lasting = (*apart, *_failing(found, wrong), *seen.expiring, *wrong, *seen.overdue, *unsent)
+    lasting += (*stuck, *seen.unanswered, *_unanswered(parts))
     programs = asking.answer_or({}) if asking else {}
-    runs = {
-        one.runs for each in programs.values() for one in each if one.name == versions.POSTGRESQL
-    }
     awaited = _awaited(seen, succession, earlier)
     now = Status(
         session.stack.name,
@@ -203,7 +196,7 @@ def _status(
         lasting,
         writes_wait.answer_or(late=False),
         upgrade.answer_or(()) if upgrade else (),
-        tuple(sorted(filter(None, runs))),
+        _postgresql_versions(programs),
         notices=tuple(one for one in found if isinstance(one, Notice)),
         sites=links,
         imports=tuple(one for one in imports if not isinstance(one, Problem)),
@@ -212,6 +205,29 @@ def _status(
     if reported and reported.is_answered():
         now = agents.added(session, now, reported.answer(), SHOWN_EVENTS)
     return now if earlier is None else _with_earlier(now, earlier)
+
+
+def _failing(found: Iterable[Problem], wrong: Iterable[str]) -> list[Problem]:
+    """The findings that are no notices, and are not among what is `wrong` already."""
+    told = set(map(about, wrong))  # a role of the stack file, whose password `up` repairs
+    return [
+        finding
+        for finding in found
+        if not isinstance(finding, Notice) and about(finding).split(" ", 2)[-1] not in told
+    ]
+
+
+def _postgresql_versions(programs: Mapping[str, Iterable[versions.Program]]) -> tuple[str, ...]:
+    everywhere = (program for of_machine in programs.values() for program in of_machine)
+    runs = {program.runs for program in everywhere if program.name == versions.POSTGRESQL}
+    return tuple(sorted(filter(None, runs)))
+
+
+def _unanswered(parts: Mapping[str, Question[Any] | None]) -> tuple[Problem, ...]:
+    """A problem for each of these questions that was asked, and is not answered in time."""
+    return tuple(
+        _unchecked(what) for what, part in parts.items() if part and not part.is_answered()
+    )
 
 
 def _unchecked(what: str) -> Problem:
@@ -239,6 +255,15 @@ def _awaited(
     if LEADERLESS not in map(about, seen.problems):
         return ()
     return succession.answer_or(()) if succession else earlier.awaited if earlier else ()
+
+
+def _cut_off_sentinels(
+    reasons: Mapping[str, str], members: Collection[MemberStatus], file: Path
+) -> Iterable[Problem]:
+    """Sentinels that cannot use etcd although all members are healthy, etcd's among them."""
+    for name, reason in reasons.items() if all(member.healthy for member in members) else ():
+        words = f"{name} runs, but cannot use etcd, so it would replace no leader: {reason}"
+        yield Problem(f"{words}; see `pgstead plan {file}`", f"{name} etcd")
 
 
 def _with_site_lag(
@@ -442,8 +467,7 @@ def _look(
             f"the disks and log of {m.machine}": inside.get(m.machine) for m in members if m.healthy
         },
     }
-    late = (what for what, part in parts.items() if part and not part.is_answered())
-    return Seen(members, cluster, problems, told, overdue, expiring, tuple(map(_unchecked, late)))
+    return Seen(members, cluster, problems, told, overdue, expiring, _unanswered(parts))
 
 
 def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -85,6 +85,14 @@ def test_up_has_started_it_with_an_etcd_user_that_can_do_no_more_than_it_must(
         user.range("/")
 
 
+def test_one_that_etcd_shuts_out_is_a_problem_until_up_repairs_that(stack: Stack) -> None:
+    members(stack).etcd.user_change_password("sentinel", "changed-by-hand")
+    (problem,) = wait(lambda: stack.status()["problems"] or None, deadline=120, what="a problem")
+    assert problem.startswith("sentinel runs, but cannot use etcd")
+    stack.up()
+    stack.becomes_whole()
+
+
 def test_a_leader_whose_machine_is_dead(stack: Stack, session: Session) -> None:
     fenced(stack, session, stack.leader(), "dead")
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.agent.daemon.main import STUCK_SECONDS, report_stuck
+from pgstead.agent.daemon.main import STUCK_SECONDS, report_deleted, report_stuck
 from pgstead.agent.daemon.member import LocalMember, Tls
 from pgstead.agent.daemon.tasks import Agent
 
@@ -30,3 +30,17 @@ def test_a_task_has_an_error_for_as_long_as_it_is_stuck(
     agent.for_task("repair").pause(0)
     report_stuck(agent, tasks, stuck)
     assert failing() == []
+
+
+def test_the_agent_has_an_error_for_as_long_as_its_files_are_gone(tmp_path: Path) -> None:
+    member = LocalMember("db", "db", "", 0, "", "", "", "postgres", "", Tls(""))
+    agent, program = Agent(member, str(tmp_path)), tmp_path / "main.py"
+    program.touch()
+    assert report_deleted(agent, [str(program)], None) is None
+    assert agent.reports == {}
+    program.unlink()
+    deleted = report_deleted(agent, [str(program)], None)
+    assert agent.reports["installation"]["error"].startswith(f"{program} is gone")
+    program.touch()
+    report_deleted(agent, [str(program)], deleted)
+    assert agent.reports["installation"] == {}

@@ -115,6 +115,18 @@ def report_stuck(agent: Agent, tasks: Iterable[str], before: set[str]) -> set[st
     return stuck
 
 
+def report_deleted(agent: Agent, files: Iterable[str], before: str | None) -> str | None:
+    """Report an error while one of the agent's own files is gone. Returns that file.
+
+    The agent runs on from memory, but could not start again, and Patroni's hooks would fail.
+    """
+    deleted = next((file for file in files if not os.path.exists(file)), None)
+    if deleted != before:
+        words = f"{deleted} is gone; `pgstead up` installs it again"
+        agent.report("installation", error=words if deleted else None)
+    return deleted
+
+
 def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
     """SIGHUP replaces this process by the program as it is now, so that its children go on."""
     heard: list[int] = []
@@ -132,9 +144,12 @@ def serve_tasks(agent: Agent, tasks: Mapping[str, Any]) -> None:
         threading.Thread(target=_supervise, args=arguments, name=name, daemon=True).start()
     reports: object = None
     stuck: set[str] = set()
+    # The launcher, and this module in the package.
+    own_files, deleted = (sys.argv[0], serve_tasks.__code__.co_filename), None
     while not heard:
         time.sleep(0.5)
         stuck = report_stuck(agent, tasks, stuck)
+        deleted = report_deleted(agent, own_files, deleted)
         stored = _store_events(agent, stored)
         reports = _store_reports(agent, reports)
     if set(heard) == {signal.SIGHUP}:
