@@ -107,7 +107,8 @@ def test_nobody_listens_and_nobody_looks(
     watcher: Watcher, looks: Looks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(poller, "LINGER", 0.0)
-    assert watcher.after(0, 0.3)
+    watcher.after(0, 0.3)
+    wait(lambda: looks.sessions, deadline=SECONDS, what="the first look")
     deadline = time.monotonic() + SECONDS
     before = -1
     while len(looks.sessions) != before and time.monotonic() < deadline:
