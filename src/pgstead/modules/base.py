@@ -27,6 +27,7 @@ class Facts:
     a network for the servers alone, and `dns_name` the name that clients get; None if it has none.
     `private_network` gives the address that belongs to each private one of a recorded machine.
     `host_address` gives the address of a shared host by its key; None if there is no such host.
+    `verifies_strictly` is whether Patroni is known to run on Python 3.13 or newer.
     """
 
     platform: str
@@ -45,6 +46,7 @@ class Facts:
     dns_name: Callable[[str], str | None] = field(default=lambda _one: None, compare=False)
     private_network: Callable[[], Mapping[str, str]] = field(default=dict, compare=False)
     host_address: Callable[[str], str | None] = field(default=lambda _host: None, compare=False)
+    verifies_strictly: Callable[[], bool] = field(default=lambda: False, compare=False)
 
     def peer_address(self, address: str) -> str:
         """The address at which other servers reach the machine that has this one."""

@@ -103,7 +103,8 @@ def _check_certificates(session: Session, plan: Plan) -> None:
     for scope in group(session.machines).patroni.values() if created else ():
         is_new = all(f"{MACHINE}.{name}" in created for name in scope.members)
         for name in scope.members if is_new else ():
-            if problem := rejected_certificate(session.machine(name)):
+            strict = session.facts.verifies_strictly()
+            if problem := rejected_certificate(session.machine(name), strict=strict):
                 raise SpecError(problem, hint=_GOOD_AUTHORITY)
 
 

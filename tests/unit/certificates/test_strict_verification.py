@@ -16,9 +16,11 @@ from pgstead.engine.secrets.authorities import Authorities
 from pgstead.engine.secrets.extraction import blocks
 from pgstead.errors import SpecError
 from pgstead.machine import OnChange
+from pgstead.modules.base import Facts
 from pgstead.operations import plan as planning
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
+from pgstead.platforms.memory import VERSIONS, MemoryPlatform
 from support.asking import ASKING
 
 CA, USAGE = "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"
@@ -135,7 +137,12 @@ def test_given_certificates_that_strict_verification_rejects_are_refused(faulty:
     }
     tree = {"name": "shop", "platform": {"kind": "memory"}, "modules": {"postgres-1": member}}
     Path("stack.yaml").write_text(json.dumps(tree))
-    with pytest.raises(SpecError, match=f"3.13 or newer rejects the {faulty} .* key usage"):
+    assert planned(Path("stack.yaml").resolve())[0].pending, "an older Python takes them"
+    strict = Facts("memory", VERSIONS, verifies_strictly=lambda: True)
+    with (
+        patch.object(MemoryPlatform, "resolve", lambda _: strict),
+        pytest.raises(SpecError, match=f"3.13 or newer rejects the {faulty} .* key usage"),
+    ):
         planned(Path("stack.yaml").resolve())
 
 

@@ -127,16 +127,16 @@ def _credentials(
     return Credentials(files=files, paths={**server, **paths}, operator=tls, clients=clients)
 
 
-def rejected_certificate(machine: Machine) -> str:
+def rejected_certificate(machine: Machine, *, strict: bool) -> str:
     """Why a member's certificate would be rejected by the other members; empty if it is not."""
     texts = {file.path.removeprefix(f"{FOLDER}/"): file.content for file in machine.software.files}
     client = "patroni-client" if "patroni-client.crt" in texts else "etcd-client"
     checked = (("server", "ca.crt"), (client, INTERNAL if INTERNAL in texts else "ca.crt"))
-    for (name, ca), strict in product(checked, (False, True)):
+    for (name, ca), strictly in product(checked, sorted({False, strict})):
         pair = KeyPair(texts[f"{name}.crt"], texts[f"{name}.key"], texts[ca])
-        if reason := rejection(pair, strict=strict, client=name == client):
+        if reason := rejection(pair, strict=strictly, client=name == client):
             kind = "client" if name == client else "server"
-            by = "Patroni on Python 3.13 or newer" if strict else "OpenSSL"
+            by = "Patroni on Python 3.13 or newer" if strictly else "OpenSSL"
             return f"{by} rejects the {kind} certificate of {machine.name}: {reason}"
     return ""
 

@@ -69,6 +69,7 @@ class HostsPlatform:
             known.versions,
             has_watchdog=False,
             lacks_locale=known.lacks_locale,
+            verifies_strictly=known.verifies_strictly,
             private_address=lambda address: network.at(address).private_address,
             dns_name=lambda address: network.at(address).name,
             private_network=network.recorded_pairs,

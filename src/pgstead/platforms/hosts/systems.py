@@ -21,6 +21,8 @@ ANYWHERE = ("C", "POSIX", "C.UTF-8")
 OWN_POSTGRESQL = {"debian 12": "15", "debian 13": "17", "ubuntu 24.04": "16", "ubuntu 26.04": "18"}
 """The version that a release brings, for a host that has no lists of packages yet."""
 
+_BEFORE_PYTHON_3_13 = ("debian 12", "ubuntu 24.04")
+
 
 @dataclass(frozen=True, slots=True)
 class System:
@@ -50,6 +52,10 @@ class Systems:
         if locale in ANYWHERE or (problem := self.differing(self._servers)) is None:
             return None
         return problem, "Use hosts of one release, or the locale C.UTF-8."
+
+    def verifies_strictly(self) -> bool:
+        """See `Facts`."""
+        return any(self.of(host).release not in _BEFORE_PYTHON_3_13 for host in self._servers)
 
     def differing(self, hosts: Iterable[str]) -> str | None:
         """Why data on those hosts cannot be sorted by a language's rules; None if it can."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -140,6 +141,7 @@ class LocalPlatform:
             self.kind,
             self.binaries.versions(),
             lacks_locale=self._lacks_locale,
+            verifies_strictly=lambda: sys.version_info >= (3, 13),
             lacks_extension=self.binaries.lacks_extension,
         )
 
