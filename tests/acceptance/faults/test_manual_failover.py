@@ -1,5 +1,6 @@
 """Only a standby that lacks an acknowledged commit is left: the cluster waits for a person."""
 
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -57,7 +58,12 @@ def test_a_loss_must_be_accepted_and_the_discarded_wal_is_kept(stack: Stack) -> 
     for name, folder in data.items():
         kept = discarded_wal_folder(folder)
         assert any(holds_the_row(segment) for segment in kept.glob("*/0*")), name
+        eventually(partial(status_lists, stack, max(kept.iterdir())), 60)
         assert str(kept) in stack.run("logs", file, name, "patroni", "-n", "10000").stdout
+
+
+def status_lists(stack: Stack, folder: Path) -> bool:
+    return any(str(folder) in member["discarded_wal"] for member in stack.status()["members"])
 
 
 def has_replayed_all(stack: Stack, leader: str, standby: str) -> bool:

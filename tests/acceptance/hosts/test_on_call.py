@@ -10,6 +10,7 @@ import pytest
 from pgstead.agent.on_call.cards import COMMAND
 from pgstead.waiting import wait
 from support.hosts.lab import Lab
+from support.hosts.stacks import host_of
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
@@ -53,3 +54,48 @@ def test_patroni_does_not_repeat_that_nothing_happens(lab: Lab) -> None:
     log = lab.hosts["db2"].ssh(COMMAND, "logs", "patroni", "--lines=all").stdout
     assert "INFO: no action" in log
     assert not re.search(r"(INFO: no action.*)\n(.*\1\n){2}", log)
+
+
+@pytest.mark.exhaustive
+def test_a_member_whose_patroni_could_not_start_again_is_named(lab: Lab, stack: Stack) -> None:
+    """As after an upgrade of the system, the interpreter is new and does not find Patroni."""
+    standby = next(name for name, role in stack.roles().items() if role != "leader")
+    host = host_of(lab, stack, standby)
+    environments = f"/var/lib/pgstead/{stack.name}/{standby}/opt/patroni"
+    (packages,) = host.run("sh", "-c", f"ls -d {environments}/*/lib/python3*").stdout.split()
+    host.run("mv", packages, f"{packages}.former")
+    try:
+        host.run("touch", "/usr/bin/python3")
+        (problem,) = wait(
+            lambda: stack.status()["problems"] or None, deadline=300, what="it", interval=(10, 10)
+        )
+        assert problem.startswith(f"{standby} could not take over as the leader: its Patroni")
+        assert "not ready" in stack.status()["fast_failover"][0]
+        assert problem in host.ssh(COMMAND, code=1).stdout
+    finally:
+        host.run("mv", f"{packages}.former", packages)
+    stack.becomes_whole(120)
+
+
+@pytest.mark.exhaustive
+def test_the_members_that_the_cluster_waits_for_are_named(lab: Lab, stack: Stack) -> None:
+    """The standby that is left has stopped first, so it lacks what the others have."""
+    leader = stack.leader()
+    left, other = (name for name in stack.roles() if name != leader)
+
+    def patroni(verb: str, member: str) -> None:
+        unit = f"pgstead_{stack.name}_{member}_patroni"
+        host_of(lab, stack, member).run("systemctl", verb, unit)
+
+    patroni("stop", left)
+    stack.run("psql", str(stack.file), "--", "-c", "CREATE TABLE missed (); DROP TABLE missed")
+    patroni("stop", other)
+    patroni("stop", leader)
+    patroni("start", left)
+    awaited = sorted((leader, other))
+    wait(lambda: stack.status()["awaited"] == awaited, deadline=120, what="it", interval=(2, 2))
+    shown = host_of(lab, stack, other).ssh(COMMAND, code=1).stdout
+    assert f"no member can be promoted: {' or '.join(awaited)} may have acknowledged" in shown
+    patroni("start", other)
+    patroni("start", leader)
+    stack.becomes_whole(300)
