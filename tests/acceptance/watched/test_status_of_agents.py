@@ -9,6 +9,7 @@ import psutil
 import pytest
 
 from acceptance.test_standalone import server
+from pgstead.agent import PACKAGES
 from pgstead.agent.daemon.keys import HOLD_KEY
 from pgstead.clusters import agents
 from pgstead.clusters.groups import group
@@ -46,6 +47,18 @@ def test_an_agent_that_hangs_is_a_problem_until_it_goes_on(cluster: Stack) -> No
     assert problem.startswith(f"{NAMES[1]}: its agent does not run")
     cluster.becomes_whole()
     assert running(cluster) == dict.fromkeys(NAMES, True)
+
+
+def test_an_agent_whose_package_is_gone_is_a_problem_until_it_is_back(cluster: Stack) -> None:
+    launcher = next(word for word in agent_of(cluster, NAMES[1]).cmdline() if "/agent.py" in word)
+    package = Path(launcher).with_name(PACKAGES)
+    moved = package.rename(package.with_name("moved"))
+    try:
+        problems = wait(lambda: cluster.status()["problems"] or None, deadline=60, what="a problem")
+    finally:
+        moved.rename(package)
+    assert any(problem.startswith(NAMES[1]) and "is gone" in problem for problem in problems)
+    cluster.becomes_whole()
 
 
 def test_a_command_holds_only_agents_that_act(
