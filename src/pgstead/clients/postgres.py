@@ -494,7 +494,11 @@ class PostgresClient:
 
     def unhurried(self) -> None:
         """Let statements take as long as they need from now on."""
+        from pgstead.clients.postgres_connection import BoundedConnection  # noqa: PLC0415
+
         self.rows("set statement_timeout to 0")
+        if isinstance(self._connection, BoundedConnection):
+            self._connection.is_unhurried = True
 
     def reindex(self, schema: str, index: str) -> None:
         """Rebuild an index while it is used."""

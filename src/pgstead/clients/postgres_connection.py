@@ -6,6 +6,7 @@ neither. This module imports psycopg, so import it only where a connection is ma
 
 from __future__ import annotations
 
+import math
 from collections.abc import Generator
 from typing import Any
 
@@ -24,10 +25,14 @@ class _Silent(Exception):
 class BoundedConnection(psycopg.Connection[Any]):
     """Closes itself once the server is silent for too long, or the caller's deadline passes."""
 
+    is_unhurried = False
+    """Whether its statements have no time limit, so that silence means nothing."""
+
     def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
         """Every exchange with the server passes through here, also a commit and a rollback."""
         try:
-            return super().wait(_watched(gen), *arguments, **options)
+            limit = math.inf if self.is_unhurried else SILENT_SECONDS
+            return super().wait(_watched(gen, limit), *arguments, **options)
         except _Silent:
             # No cancel: it could hang too, and would end a commit's wait for its standby.
             self.close()
@@ -39,7 +44,7 @@ class BoundedConnection(psycopg.Connection[Any]):
             raise
 
 
-def _watched(exchange: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+def _watched(exchange: Generator[Any, Any, Any], limit: float) -> Generator[Any, Any, Any]:
     """The same exchange. psycopg resumes it ten times a second, with 0 if nothing has happened."""
     heard = deadline.now()
     try:
@@ -48,7 +53,7 @@ def _watched(exchange: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
             ready = yield wanted
             if ready:
                 heard = deadline.now()
-            elif deadline.now() - heard > SILENT_SECONDS:
+            elif deadline.now() - heard > limit:
                 raise _Silent
             deadline.check()
             wanted = exchange.send(ready)

@@ -13,6 +13,7 @@ import pytest
 
 from pgstead import deadline
 from pgstead.clients import postgres_connection
+from pgstead.clients.postgres import Login, PostgresClient
 from pgstead.clients.postgres_connection import BoundedConnection
 from pgstead.errors import NoAnswer
 
@@ -56,3 +57,14 @@ def test_it_gives_up_also_within_a_transaction_and_at_a_deadline(
     with pytest.raises(NoAnswer), deadline.within(0.2), connection.transaction():
         pass
     assert connection.closed
+
+
+def test_a_statement_without_a_time_limit_may_be_silent_for_longer(
+    connection: BoundedConnection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 0.0)
+    client = PostgresClient(connection, Login("127.0.0.2", 5432, "postgres", "", ""))
+    monkeypatch.setattr(client, "rows", lambda _sql: [])  # this server would not answer the SET
+    client.unhurried()
+    with pytest.raises(NoAnswer), deadline.within(0.5):
+        connection.execute("reindex database app")
