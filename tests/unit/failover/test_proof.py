@@ -220,6 +220,14 @@ NOMINEES = {
     "one standby could not acknowledge a commit": (succession("ab", FREE, sync("b"), b=9), ""),
     "a primary runs": (succession("abc", FREE, a=wal(9, primary=True), b=9, c=9), ""),
     "the key is taken": (succession("abc", b=9, c=9), ""),
+    "its holder is sick and not promoted": (
+        succession("abc", leader("a"), unfit("a"), b=9, c=8),
+        "b",
+    ),
+    "its holder is sick, and leads": (
+        succession("abc", leader("a"), member("a", role="primary"), unfit("a"), b=9, c=8),
+        "",
+    ),
     "a command is at work": (succession("abc", FREE, {HOLD_KEY: stored("up")}, b=9, c=9), ""),
     "paused": (succession("abc", FREE, config(pause=True), b=9, c=9), ""),
     "not strict": (succession("abc", FREE, config(synchronous_mode_strict=False), b=9, c=9), ""),

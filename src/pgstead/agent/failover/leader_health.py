@@ -56,7 +56,7 @@ class LeaderHealth:
         A slow disk still delivers some WAL. The time counts only while this member could do better:
         its own disk works, and it could replicate with another standby.
         """
-        if not (self.has_answered and any(peer.answered for peer in self._peers.values())):
+        if not any(peer.answered for peer in self._peers.values()):
             return 0.0
         return min(self.commit_waits_for(now), self._disk.good_for(now))
 

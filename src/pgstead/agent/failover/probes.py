@@ -35,6 +35,8 @@ _TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 _LARGE_QUERY = f"SELECT '{'x' * 10000}'"
 """The question and the answer each need full packets, also with jumbo frames."""
 
+_LARGE_PAUSE = 2.5
+
 _STALLED = 3.5
 """Intervals between two answers of the agent's own server that count as a stall."""
 
@@ -108,16 +110,28 @@ class CommitProbe(Probe):
     """Finds a leader that answers, but completes no commits.
 
     It tries a commit only when this standby gets no WAL while sessions on the leader wait for its
-    disk or for a standby. So it writes nothing in a cluster that is idle, or that works.
+    disk or for a standby. So it writes nothing in a cluster that is idle, or that works. Without
+    WAL it also tries large packets: a link that drops them lets no client get as far as a commit.
     """
 
     def __init__(self, member: LocalMember, address: str, own: OwnProbe) -> None:
         super().__init__(member, address, 1.0)
         self._own = own
+        self._large_passed, self._is_large_lost = 0.0, False
 
     def _ask(self, session: SqlSession, asked: float) -> None:
-        if asked - self._own.advanced > self.interval / 2 and session.rows(_SESSIONS_WAIT):
+        self._is_large_lost = False
+        if asked - self._own.advanced < self.interval / 2:
+            return
+        if session.rows(_SESSIONS_WAIT):
             session.rows(_TRIAL_COMMIT)
+        elif asked - self._large_passed > _LARGE_PAUSE:
+            self._is_large_lost = True
+            session.rows(_LARGE_QUERY)
+            self._large_passed = asked
+
+    def _is_alive_despite_error(self, session: SqlSession) -> bool:
+        return not self._is_large_lost and super()._is_alive_despite_error(session)
 
 
 class PeerProbe(Probe):

@@ -90,13 +90,24 @@ def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalRep
     return prove(furthest, view, roster, reports, fenced=False)
 
 
+def is_holder_stuck(view: EtcdView) -> bool:
+    """Whether a sick member has the leader key while its server starts, stops or is promoted.
+
+    That may never end, and its Patroni keeps the key meanwhile.
+    """
+    holder = view.members.get(view.leader)
+    return view.leader in view.unfit and not (holder and holder.running and holder.primary)
+
+
 def nominee(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> str:
-    """The member that gets the leader key after Patroni has elected nobody; empty for none.
+    """The member that gets the leader key if it is free or its holder is stuck; empty for none.
 
     A standby that is alone could not acknowledge a commit, so nothing is gained by promoting it.
     """
     cluster = view.cluster
-    is_agents_turn = cluster.is_strict and not (view.leader or view.held or cluster.paused)
+    is_taken = view.leader and not is_holder_stuck(view)
+    is_agents_turn = cluster.is_strict and not (is_taken or view.held or cluster.paused)
+    reports = {name: report for name, report in reports.items() if name != view.leader}
     has_primary = any(report.primary for report in reports.values())
     if not is_agents_turn or has_primary or len(reports) < 2:  # noqa: PLR2004
         return ""

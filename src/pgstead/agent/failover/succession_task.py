@@ -20,7 +20,13 @@ from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.leader_key import give_leader_key
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import addresses_of, awaited_words, roster_from
-from pgstead.agent.failover.succession import LeaderState, leader_note, nominee, predicted_proof
+from pgstead.agent.failover.succession import (
+    LeaderState,
+    is_holder_stuck,
+    leader_note,
+    nominee,
+    predicted_proof,
+)
 from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports
 from pgstead.agent.patroni.skipped_timelines import unskip_timelines
 
@@ -59,6 +65,8 @@ class _Succession:
             unskip_timelines(self._member.data)
         if not view.cluster.is_strict:
             self._wait_for(())
+        elif is_holder_stuck(view):
+            self._without_leader(view, patronis_turn=False)
         elif leader is None or not leader.primary:
             self._without_leader(
                 view, patronis_turn=now - self._led_at < 3 * view.cluster.loop_wait
@@ -80,10 +88,11 @@ class _Succession:
         if member and give_leader_key(
             self._etcd, member, view.revisions("leader", "config", HOLD_KEY)
         ):
+            why = f"{view.leader} is sick" if view.leader else "Patroni elected nobody"
             self._agent.event(
                 "done",
-                f"gave the leader key to {member}: Patroni elected nobody, and the members that"
-                " answer have every acknowledged commit",
+                f"gave the leader key to {member}: {why}, and the members that answer have every"
+                " acknowledged commit",
             )
 
     def _wait_for(self, members: tuple[str, ...]) -> None:
