@@ -19,8 +19,9 @@ local function ask(server, question, seconds)
   local socket = core.tcp()
   socket:settimeout(CONNECT)
   local connected = socket:connect(host, tonumber(port))
-  socket:settimeout(seconds)
-  local answered = connected and socket:send(question) and socket:receive(1)
+  -- Setting a timeout raises an error once the connection has ended, which would end this task.
+  local answered = pcall(socket.settimeout, socket, seconds) and connected
+    and socket:send(question) and socket:receive(1)
   socket:close()
   return connected, answered
 end
