@@ -188,6 +188,10 @@ def primary(place: Cell, folder: Path) -> Iterator[threading.Event]:
             self.send_response_only(200 if leads.is_set() else 503)
             self.end_headers()
 
+        def do_GET(self) -> None:
+            self.do_OPTIONS()
+            self.wfile.write(b'{"role": "primary"}')
+
     pair = issue(
         CertificateRequest("api", "ca", "api", "test", (PRIMARY,)), SIGNER, now=datetime.now(UTC)
     )

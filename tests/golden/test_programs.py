@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pwd
 import shutil
@@ -24,6 +25,7 @@ from psycopg import conninfo
 
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.engine.secrets.materials import StoredMaterials
+from pgstead.errors import ClientError
 from pgstead.machine import Machine, Service, binary, path, replace_tokens
 from pgstead.membership import EtcdMember, LoadBalancer, StandaloneServer
 from pgstead.modules.base import Context, Facts
@@ -318,6 +320,7 @@ class _Member:
     """A stand-in for a member: echoes sessions, and answers whether it is the primary."""
 
     leads: bool
+    role: str = "primary"
     sessions: int = 0
     answers: threading.Event = field(default_factory=threading.Event)
 
@@ -339,7 +342,8 @@ def _member(machine: Machine, *, leads: bool = True) -> Iterator[_Member]:
                 asked = secure.recv(1024).split()[1:2]  # none: HAProxy waited no longer
                 member.answers.wait(SECONDS)
                 status = b"200 OK" if member.leads and asked == [b"/primary"] else b"503 No"
-                secure.sendall(b"HTTP/1.0 " + status + b"\r\n\r\n")
+                body = json.dumps({"state": "running", "role": member.role}).encode()
+                secure.sendall(b"HTTP/1.0 " + status + b"\r\n\r\n" + body)
         except OSError:
             pass  # HAProxy hangs up as soon as it has the status
 
@@ -400,6 +404,28 @@ def test_an_haproxy_reload_cuts_no_session(ground: Path) -> None:
             deadline=SECONDS,
             what="the old worker to end with its last session",
         )
+
+
+def test_the_holder_of_the_leader_key_gets_sessions_only_once_it_is_promoted(ground: Path) -> None:
+    machines = _build(CLUSTER, ground)
+    laid = Laid(machines["load-balancer-1"], ground)
+    balancer = laid.machine.membership
+    assert isinstance(balancer, LoadBalancer)
+    statistics = HaproxyClient(balancer.address, 8404, balancer.operator)
+
+    def is_turned_down() -> bool:
+        with suppress(ClientError):
+            servers = [server for server in statistics.servers() if server.name == "postgres-1"]
+            checks = [server.check for server in servers if server.proxy == "primary_checks"]
+            return checks[0].startswith("L7STS") and not any(server.up for server in servers)
+        return False
+
+    with _member(machines["postgres-1"]) as member:
+        member.role = "replica"
+        with laid.running():
+            wait(is_turned_down, deadline=SECONDS, what="a check that fails")
+            member.role = "primary"
+            _session(balancer.address, 5432).close()
 
 
 def _reloaded(haproxy: subprocess.Popen[bytes]) -> set[int]:

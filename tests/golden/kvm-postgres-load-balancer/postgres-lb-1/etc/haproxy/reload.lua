@@ -10,7 +10,8 @@ local PAUSE = 1 -- seconds
 
 -- Columns of "show servers state" (management guide, 9.3). Those after COLUMNS may be left out;
 -- read back, some of them draw warnings.
-local BACKEND, ADDRESS, STATE, SINCE, PORT, COLUMNS = 2, 5, 6, 10, 19, 20
+local BACKEND, ADDRESS, STATE, SINCE, CHECK, PORT, COLUMNS = 2, 5, 6, 10, 11, 19, 20
+local FIRST_RESULT = 3 -- a lower status means that no check has ended yet
 local DOWN = "0"
 
 -- A row of words for each server, as the worker that checks sees it; none if it does not answer.

@@ -11,7 +11,8 @@ local PAUSE = 1 -- seconds
 
 -- Columns of "show servers state" (management guide, 9.3). Those after COLUMNS may be left out;
 -- read back, some of them draw warnings.
-local BACKEND, ADDRESS, STATE, SINCE, PORT, COLUMNS = 2, 5, 6, 10, 19, 20
+local BACKEND, ADDRESS, STATE, SINCE, CHECK, PORT, COLUMNS = 2, 5, 6, 10, 11, 19, 20
+local FIRST_RESULT = 3 -- a lower status means that no check has ended yet
 local DOWN = "0"
 
 -- A row of words for each server, as the worker that checks sees it; none if it does not answer.
@@ -55,10 +56,15 @@ end
 
 -- By address: a name may stand for another server after a reload.
 local function cut(rows)
-  local down = {}
+  local down, unchecked = {}, {}
+  for _, words in ipairs(rows) do
+    if words[BACKEND] == CHECKED then
+      unchecked[words[ADDRESS]] = tonumber(words[CHECK]) < FIRST_RESULT
+    end
+  end
   for _, words in ipairs(rows) do
     local place = words[BACKEND] .. " " .. words[ADDRESS] .. ":" .. words[PORT]
-    down[place] = words[STATE] == DOWN
+    down[place] = words[STATE] == DOWN and not unchecked[words[ADDRESS]]
   end
   for name, backend in pairs(core.backends) do
     for _, server in pairs(backend.servers) do
