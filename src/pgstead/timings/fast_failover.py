@@ -32,6 +32,7 @@ FAULTS = {
     "both-leaders-dead": "dead",
     "leader-frozen": "frozen",
     "postgres-frozen": "frozen",
+    "cut-standbys": "frozen",
     "bulk-load": "dead",
     "bulk-load-frozen": "frozen",
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -100,7 +101,7 @@ def test_agents_never_make_it_worse(target: str, clock: Clock, *, shares_hosts: 
     settings = replace(clock({"target": target}), client=DSN)
     without = worst_cases(settings)
     for fault, bound in with_agents(settings, shares_hosts=shares_hosts).items():
-        assert 0 < (bound.seconds or 0) <= (without[fault].seconds or 0), fault
+        assert 0 < (bound.seconds or 0) <= (without[fault].seconds or math.inf), fault
 
 
 def test_patient_clients_of_a_dead_host_wait_longer(clock: Clock) -> None:
@@ -117,5 +118,8 @@ def test_the_manual_has_the_figures(clock: Clock) -> None:
     columns = [with_agents(settings, shares_hosts=one) for one in (True, False)]
     for fault in columns[0]:
         (row,) = (one for one in chapter.splitlines() if f"`{fault}`" in one)
-        figures = (f"{one[fault].seconds:g} s" for one in (*columns, worst_cases(settings)))
+        figures = (
+            "until the network is back" if bound.endless else f"{bound.seconds:g} s"
+            for bound in (column[fault] for column in (*columns, worst_cases(settings)))
+        )
         assert row.endswith(f"| {' | '.join(figures)} |")

@@ -83,7 +83,7 @@ class _Succession:
         reports = read_wal_reports(self._member, addresses_of(view, self._roster))
         proof = predicted_proof(view, self._roster, reports)
         is_led = any(report.primary for report in reports.values())
-        self._wait_for(() if proof.holds or is_led else proof.awaited)
+        self._wait_for(() if proof.holds or is_led or not reports else proof.awaited)
         member = "" if patronis_turn else nominee(view, self._roster, reports)
         if member and give_leader_key(
             self._etcd, member, view.revisions("leader", "config", HOLD_KEY)
