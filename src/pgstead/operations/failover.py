@@ -24,6 +24,9 @@ from pgstead.waiting import wait
 DEADLINE = 300.0
 """Seconds for the promotion, which first replays all WAL that the member has."""
 
+GUARD_SECONDS = 30.0
+"""Seconds for the guard's own proof, before an accepted loss takes its place."""
+
 _UNCHANGED = "nothing was changed"
 
 
@@ -83,11 +86,7 @@ def failover(
         if not accept(plan):
             return None
         session.hold_agents("failover")
-        seen, began = read_succession(groups, scope), time.monotonic()
-        is_same = plan_failover(seen, plan.candidate).at_risk in ((), plan.at_risk)
-        etcd, term, loses = etcd_of(groups, scope), seen.view.term, bool(plan.at_risk)
-        if not (is_same and give_leader_key(etcd, scope, plan.candidate, term, accept_loss=loses)):
-            raise NotReady("the cluster has changed meanwhile", hint=f"{_UNCHANGED}; run it again")
+        began = time.monotonic()
         candidate = next(member for member in members if member.name == plan.candidate)
 
         def leads() -> bool:
@@ -95,7 +94,31 @@ def failover(
                 return api(candidate).leads()
             return False
 
-        wait(leads, deadline=DEADLINE, what=f"{plan.candidate} to be promoted")
+        def promote(*, without_proof: bool, seconds: float) -> bool:
+            now = read_succession(groups, scope)
+            is_same = plan_failover(now, plan.candidate).at_risk in ((), plan.at_risk)
+            if not is_same or not give_leader_key(
+                etcd_of(groups, scope),
+                scope,
+                plan.candidate,
+                now.view.term,
+                accept_loss=without_proof,
+            ):
+                hint = f"{_UNCHANGED}; run it again"
+                raise NotReady("the cluster has changed meanwhile", hint=hint)
+            with suppress(NotReady):
+                return wait(leads, deadline=seconds, what=f"{plan.candidate} to be promoted")
+            return False
+
+        # What is proved from here, the guard may be unable to prove from its machine.
+        seconds = GUARD_SECONDS if accept_loss else DEADLINE
+        is_promoted = not plan.at_risk and promote(without_proof=False, seconds=seconds)
+        if not (is_promoted or (accept_loss and promote(without_proof=True, seconds=DEADLINE))):
+            raise NotReady(
+                f"{plan.candidate} has the leader key, but is not promoted yet",
+                hint=f"`pgstead logs {file} {plan.candidate} patroni` says what it waits for; with"
+                " --accept-loss, it waits for no other member",
+            )
         return FailedOver(plan, time.monotonic() - began)
 
 

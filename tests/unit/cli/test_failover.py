@@ -160,6 +160,17 @@ def test_the_guard_still_checks_a_promotion_that_is_proved(cluster: Cluster) -> 
     assert cluster.given == [("b", TERM, False)]
 
 
+def test_an_accepted_loss_frees_a_guard_that_cannot_repeat_the_proof(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.readings = [PROVED]
+    member = SimpleNamespace(leads=lambda: cluster.given[-1][2])
+    monkeypatch.setattr(failover, "api", lambda _: member)
+    monkeypatch.setattr(failover, "GUARD_SECONDS", 0.0)
+    assert "b is the new leader" in cluster.run("--yes", "--accept-loss").stdout
+    assert cluster.given == [("b", TERM, False), ("b", TERM, True)]
+
+
 def test_nothing_is_written_if_the_cluster_changes_after_the_question(cluster: Cluster) -> None:
     silent = ClientError("no member answers")
     for readings, key_is_unchanged, message in (

@@ -9,12 +9,15 @@ Where something is left to do after the promotion, it starts itself again with `
 from __future__ import annotations
 
 import json
+import math
 import os
 import sys
+import threading
 from contextlib import closing, suppress
+from pathlib import Path
 
 from pgstead.agent.common.process import start_program
-from pgstead.agent.common.wait import ask_all, wait_for_zero
+from pgstead.agent.common.wait import ask_all, wait_for_zero, wait_until
 from pgstead.agent.daemon.libpq import SqlError
 from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.daemon.web import web_request
@@ -80,13 +83,20 @@ def after_promotion(member: LocalMember, roster: Roster, timeline: int, *, reloa
     ask_all(clear_the_way, list({*roster.addresses, member.name}), 24 * 3600)
 
 
+def _start_over_on_change(file: str, content: bytes) -> None:
+    """The guard may wait for long, and `up` may bring it new passwords or members meanwhile."""
+    if wait_until(lambda: Path(file).read_bytes() != content, math.inf, 1.0):
+        os.execv(sys.executable, [sys.executable, "-IS", *sys.argv])  # noqa: S606 - this program
+
+
 def _main(file: str, *argv: str) -> int:
-    with open(file, "rb") as stream:
-        settings = json.load(stream)
+    content = Path(file).read_bytes()
+    settings = json.loads(content)
     member, roster = member_from(settings["member"]), roster_from(settings["roster"])
     if argv:
         after_promotion(member, roster, int(argv[0]), reload="reload" in argv)
         return 0
+    threading.Thread(target=_start_over_on_change, args=(file, content), daemon=True).start()
     try:
         before_promotion(member, roster)
     except (PromotionRefused, OSError) as error:
