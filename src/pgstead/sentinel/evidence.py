@@ -24,7 +24,7 @@ class Evidence:
     which it ran, at that boot or on a silent host, and neither answered nor renewed; `silent_from`
     is when they began.
     `leaderless` is since when no look found a leader on a machine that may run, and `keyless`
-    since when no look found the leader key.
+    since when Patroni could have elected one, and no look found the leader key.
     """
 
     key: LeaderKey | None = None
@@ -44,7 +44,8 @@ class Evidence:
             return Evidence()
         since = _leaderless(self, seen)
         if seen.key is None:
-            keyless = seen.at if self.keyless is None else self.keyless
+            may_elect = not (seen.dcs.paused or seen.held)
+            keyless = self.keyless if may_elect and self.keyless is not None else seen.at
             return Evidence(leaderless=since, keyless=keyless)
         known = self if seen.key == self.key else Evidence(seen.key)
         known = replace(known, leaderless=since)

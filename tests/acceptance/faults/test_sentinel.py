@@ -199,9 +199,9 @@ def test_nothing_is_done_while_patroni_is_paused_or_a_command_works(
     with lock(session.state, "test"):
         session.platform.start(leader)
     standby = next(name for name in stack.roles() if name != leader)
+    assert events(stack) == before
     found.api(standby).patch_config({"pause": None})
     stack.becomes_whole()
-    assert events(stack) == before
 
 
 def last(stack: Stack) -> str:
