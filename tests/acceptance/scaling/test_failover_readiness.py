@@ -37,12 +37,16 @@ def test_the_trial_finds_a_patroni_that_could_not_start_or_ask_the_others(
     assert view is not None
 
     def problems(**changes: Any) -> dict[str, str]:
-        settings = {"python": sys.executable, "configuration": folder, "roster": hooks["roster"]}
+        settings = {
+            "patroni": f"{sys.prefix}/bin/patroni",
+            "configuration": folder,
+            "roster": hooks["roster"],
+        }
         return dict(trial_problems(member, view, settings | changes))
 
     assert problems() == {}
     venv.create(tmp_path / "empty", symlinks=True)
-    assert problems(python=f"{tmp_path}/empty/bin/python3") == {
+    assert problems(patroni=f"{tmp_path}/empty/bin/patroni") == {
         "start": "its Patroni could not start again: ModuleNotFoundError: No module named 'patroni'"
     }
     shutil.copy(f"{folder}/patroni.yml", tmp_path)

@@ -62,7 +62,7 @@ class Machine:
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     own: Any = SimpleNamespace(name="b", api="", tls=Tls(""))
     roster = {"addresses": {name: ADDRESSES[name] for name in "abc"}, "never_lead": []}
-    settings = {"python": str(tmp_path / "python3"), "configuration": "", "roster": roster}
+    settings = {"patroni": str(tmp_path / "patroni"), "configuration": "", "roster": roster}
     made = Machine(Agent(own, str(tmp_path)), settings)
     for name, value in {
         "time": SimpleNamespace(monotonic=lambda: made.now),
@@ -83,7 +83,7 @@ def test_an_idle_member_makes_a_trial_every_five_minutes(machine: Machine) -> No
 def test_a_new_interpreter_is_tried_at_once(machine: Machine) -> None:
     machine.run(10)
     machine.failure = "No module named 'patroni'"
-    Path(machine.settings["python"]).touch()
+    Path(machine.settings["patroni"]).with_name("python3").touch()
     assert machine.run(40) == ["its Patroni could not start again: No module named 'patroni'"]
     machine.failure = ""
     machine.run(30)

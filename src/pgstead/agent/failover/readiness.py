@@ -1,6 +1,6 @@
 """The task `readiness`: tries regularly what this member would need to take over.
 
-Settings: `python` is Patroni's interpreter and `configuration` its folder; `roster` the members.
+Settings: `patroni` is its program and `configuration` its folder; `roster` the members.
 A Patroni that runs proves little: it asks the others only in an election, and an upgrade of the
 system may have removed what it needs to start.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import shutil
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
@@ -80,7 +81,8 @@ class Readiness:
     def _file_times(self) -> list[float]:
         """When Patroni's interpreter, its configuration and the certificates were last replaced."""
         tls, times = self._agent.member.tls, []
-        for file in (self._settings["python"], self._settings["configuration"], tls.ca, tls.key):
+        python = _interpreter(self._settings)
+        for file in (python, self._settings["configuration"], tls.ca, tls.key):
             with suppress(OSError):
                 times.append(os.stat(file or "").st_ctime)
         return times
@@ -130,9 +132,15 @@ def _watchdog_fails(member: LocalMember) -> bool:
     return False
 
 
+def _interpreter(settings: Mapping[str, Any]) -> str:
+    """It lies beside Patroni's program, in a virtual environment as in a distribution's package."""
+    program = shutil.which(settings["patroni"]) or settings["patroni"]
+    return f"{os.path.dirname(os.path.realpath(program))}/python3"
+
+
 def _try_patroni(settings: Mapping[str, Any], urls: list[str]) -> tuple[str, dict[str, str]]:
     """Why Patroni could not start, and its errors by URL. A machine that is too busy gives none."""
-    argv = [settings["python"], "-I", TRIAL_PROGRAM, settings["configuration"], *urls]
+    argv = [_interpreter(settings), "-I", TRIAL_PROGRAM, settings["configuration"], *urls]
     try:
         done = run_program(argv, seconds=120)
     except OSError as error:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from pgstead.machine import Package, Software, binary, path
+from pgstead.machine import Package, Software, path
 from pgstead.membership import PatroniMember
 from pgstead.modules.agent.tasks import Site, Task
-from pgstead.modules.parts.scripts import python
 from pgstead.modules.patroni_server.machine import FOLDER
 from pgstead.modules.patroni_server.settings import is_strict, own_roles
 from pgstead.modules.patroni_server.variables import PatroniServer
@@ -46,11 +45,11 @@ def readiness_task(site: Site) -> Task | None:
     service = next(
         service for service in site.machine.software.services if service.name == "patroni"
     )
-    program = service.command[0]
-    interpreter = program.replace("/bin/patroni", "/bin/python3")
-    if program == binary("patroni"):  # the distribution's package
-        interpreter = python(site.context.facts)
-    settings = {"python": interpreter, "configuration": path(FOLDER), "roster": roster(site)}
+    settings = {
+        "patroni": service.command[0],
+        "configuration": path(FOLDER),
+        "roster": roster(site),
+    }
     return Task("readiness", "failover/readiness.py", settings)
 
 
