@@ -20,7 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 import yaml
@@ -166,9 +165,9 @@ def compared(earlier: Cluster, fault: str, rounds: int) -> list[Measure]:
     cluster = Cluster(earlier.file)
     cluster.says("up", "--yes")
     after = outages(cluster, fault, rounds)
-    slower = median(after[0].values) - median(before[0].values)
+    slower = after[0].median - before[0].median
     return [
-        *(replace(measure, name=f"before, {measure.name}") for measure in before),
+        *(replace(measure, what=f"before, {measure.what}") for measure in before),
         *after,
         Measure(f"{fault}: the median is slower by", (slower,), "s", SLOWER),
     ]
