@@ -9,7 +9,7 @@ local VIRTUAL, PORT = "10.0.0.100", 5000
 -- For how many seconds a reason must last until the holder gives way, which ends all connections.
 -- Load balancers do not see a new primary at the same moment. One that does not hold the address
 -- gives way at once: a second after it has last heard the holder, it would take the address.
-local PATIENCE = { alone = 0.5, other = 2.0 }
+local PATIENCE = { alone = 0.5, other = 2.0, route = 0 }
 local ALONE = "it reaches neither the primary nor another load balancer"
 local OTHER = "it does not reach the primary, and another load balancer does"
 
@@ -20,11 +20,11 @@ local function now()
   return time.sec + time.usec / 1e6
 end
 
--- The address and port of each server of a backend that is up.
+-- The address and port of each server of a backend that is up, and gets clients.
 local function up(backend)
   local found = {}
   for _, server in pairs(core.backends[backend].servers) do
-    if server:get_stats().status:match("^UP") then
+    if server:get_stats().status:match("^UP") and server:get_weight() ~= 0 then
       found[#found + 1] = { server:get_addr():match("^(.*):(%d+)$") }
     end
   end
@@ -38,6 +38,14 @@ local function reaches(host, port, seconds, question)
   if reached and question then reached = socket:send(question) and socket:receive(1) end
   socket:close()
   return reached
+end
+
+-- Whether route.lua has found the primary out of reach, which is no matter of timing.
+local function has_no_route()
+  for _, server in pairs(core.backends.primary.servers) do
+    if server:get_weight() == 0 then return true end
+  end
+  return false
 end
 
 -- When fewer load balancers are heard, the network may be cut, which HAProxy's checks of the primary
@@ -67,7 +75,7 @@ local function reason()
       for _, primary in ipairs(up("primary")) do
         if not tried[primary[1]] then return nil, 0.05 end
       end
-      return "other", 1
+      return has_no_route() and "route" or "other", 1
     end
   end
   return nil, 0.2
