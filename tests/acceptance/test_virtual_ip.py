@@ -113,10 +113,14 @@ class Balancer:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether HAProxy would have it hold the address, and keepalived has started."""
+        """Whether HAProxy would have it hold the address, and keepalived has started.
+
+        A holder must also have given the address its lifetime.
+        """
         if self.place.run("cat", VERDICT, code=None).stdout != "0\n":
             return False
-        return self.state == "MASTER" if self.holds else bool(self.state)
+        address = self.place.run("ip", "-oneline", "address", "show", "to", VIRTUAL).stdout
+        return self.state == "MASTER" and " dynamic " in address if address else bool(self.state)
 
     @property
     def changed(self) -> str:
