@@ -673,10 +673,12 @@ def test_postgresql_lives_on_while_its_patroni_is_taken_over(case: LocalCase) ->
     assert case.differences(resource) == {}
     assert not processes.alive(orphan)
     assert postmaster(case) == before
-    case.repair(store)
-    # Every process of PostgreSQL is known for one of the machine's, their titles notwithstanding.
-    names = [one.name for one in case.services("pg").processes()]
-    assert names.count("postgres") > 4
+    case.repair(store)  # while etcd restarts, Patroni may restart its server
+
+    def is_known() -> bool:
+        return [process.name for process in case.services("pg").processes()].count("postgres") > 4
+
+    wait(is_known, deadline=60, what="PostgreSQL's processes, whatever their titles")
     os.kill(case.main("pg", "patroni").pid, signal.SIGKILL)
     case.platform.power_off("pg", case.platform.power("pg").boot)
     assert {one.machine for one in case.all_processes()} == {"etcd-1"}
