@@ -17,7 +17,7 @@ class Server:
     """A server behind a proxy. `status` is UP, DOWN, MAINT, "DOWN 1/2", ...; sessions are current.
 
     `down_seconds` is how long it has been down in all, `changed_seconds` since when its
-    status has been what it is.
+    status has been what it is. A `weight` of 0 keeps clients from a server whose checks pass.
     """
 
     proxy: str
@@ -28,11 +28,12 @@ class Server:
     check: str
     changed_seconds: int | None = None
     down_seconds: int | None = None
+    weight: int | None = None
 
     @property
     def up(self) -> bool:
         """Whether it gets new connections."""
-        return self.status.startswith("UP")
+        return self.status.startswith("UP") and self.weight != 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,7 @@ def _server(row: Mapping[str, str | None]) -> Server:
         row.get("check_status") or "",
         _number(row, "lastchg"),
         _number(row, "downtime"),
+        _number(row, "weight"),
     )
 
 

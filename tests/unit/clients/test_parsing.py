@@ -228,16 +228,18 @@ class TestPatroni:
 
 def test_haproxy_statistics() -> None:
     text = (
-        "# pxname,svname,scur,stot,status,lastchg,downtime,check_status,\n"
+        "# pxname,svname,scur,stot,status,lastchg,downtime,check_status,weight\n"
         "primary,FRONTEND,0,0,OPEN,,,,\n"
         "primary,pg-1,0,3,DOWN,6,6,L7STS,\n"
-        "primary,pg-2,2,5,UP 1/3,3,2,L7OK,\n"
+        "primary,pg-2,2,5,UP 1/3,3,2,L7OK,1\n"
+        "primary,pg-3,0,5,UP,3,2,L7OK,0\n"
         "primary,BACKEND,0,0,UP,3,2,,\n"
     )
     servers = tuple(haproxy.parse(text))
     assert [(s.name, s.up, s.sessions, s.changed_seconds) for s in servers] == [
         ("pg-1", False, 0, 6),
         ("pg-2", True, 2, 3),
+        ("pg-3", False, 0, 3),
     ]
 
 
