@@ -22,7 +22,7 @@ from pgstead.operations.switchover import patroni_members
 from pgstead.waiting import wait
 
 DEADLINE = 300.0
-"""Seconds for the promotion, which first replays all WAL that the member has."""
+"""Seconds for a promotion that makes no progress. It first replays all WAL that the member has."""
 
 GUARD_SECONDS = 30.0
 """Seconds for the guard's own proof, before an accepted loss takes its place."""
@@ -106,9 +106,12 @@ def failover(
             ):
                 hint = f"{_UNCHANGED}; run it again"
                 raise NotReady("the cluster has changed meanwhile", hint=hint)
-            with suppress(NotReady):
-                return wait(leads, deadline=seconds, what=f"{plan.candidate} to be promoted")
-            return False
+            before, report = None, now.reports.get(plan.candidate)
+            while report not in (None, before):
+                with suppress(NotReady):
+                    return wait(leads, deadline=seconds, what=f"{plan.candidate} to be promoted")
+                before, report = report, read_succession(groups, scope).reports.get(plan.candidate)
+            return leads()
 
         # What is proved from here, the guard may be unable to prove from its machine.
         seconds = GUARD_SECONDS if accept_loss else DEADLINE

@@ -171,6 +171,18 @@ def test_an_accepted_loss_frees_a_guard_that_cannot_repeat_the_proof(
     assert cluster.given == [("b", TERM, False), ("b", TERM, True)]
 
 
+def test_a_promotion_may_take_any_time_while_its_replay_advances(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member = SimpleNamespace(leads=lambda: not cluster.readings[1:])
+    monkeypatch.setattr(failover, "api", lambda _: member)
+    monkeypatch.setattr(failover, "DEADLINE", 0.0)
+    cluster.readings = [succession("abc", b=wal(9, backlog=left), c=1) for left in range(5, 0, -1)]
+    assert "b is the new leader" in cluster.run("--yes").stdout
+    cluster.readings = [succession("abc", b=wal(9, backlog=5), c=1)] * 5
+    assert "b has the leader key, but is not promoted yet" in str(cluster.run("--yes").exception)
+
+
 def test_nothing_is_written_if_the_cluster_changes_after_the_question(cluster: Cluster) -> None:
     silent = ClientError("no member answers")
     for readings, key_is_unchanged, message in (
