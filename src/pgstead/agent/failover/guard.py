@@ -17,7 +17,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from pgstead.agent.common.files import write_durably
-from pgstead.agent.common.wait import wait_until
+from pgstead.agent.common.wait import ask_all, wait_until
 from pgstead.agent.common.wal import WalEnd, format_lsn, segment_at
 from pgstead.agent.daemon.etcd import Etcd, EtcdError
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
@@ -132,7 +132,7 @@ class PromotionGuard:
         self._ask(addresses_of(view, self._roster))
         # The own report is the last, since the others may stream from this server.
         reports = {name: report for name, peer in self._peers.items() if (report := peer.report)}
-        own = reports[me] = read_wal_report(self._own)
+        own = reports[me] = self._own_report()
         self._answered = time.monotonic()
         if own.backlog:
             self._own.rows(END_READERS)
@@ -152,6 +152,15 @@ class PromotionGuard:
             self._say_once(f"copying the WAL of {step.member}, which has more but cannot lead")
             self._fetch(addresses_of(view, self._roster)[step.member], own.end)
         return isinstance(step, Promote) and self._record(view, own.end, step)
+
+    def _own_report(self) -> WalReport:
+        """A server that hangs must not keep the leader key from the others."""
+        (answer,) = ask_all(read_wal_report, [self._own], _SERVER_DOWN_SECONDS)
+        if isinstance(answer, TimeoutError):
+            raise PromotionRefused("its PostgreSQL does not answer")
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
 
     def _ask(self, addresses: Mapping[str, str]) -> None:
         for name, address in addresses.items():
@@ -203,14 +212,14 @@ class PromotionGuard:
                 name = segment_at(end.timeline, position, size)
                 query = f"SELECT encode(pg_read_binary_file('pg_wal/{name}'), 'hex')"
                 content = bytes.fromhex(source.rows(query)[0][0])
-                if read_wal_report(self._own).end != end:  # it gets WAL in another way
+                if self._own_report().end != end:  # it gets WAL in another way
                     break
                 write_durably(f"{self._member.data}/pg_wal/{name}", content, only_writer=True)
         # Replay looks into pg_wal only after the receiver, which may wait for a dead host, ends.
         for (pid,) in self._own.rows(_RECEIVERS):
             os.kill(int(pid), signal.SIGTERM)
         self._own.rows("SELECT pg_reload_conf()")  # it wakes the startup process
-        wait_until(lambda: read_wal_report(self._own).end > end, 2.0)
+        wait_until(lambda: self._own_report().end > end, 2.0)
 
     def _say_once(self, text: str) -> None:
         if text != self._last_message:

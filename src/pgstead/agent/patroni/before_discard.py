@@ -56,6 +56,11 @@ def _wait_for_complete_source(member: LocalMember, source: str) -> None:
                 needed = reports[view.address].end
             if needed and (source not in reports or reports[source].end >= needed):
                 return
+            # A password that was changed by hand must not prevent every repair.
+            leader = view.members.get(view.leader)
+            is_unread = source == view.address and not reports and leader and leader.primary
+            if is_unread and SqlSession(member, source).ping():
+                return
         if not has_said:
             has_said = True
             print("the copy waits until a member is promoted", file=sys.stderr, flush=True)
