@@ -10,7 +10,6 @@ from dataclasses import replace
 
 import pytest
 
-from pgstead.agent.alerts.succession import awaited_members
 from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, HOLD_KEY, LAST_LEADER_KEY
 from pgstead.agent.failover.proof import Proof, prove
@@ -20,6 +19,7 @@ from pgstead.agent.failover.succession import (
     HandOver,
     LeaderState,
     Promote,
+    awaited_members,
     guard_step,
     leader_note,
     nominee,

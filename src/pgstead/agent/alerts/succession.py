@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from pgstead.agent.alerts.news import SUCCESSION
@@ -10,29 +10,9 @@ from pgstead.agent.alerts.problems import Problem
 from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.observation import EtcdView, etcd_view
-from pgstead.agent.failover.proof import Roster, WalReport, addresses_of, awaited_words
-from pgstead.agent.failover.succession import predicted_proof
+from pgstead.agent.failover.proof import Roster, addresses_of, awaited_words
+from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import read_wal_reports
-
-
-def lacks_leader(view: EtcdView) -> bool:
-    """Whether a strict cluster needs a promotion. The holder of the leader key may wait for it."""
-    holder = view.members.get(view.leader)
-    return view.cluster.is_strict and not view.cluster.paused and not (holder and holder.primary)
-
-
-def awaited_members(
-    view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]
-) -> tuple[str, ...]:
-    """The members without which no standby is promoted.
-
-    A holder of the leader key that does not answer may lead, or will lose the key.
-    """
-    is_unknown = not reports or (view.leader and view.leader not in reports)
-    if not lacks_leader(view) or is_unknown or any(report.primary for report in reports.values()):
-        return ()
-    proof = predicted_proof(view, roster, reports)
-    return () if proof.holds else proof.awaited
 
 
 def waiting_problems(awaited: Sequence[str], file: object) -> list[str]:

@@ -90,6 +90,26 @@ def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalRep
     return prove(furthest, view, roster, reports, fenced=False)
 
 
+def lacks_leader(view: EtcdView) -> bool:
+    """Whether a strict cluster needs a promotion. The holder of the leader key may wait for it."""
+    holder = view.members.get(view.leader)
+    return view.cluster.is_strict and not view.cluster.paused and not (holder and holder.primary)
+
+
+def awaited_members(
+    view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]
+) -> tuple[str, ...]:
+    """The members without which no standby is promoted.
+
+    A holder of the leader key that does not answer may lead, or will lose the key.
+    """
+    is_unknown = not reports or (view.leader and view.leader not in reports)
+    if not lacks_leader(view) or is_unknown or any(report.primary for report in reports.values()):
+        return ()
+    proof = predicted_proof(view, roster, reports)
+    return () if proof.holds else proof.awaited
+
+
 def is_holder_stuck(view: EtcdView) -> bool:
     """Whether a sick member has the leader key while its server starts, stops or is promoted.
 

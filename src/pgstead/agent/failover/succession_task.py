@@ -22,10 +22,10 @@ from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import addresses_of, awaited_words, roster_from
 from pgstead.agent.failover.succession import (
     LeaderState,
+    awaited_members,
     is_holder_stuck,
     leader_note,
     nominee,
-    predicted_proof,
 )
 from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports
 from pgstead.agent.patroni.skipped_timelines import unskip_timelines
@@ -75,15 +75,14 @@ class _Succession:
             self._wait_for(())
             if leader is own:
                 self._note(view)
-            elif own and own.running and not (own.streams and own.timeline == leader.timeline):
+            elif own and own.eligible and (not own.streams or own.timeline != leader.timeline):
+                # It acknowledges no commit until it has replayed its own WAL, and streams again.
                 with closing(SqlSession(self._member, crowded=True)) as session:
                     session.rows(END_READERS)
 
     def _without_leader(self, view: EtcdView, *, patronis_turn: bool) -> None:
         reports = read_wal_reports(self._member, addresses_of(view, self._roster))
-        proof = predicted_proof(view, self._roster, reports)
-        is_led = any(report.primary for report in reports.values())
-        self._wait_for(() if proof.holds or is_led or not reports else proof.awaited)
+        self._wait_for(awaited_members(view, self._roster, reports))
         member = "" if patronis_turn else nominee(view, self._roster, reports)
         if member and give_leader_key(
             self._etcd, member, view.revisions("leader", "config", HOLD_KEY)

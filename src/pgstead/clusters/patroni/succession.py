@@ -7,14 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from pgstead.agent.alerts.succession import awaited_members, lacks_leader
 from pgstead.agent.common.wait import in_time
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
 from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
-from pgstead.agent.failover.succession import predicted_proof
+from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import END_QUERY, STATE_QUERY, wal_report
 from pgstead.clients.etcd import EtcdClient, encoded
 from pgstead.clients.postgres import Login, connect
@@ -41,11 +40,9 @@ class Succession:
     def primaries(self) -> list[str]:
         return [name for name, report in self.reports.items() if report.primary]
 
-    def proof(self, candidate: str = "") -> Proof:
-        """The proof for that member, or for all that answer together."""
-        if candidate:
-            return prove(candidate, self.view, self.roster, self.reports, fenced=False)
-        return predicted_proof(self.view, self.roster, self.reports)
+    def proof(self, candidate: str) -> Proof:
+        """What that member's guard would find."""
+        return prove(candidate, self.view, self.roster, self.reports, fenced=False)
 
 
 def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
