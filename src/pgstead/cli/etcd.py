@@ -1,4 +1,4 @@
-"""Commands for etcd: defrag, restore; and how its snapshots are listed."""
+"""Commands for etcd: defrag, recover, restore; and how its snapshots are listed."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ if TYPE_CHECKING:
     from pgstead.clusters.backups.etcd_snapshots import Snapshots
     from pgstead.operations.backups.etcd_restore import Restoring
     from pgstead.operations.etcd_defrag import Defragmented
+    from pgstead.operations.etcd_recovery import Recovery
 
 commands = typer.Typer(
-    help="Defragment a stack's etcd, or restore a snapshot.", no_args_is_help=True
+    help="Defragment a stack's etcd, recover its quorum, or restore a snapshot.",
+    no_args_is_help=True,
 )
 
 
@@ -59,6 +61,42 @@ def _json(done: Defragmented) -> dict[str, Any]:
             for one in done.members
         ],
     }
+
+
+@commands.command()
+def recover(
+    file: StackFile = DEFAULT_FILE, *, yes: Yes = False, form: Output = Format.TEXT
+) -> None:
+    """Get etcd's quorum back after most of its members are lost for good.
+
+    A member that still has its data goes on alone, with its keys and users. Then `up` adds the
+    others again.
+    """
+    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.operations.etcd_recovery import recover as run  # noqa: PLC0415
+
+    def accept(planned: Recovery) -> bool:
+        aside = f" The data of {', '.join(planned.others)} is put aside." if planned.others else ""
+        err().print(
+            f"etcd cluster {planned.cluster} has lost {', '.join(planned.lost)}. It goes on with"
+            f" {planned.survivor} alone, which may lack its latest keys.{aside} The lost members"
+            " must never start again with their former data.",
+            markup=False,
+        )
+        return confirm("Continue?", yes=yes)
+
+    with telling():
+        done = run(file, accept=accept, say=say, tell=stopping)
+    if form is Format.JSON:
+        print_json(asdict(done) if done else {})
+    elif done is None:
+        out().print("Nothing was changed.")
+    else:
+        out().print(
+            f"{done.survivor} serves alone. If PostgreSQL has no leader, run `pgstead failover"
+            f" {file}`. Then `pgstead up {file}` adds the other members.",
+            markup=False,
+        )
 
 
 @commands.command()

@@ -9,9 +9,15 @@ import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json
+from pgstead.errors import Refused
 
 if TYPE_CHECKING:
     from pgstead.operations.failover import FailoverPlan
+
+_ALONE = (
+    "It has no standby. With strict replication, its commits wait until one runs: start another"
+    " member, or run `pgstead up {file}`."
+)
 
 
 def failover(
@@ -35,7 +41,10 @@ def failover(
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.failover import failover as run  # noqa: PLC0415
 
+    shown: list[FailoverPlan] = []
+
     def show(plan: FailoverPlan) -> None:
+        shown.append(plan)
         console = err() if form is Format.JSON else out()
         for line in _lines(plan):
             console.print(line, markup=False, highlight=False)
@@ -43,15 +52,27 @@ def failover(
     def accept(plan: FailoverPlan) -> bool:
         return confirm(f"Promote {plan.candidate}?", yes=yes)
 
-    with telling():
-        done = run(file, to, accept_loss=accept_loss, show=show, accept=accept)
+    try:
+        with telling():
+            done = run(file, to, accept_loss=accept_loss, show=show, accept=accept)
+    except Refused:
+        if shown and form is Format.JSON:
+            print_json(_document(shown[0], None))
+        raise
     if done is None:
         err().print("Nothing was changed.")
     elif form is Format.JSON:
-        plan = asdict(done.plan)
-        print_json({"to": plan.pop("candidate"), **plan, "seconds": round(done.seconds, 2)})
+        print_json(_document(done.plan, round(done.seconds, 2)))
     else:
         out().print(f"{done.plan.candidate} is the new leader, after {done.seconds:.1f} s")
+        if sum(position.lsn is not None for position in done.plan.positions) == 1:
+            out().print(_ALONE.format(file=file), markup=False)
+
+
+def _document(plan: FailoverPlan, seconds: float | None) -> dict[str, object]:
+    """`seconds` is None if the promotion was refused."""
+    fields = asdict(plan)
+    return {"to": fields.pop("candidate"), **fields, "seconds": seconds}
 
 
 def _lines(plan: FailoverPlan) -> list[str]:

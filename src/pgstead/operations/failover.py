@@ -76,8 +76,11 @@ def failover(
         try:
             seen = read_succession(groups, scope)
         except ClientError as error:
-            hint = f"{_UNCHANGED}; no member can lead before most members of etcd run"
-            raise NotReady(f"etcd does not answer: {error.message}", hint=hint) from None
+            hint = (
+                f"{_UNCHANGED}; no member can lead before most members of etcd run. If they are"
+                f" lost for good, run `pgstead etcd recover {file}` first"
+            )
+            raise NotReady(f"the cluster cannot be read: {error.message}", hint=hint) from None
         plan = plan_failover(seen, to)
         show(plan)
         if plan.at_risk and not accept_loss:

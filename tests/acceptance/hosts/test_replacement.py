@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import psycopg
 import pytest
 
+from pgstead.waiting import wait
 from support.hosts.lab import Lab
-from support.hosts.stacks import SPARE, editing, platform
+from support.hosts.stacks import SPARE, editing, hosts_of, leader_and_host, platform
 from support.ledger import writing
 from support.stack import Stack
 
@@ -21,6 +23,42 @@ def test_a_host_that_was_reinstalled_gets_its_members_back(lab: Lab, stack: Stac
         stack.up()
         stack.becomes_whole(300)
     assert stack.plan() == {}
+
+
+@pytest.mark.exhaustive
+def test_two_hosts_are_lost_for_good_and_the_third_goes_on(lab: Lab, stack: Stack) -> None:
+    """One is reinstalled, and the other is replaced."""
+    with psycopg.connect(stack.dsn("--with-password"), autocommit=True) as client:
+        client.execute("CREATE TABLE survives AS SELECT generate_series(1, 100)")
+    refused = stack.run("etcd", "recover", "--yes", code=1)
+    assert "has lost most of its members" in refused.stderr
+    stack.becomes_whole(300)
+    leading, hosts = leader_and_host(lab, stack)[1], hosts_of(lab, stack)
+    lost = next(host for host in hosts if host is not leading)
+    (spare,) = (host for host in lab.hosts.values() if host not in hosts)
+    for host in (lost, leading):
+        host.power_off()
+    for host in (leading, spare):
+        host.reinstall()
+    with editing(stack) as document:
+        names = (spare.name if host is lost else host.name for host in hosts)
+        document["platform"] |= platform(lab, *names)
+
+    assert "pgstead etcd recover" in stack.run("failover", "--yes", code=1).stderr
+    stack.run("etcd", "recover", "--yes")
+    wait(
+        lambda: "--accept-loss" in stack.run("failover", "--yes", code=1).stderr,
+        deadline=120,
+        what="the member that is left to be in etcd again",
+    )
+    stack.run("failover", "--yes", "--accept-loss")
+    stack.up()
+    stack.becomes_whole(300)
+    assert stack.plan() == {}
+    with psycopg.connect(stack.dsn("--with-password"), autocommit=True) as client:
+        assert client.execute("SELECT count(*) FROM survives").fetchone() == (100,)
+        client.execute("DROP TABLE survives")
+    lost.reinstall()
 
 
 @pytest.mark.exhaustive

@@ -142,10 +142,14 @@ def test_a_possible_loss_is_shown_and_needs_its_option(cluster: Cluster) -> None
     ]
     assert isinstance(refused.exception, Refused)
     assert "--accept-loss" in str(refused.exception.hint)
+    document = json.loads(cluster.run("--yes", "--format", "json").stdout)
+    assert (len(document["at_risk"]), document["seconds"]) == (1, None)
     unasked = cluster.run("--accept-loss")
     assert "cannot ask without a terminal: Promote b?" in str(unasked.exception)
     assert cluster.given == []
-    assert "b is the new leader" in cluster.run("--yes", "--accept-loss").stdout
+    told = cluster.run("--yes", "--accept-loss").stdout
+    assert "b is the new leader" in told
+    assert "It has no standby" in told
     assert cluster.given == [("b", TERM, True)]
 
 
@@ -190,7 +194,7 @@ def test_nothing_is_written_if_the_cluster_changes_after_the_question(cluster: C
         ([ALONE, succession("abc", b=1, c=2)], True, "the cluster has changed meanwhile"),
         ([ALONE, succession("abc", a=wal(9, primary=True), b=9)], True, "a runs as a primary"),
         ([ALONE], False, "the cluster has changed meanwhile"),
-        ([silent], True, "etcd does not answer: no member answers"),
+        ([silent], True, "cannot be read: no member answers"),
     ):
         cluster.readings, cluster.key_is_unchanged = list(readings), key_is_unchanged
         assert message in str(cluster.run("--yes", "--accept-loss").exception)

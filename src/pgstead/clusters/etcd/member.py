@@ -30,8 +30,8 @@ NOT_FOUND = "member not found"
 NOT_IN_SYNC = "in sync with leader"
 UNHEALTHY = "unhealthy cluster"
 HINT = (
-    "start its other members first (`pgstead status`); if all of them lost their"
-    " data, `pgstead plan` says how to start over"
+    "start its other members first (`pgstead status`); if most of them lost their data, run"
+    " `pgstead etcd recover`; if all did, `pgstead plan` says how to start over"
 )
 
 
