@@ -156,6 +156,22 @@ def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
 
 
 @pytest.mark.exhaustive
+def test_a_leader_that_takes_no_new_connection_is_replaced(lab: Lab, stack: Stack) -> None:
+    (leader, host), servers = leader_and_host(lab, stack), members(stack)
+    others = [servers.api(name) for name in servers.postgres if name != leader]
+    postmaster = servers.one(leader, "SELECT pg_read_file('postmaster.pid')")
+    pid = str(postmaster).splitlines()[0]
+    with writing(stack.dsn("--with-password")) as ledger:
+        ledger.goes_on()
+        host.run("kill", "-STOP", pid)
+        try:
+            wait(lambda: any(api.leads() for api in others), deadline=120, what="a new leader")
+        finally:
+            host.run("kill", "-CONT", pid, code=None)
+        stack.becomes_whole(300)
+
+
+@pytest.mark.exhaustive
 def test_a_frozen_leader_is_fenced_alone(lab: Lab, stack: Stack, sentinel: Events) -> None:
     leader, host = leader_and_host(lab, stack)
     boot = host.boot_id

@@ -1,4 +1,4 @@
-"""A standby's judgement of the leader of one term: is it silent, and do its commits complete?"""
+"""A standby's judgement of the leader of one term: is it silent, and can clients commit?"""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.probes import (
     SLOW_DISK_SECONDS,
     CommitProbe,
+    ConnectionProbe,
     DiskProbe,
     LeaderProbe,
     OwnProbe,
@@ -15,7 +16,7 @@ from pgstead.agent.failover.probes import (
 )
 
 COMMIT_SECONDS = 5.0
-"""How much longer than `stall` a leader that answers may go without flushing or sending any WAL."""
+"""How much longer than `stall` a leader that answers may send no WAL, or take no connection."""
 
 
 class LeaderHealth:
@@ -28,9 +29,10 @@ class LeaderHealth:
         self._own, self._disk = own, disk
         self._answers = LeaderProbe(own.member, address, stall / 10)
         self._commits = CommitProbe(own.member, address, own)
+        self._connections = ConnectionProbe(own.member, address)
         self._peers: dict[str, PeerProbe] = {}
-        self._answers.start()
-        self._commits.start()
+        for probe in (self._answers, self._commits, self._connections):
+            probe.start()
 
     @property
     def has_answered(self) -> bool:
@@ -51,7 +53,7 @@ class LeaderHealth:
         return min(self.unanswered_for(now), now - own.received, now - self.since, own.steady(now))
 
     def stalled_for(self, now: float) -> float:
-        """Seconds for which a commit has waited, while no WAL has arrived here.
+        """Seconds for which a new client could not have committed.
 
         A slow disk still delivers some WAL. The time counts only while this member could do better:
         its own disk works, and it could replicate with another standby.
@@ -72,9 +74,11 @@ class LeaderHealth:
             self._peers[address].start()
 
     def end(self) -> None:
-        for probe in (self._answers, self._commits, *self._peers.values()):
+        for probe in (self._answers, self._commits, self._connections, *self._peers.values()):
             probe.ended = True
 
     def commit_waits_for(self, now: float) -> float:
-        """Seconds for which the trial commit has waited without any WAL arriving here."""
-        return min(self._commits.silence(now), now - self._own.advanced, now - self.since)
+        """Seconds for which a connection has waited, or the trial commit without any WAL."""
+        committing = min(self._commits.silence(now), now - self._own.advanced)
+        connecting = self._connections.silence(now) if self._connections.answered else 0.0
+        return min(max(committing, connecting), now - self.since)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import struct
 import threading
 import time
 from contextlib import closing, suppress
@@ -36,6 +37,11 @@ _LARGE_QUERY = f"SELECT '{'x' * 10000}'"
 """The question and the answer each need full packets, also with jumbo frames."""
 
 _LARGE_PAUSE = 2.5
+
+_GSS_REQUEST = struct.pack(">II", 8, 80877104)
+"""PostgreSQL answers it before any login, and logs nothing if the client then leaves."""
+
+_UNACCEPTED_SECONDS = 5.0
 
 _STALLED = 3.5
 """Intervals between two answers of the agent's own server that count as a stall."""
@@ -132,6 +138,30 @@ class CommitProbe(Probe):
 
     def _is_alive_despite_error(self, session: SqlSession) -> bool:
         return not self._is_large_lost and super()._is_alive_despite_error(session)
+
+
+class ConnectionProbe(Probe):
+    """Finds a leader that serves its sessions, but takes no new one: its postmaster is stuck.
+
+    A refusal is an answer. A connection that the kernel has accepted is waited for.
+    """
+
+    def __init__(self, member: LocalMember, address: str) -> None:
+        super().__init__(member, address, _LARGE_PAUSE)
+
+    def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
+        place = (str(self.address), self.member.port)
+        while not self.ended:
+            try:
+                with socket.create_connection(place, timeout=1) as connection:
+                    connection.settimeout(_UNACCEPTED_SECONDS)
+                    connection.sendall(_GSS_REQUEST)
+                    connection.recv(1)
+            except socket.timeout:
+                continue
+            except OSError:
+                pass
+            return
 
 
 class PeerProbe(Probe):

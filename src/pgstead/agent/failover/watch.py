@@ -209,7 +209,10 @@ class FailoverWatch:
         failures = (
             (self._silence(now) > self._stall, f"has been silent for {self._stall:g} s"),
             (self._lease_ends, "does not renew its lease"),
-            (stalled > self._commit_limit, f"has completed no commit for {self._commit_limit:g} s"),
+            (
+                stalled > self._commit_limit,
+                f"has kept clients waiting for {self._commit_limit:g} s",
+            ),
         )
         self._failure = next((failure for holds, failure in failures if holds), "")
         return Observation(
