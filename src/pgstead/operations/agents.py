@@ -157,7 +157,7 @@ def _problems(session: Session, seen: Seen, machines: Collection[str]) -> Iterat
     for name, one in seen.agents.items():
         for task, error in one.errors.items() if name in machines else ():
             yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
-        if one.takeover_problems and name in machines:
+        if one.takeover_problems:  # on a member that is down, they may be the cause
             yield takeover_problem(name, one.takeover_problems)
 
 

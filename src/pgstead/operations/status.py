@@ -552,7 +552,7 @@ def status_once_whole(session: Session, seconds: float) -> Status:
         lambda seen: seen.whole,
         deadline=seconds,
         interval=(BETWEEN_LOOKS, BETWEEN_LOOKS),
-        what="the stack to be healthy",
+        what="the stack to be healthy" if seconds else "all machines to answer",
     )
 
 
@@ -735,6 +735,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
         timeline=seen.timeline if seen else None,
         pending_restart=bool(seen and seen.pending_restart),
         healthy=bool(seen and seen.serves),
+        reason="it does not stream" if seen and seen.state == "running" and not seen.serves else "",
         never_leads=bool(listed.tags.get(NEVER)) if listed else member.never_leads,
     )
 

@@ -37,6 +37,9 @@ def test_it_starts_over_with_new_settings_and_leaves_a_server_that_hangs(stack: 
         assert give_leader_key(etcd, scope, candidate, term, accept_loss=False)
         eventually(lambda: times_logged(waits) == earlier + 1, 60)
 
+        awaited = tuple(sorted((leader, other)))
+        eventually(lambda: read_succession(servers.groups, scope).view.guard_awaits == awaited, 60)
+
         (guard,) = those(
             processes(stack, candidate).values(),
             lambda process: process.cmdline()[-1].endswith("/hooks.json"),

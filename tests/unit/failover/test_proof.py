@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from pgstead.agent.common.wal import WalEnd
-from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, HOLD_KEY, LAST_LEADER_KEY
+from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, AWAITED_KEY, HOLD_KEY, LAST_LEADER_KEY
 from pgstead.agent.failover.proof import Proof, prove
 from pgstead.agent.failover.succession import (
     AwaitProof,
@@ -26,7 +27,7 @@ from pgstead.agent.failover.succession import (
     promotion_record,
 )
 from pgstead.clusters.patroni.succession import Succession
-from support.agent_views import ADDRESSES, config, leader, member, stored, sync, unfit
+from support.agent_views import ADDRESSES, TERM, config, leader, member, stored, sync, unfit
 from support.successions import FREE, note, succession, wal
 
 MODE_ON = config(synchronous_mode="on")
@@ -240,11 +241,17 @@ def test_who_gets_a_leader_key_that_stays_free(case: str) -> None:
     assert nominee(seen.view, seen.roster, seen.reports) == expected
 
 
+def guard_waits(term: int) -> dict[str, Any]:
+    return {AWAITED_KEY: stored({"term": term, "members": ["a", "c"]})}
+
+
 AWAITED = {
     "b has the key": (succession("abc", b=9), "ac"),
     "nobody has the key": (succession("abc", FREE, b=9), "ac"),
     "the proof is only a matter of time": (succession("abc", b=8, c=9), ""),
     "b is promoted": (succession("abc", b=wal(9, primary=True)), ""),
+    "its guard cannot reach c": (succession("abc", guard_waits(TERM), b=9, c=9), "ac"),
+    "a former guard could not": (succession("abc", guard_waits(TERM - 1), b=9, c=9), ""),
     "the holder of the key cannot be reached": (succession("abc", leader("a"), b=9), ""),
     "no server answers": (succession("abc", FREE), ""),
     "paused": (succession("abc", config(pause=True), b=9), ""),

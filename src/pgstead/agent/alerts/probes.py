@@ -127,7 +127,7 @@ def _probe_balancer(machine: Mapping[str, Any], context: ssl.SSLContext) -> Prob
     if page.startswith("# "):
         rows = (one for one in csv.DictReader(page[2:].splitlines()) if one["pxname"] == "primary")
         servers = (one for one in rows if one["svname"] not in ("FRONTEND", "BACKEND"))
-        up = sum(one["status"].startswith("UP") for one in servers)
+        up = sum(row["status"].startswith("UP") and row.get("weight") != "0" for row in servers)
         wrong = "" if up == 1 else f"{up} servers take writes"
     return Probed(pooler_trouble(machine) or wrong, True, True)
 

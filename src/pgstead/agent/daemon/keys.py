@@ -26,6 +26,9 @@ LAST_LEADER_KEY = f"{AGENT_KEYS}last-leader"
 ACCEPTED_LOSS_KEY = f"{AGENT_KEYS}accepted-loss"
 """On a short lease, with the name of a member that may be promoted without proof."""
 
+AWAITED_KEY = f"{AGENT_KEYS}awaited"
+"""Written by a promotion guard that waits: `{"term": N, "members": [...]}`."""
+
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
 

@@ -6,6 +6,7 @@ It needs no agent. `succession.guard_step` decides, and this file observes and a
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sys
@@ -20,7 +21,7 @@ from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.wait import ask_all, wait_until
 from pgstead.agent.common.wal import WalEnd, format_lsn, segment_at
 from pgstead.agent.daemon.etcd import Etcd, EtcdError
-from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
+from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY, AWAITED_KEY
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.cluster import Mode, Sync
@@ -141,7 +142,7 @@ class PromotionGuard:
         step = guard_step(me, view, self._roster, reports, patient=patient)
         if isinstance(step, AwaitProof):
             if not patient:
-                self._say_once(f"waiting for {', '.join(step.members) or 'its own replay'}")
+                self._tell_awaited(view, step.members)
             return False
         self._view = None
         if isinstance(step, HandOver) and give_leader_key(
@@ -152,6 +153,13 @@ class PromotionGuard:
             self._say_once(f"copying the WAL of {step.member}, which has more but cannot lead")
             self._fetch(addresses_of(view, self._roster)[step.member], own.end)
         return isinstance(step, Promote) and self._record(view, own.end, step)
+
+    def _tell_awaited(self, view: EtcdView, members: tuple[str, ...]) -> None:
+        """In Patroni's log, and in etcd for `status` and the alerts."""
+        self._say_once(f"waiting for {', '.join(members) or 'its own replay'}")
+        if members != view.guard_awaits:
+            self._view, note = None, json.dumps({"term": view.term, "members": members})
+            self._etcd.write({AWAITED_KEY: note}, unchanged=view.revisions("leader"))
 
     def _own_report(self) -> WalReport:
         """A server that hangs must not keep the leader key from the others."""
@@ -191,7 +199,8 @@ class PromotionGuard:
         """Note the promotion in etcd before it happens; False if the view is out of date."""
         now = datetime.now().astimezone().isoformat()
         timeline, put, unchanged = promotion_record(self._member.name, view, end, step, now)
-        written = self._etcd.write(put, delete=[ACCEPTED_LOSS_KEY], unchanged=unchanged)
+        used_up = [ACCEPTED_LOSS_KEY, AWAITED_KEY]
+        written = self._etcd.write(put, delete=used_up, unchanged=unchanged)
         if written:
             self.timeline = timeline
             how = (

@@ -12,6 +12,7 @@ from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.daemon.keys import (
     ACCEPTED_LOSS_KEY,
+    AWAITED_KEY,
     FAILOVER_KEYS,
     HOLD_KEY,
     LAST_LEADER_KEY,
@@ -90,6 +91,13 @@ class EtcdView:
     def address(self) -> str:
         """The leader's address; empty if it is not known."""
         return self.addresses.get(self.leader, "")
+
+    @property
+    def guard_awaits(self) -> tuple[str, ...]:
+        """The members for which the guard of this term has said that it waits."""
+        note = stored_json(self.keys, AWAITED_KEY)
+        is_current = isinstance(note, dict) and note.get("term") == self.term
+        return tuple(note["members"]) if is_current else ()
 
     @property
     def standbys(self) -> list[Member]:

@@ -31,7 +31,8 @@ from pgstead.agent.patroni.discarded_wal import kept_wal
 _ROUND_SECONDS = 10.0
 
 _TRIAL_PAUSE, _RETRIAL_PAUSE = 300.0, 30.0
-"""Seconds between two trials, each of which starts an interpreter; fewer after one has failed."""
+"""Seconds between two trials, each of which starts an interpreter; fewer after one has failed,
+and while no member can be promoted."""
 
 _WATCHDOG = "watchdog"
 
@@ -60,7 +61,8 @@ class Readiness:
     def round(self) -> None:
         member, now = self._agent.member, time.monotonic()
         files = self._file_times()
-        pause = _RETRIAL_PAUSE if self._found_at else _TRIAL_PAUSE
+        is_waiting = self._agent.reports.get("succession", {}).get("awaits")
+        pause = _RETRIAL_PAUSE if self._found_at or is_waiting else _TRIAL_PAUSE
         if files == self._tried_files and now - self._tried_at < pause:
             return
         view = read_view(member)

@@ -101,11 +101,13 @@ def awaited_members(
 ) -> tuple[str, ...]:
     """The members without which no standby is promoted.
 
-    A holder of the leader key that does not answer may lead, or will lose the key.
+    A guard that waits knows best: it may not reach a member that answers here. Otherwise, a holder
+    of the leader key that does not answer may lead, or will lose the key.
     """
-    is_unknown = not reports or (view.leader and view.leader not in reports)
-    if not lacks_leader(view) or is_unknown or any(report.primary for report in reports.values()):
+    if not lacks_leader(view) or any(report.primary for report in reports.values()):
         return ()
+    if view.guard_awaits or not reports or (view.leader and view.leader not in reports):
+        return view.guard_awaits
     proof = predicted_proof(view, roster, reports)
     return () if proof.holds else proof.awaited
 

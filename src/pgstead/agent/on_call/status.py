@@ -138,10 +138,10 @@ def _succession(card: Card) -> Section:
     if task := settings["tasks"].get("succession"):
         awaited = ask_awaited(member, view, roster_from(task["roster"]))
         section.problems += waiting_problems(awaited, ANY_FILE)
-    for name in view.members:
-        presence = stored_json(view.keys, PRESENCE_KEYS + name) or {}
+    for key in view.keys:  # Patroni's own key has expired if it hangs, or cannot start
+        presence = (key.startswith(PRESENCE_KEYS) and stored_json(view.keys, key)) or {}
         if reasons := takeover_problems(presence.get("tasks", {})):
-            section.problems.append(takeover_problem(name, reasons))
+            section.problems.append(takeover_problem(key.removeprefix(PRESENCE_KEYS), reasons))
     return section
 
 
@@ -247,7 +247,8 @@ def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
         own = {one["svname"]: one for one in rows if one["pxname"] == proxy}
         if "BACKEND" in own:
             sessions = own.pop("BACKEND")["scur"]
-            up = [name for name, one in own.items() if one["status"].startswith("UP")]
+            used = {name: row for name, row in own.items() if row.get("weight") != "0"}
+            up = [name for name, row in used.items() if row["status"].startswith("UP")]
             parts.append(f"{what} to {', '.join(up) or 'no server'} ({sessions} open)")
             if proxy == "primary" and not up:
                 problems.append(f"{peer.name} has no server for writes")
