@@ -472,7 +472,7 @@ class World:
                 ahead = self.servers[step.member].wal
                 server.wal = ahead if ahead[: len(server.wal)] == server.wal else server.wal
             elif isinstance(step, Promote):
-                timeline, put, unchanged = promotion_record(me, view, reports[me].end, step)
+                timeline, put, unchanged = promotion_record(me, view, reports, step)
                 if self.store.write(put, unchanged=unchanged):
                     return timeline
             yield 1

@@ -11,6 +11,7 @@ from pathlib import Path
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wal import format_lsn
 from pgstead.agent.failover.cluster import FOLLOWS
+from pgstead.agent.failover.proof import without_lone_stray
 from pgstead.agent.failover.succession import furthest_candidate
 from pgstead.agent.patroni.discarded_wal import KEPT_DAYS
 from pgstead.clusters.agents import etcd_of
@@ -140,7 +141,7 @@ def plan_failover(seen: Succession, to: str | None) -> FailoverPlan:
     if seen.primaries:
         hint = f"{_UNCHANGED}; `pgstead switchover` replaces a leader that runs"
         raise Refused(f"{', '.join(seen.primaries)} runs as a primary", hint=hint)
-    candidate = to or furthest_candidate(view, seen.reports)
+    candidate = to or furthest_candidate(view, without_lone_stray(view, seen.roster, seen.reports))
     if not candidate:
         raise NotReady("no member that may lead answers", hint="see `pgstead status`")
     if candidate in seen.roster.never_lead:
@@ -157,7 +158,7 @@ def _position(seen: Succession, name: str) -> MemberPosition:
     notes = (
         (sync and sync.leader == name, "the last leader"),
         (report is None, "does not answer"),
-        (report and not report.replayed, "still replays its WAL, and may have more"),
+        (report and not report.replayed, "may have more WAL than it reports"),
         (report and report.catching_up, "a new copy that has not caught up"),
         (name in seen.roster.never_lead, "never leads"),
     )

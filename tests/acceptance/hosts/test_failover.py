@@ -156,6 +156,22 @@ def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
 
 
 @pytest.mark.exhaustive
+def test_a_password_that_was_changed_by_hand_prevents_no_failover(lab: Lab, stack: Stack) -> None:
+    (leader, host), servers = leader_and_host(lab, stack), members(stack)
+    others = [servers.api(name) for name in servers.postgres if name != leader]
+    with writing(stack.dsn("--with-password")) as ledger:
+        servers.execute(leader, "ALTER ROLE postgres PASSWORD 'changed by hand'")
+        ledger.goes_on()
+        host.power_off()
+        wait(lambda: any(api.leads() for api in others), deadline=180, what="a new leader")
+        ledger.goes_on()
+        host.power_on()
+        host.wait_until_up()
+        stack.up()
+        stack.becomes_whole(300)
+
+
+@pytest.mark.exhaustive
 def test_a_leader_that_takes_no_new_connection_is_replaced(lab: Lab, stack: Stack) -> None:
     (leader, host), servers = leader_and_host(lab, stack), members(stack)
     others = [servers.api(name) for name in servers.postgres if name != leader]

@@ -69,7 +69,7 @@ def test_a_position_says_why_it_may_not_be_the_whole_truth() -> None:
     assert [position.note for position in plan.positions] == [
         "the last leader; does not answer",
         "",
-        "still replays its WAL, and may have more",
+        "may have more WAL than it reports",
         "a new copy that has not caught up",
         "never leads",
     ]

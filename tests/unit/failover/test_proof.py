@@ -38,7 +38,9 @@ PROVED = {
     "two: the standby has acknowledged everything": succession("ab", sync("b"), b=9),
     "three: the other standby is behind": succession("abc", b=9, c=8),
     "three: the other standby is level": succession("abc", b=9, c=9),
-    "three: more WAL on an abandoned timeline": succession("abc", b=wal(5, timeline=2), c=9),
+    "three: more WAL on an abandoned timeline": succession(
+        "abc", note("bc", timeline=2), b=wal(5, timeline=2), c=9
+    ),
     "three: the last leader is back as a standby": succession("abc", a=9, b=9),
     "three: b alone, past the position from which it was the only voter": succession(
         "abc", sync("b"), note("bc", since=9), b=9
@@ -190,6 +192,26 @@ STEPS = {
         AwaitProof(("c", "a")),
         HandOver("c"),
     ),
+    "b was promoted too late, and c may have acknowledged more since": (
+        succession("abc", b=wal(5, 2), c=9),
+        AwaitProof(("a", "c")),
+        AwaitProof(("a", "c")),
+    ),
+    "b was promoted too late, and c has followed it": (
+        succession("abc", b=wal(5, 2), c=wal(5, 2)),
+        Promote(),
+        Promote(),
+    ),
+    "b was promoted too late, and all others answer": (
+        succession("abc", a=9, b=wal(5, 2), c=8),
+        HandOver("a"),
+        HandOver("a"),
+    ),
+    "c was promoted too late, and all others answer": (
+        succession("abc", a=9, b=9, c=wal(5, 2)),
+        Promote(),
+        Promote(),
+    ),
     "a loss is accepted": (
         succession("abc", LOSS_ACCEPTED, b=8, c=9),
         Promote(proved=False),
@@ -272,7 +294,7 @@ def test_a_promotion_takes_a_timeline_that_none_has_taken(
 ) -> None:
     """Timeline 4 was taken by a member that nobody followed."""
     view = succession("abc", note("bc", 5, timeline=4), {"history": stored([[1, 5]])}, b=9).view
-    timeline, put, unchanged = promotion_record("b", view, WalEnd(2, 9), Promote(proved))
+    timeline, put, unchanged = promotion_record("b", view, {"b": wal(9, 2)}, Promote(proved))
     noted = {"member": "b", "timeline": 5, "standbys": standbys, "since": None}
     assert (timeline, json.loads(put[LAST_LEADER_KEY])) == (5, noted)
     assert [line[:2] for line in json.loads(put["history"])] == [[1, 5], [4, 9]]

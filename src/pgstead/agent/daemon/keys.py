@@ -29,6 +29,9 @@ ACCEPTED_LOSS_KEY = f"{AGENT_KEYS}accepted-loss"
 AWAITED_KEY = f"{AGENT_KEYS}awaited"
 """Written by a promotion guard that waits: `{"term": N, "members": [...]}`."""
 
+WAL_REPORT_KEYS = f"{AGENT_KEYS}wal-reports/"
+"""For each member that a guard waits for, on its agent's lease: its `WalReport`, with the term."""
+
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
 

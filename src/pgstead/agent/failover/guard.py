@@ -36,7 +36,12 @@ from pgstead.agent.failover.succession import (
     guard_step,
     promotion_record,
 )
-from pgstead.agent.failover.wal_reports import END_READERS, read_wal_report, wal_session
+from pgstead.agent.failover.wal_reports import (
+    END_READERS,
+    read_wal_report,
+    relayed_reports,
+    wal_session,
+)
 
 _PATIENT_SECONDS = 1.0
 """For the other members to report, before the key is given to one that is ahead."""
@@ -71,14 +76,18 @@ class _Peer(threading.Thread):
         self.start()
 
     def run(self) -> None:
+        errors: set[str] = set()
         while True:
             try:
                 self.report = read_wal_report(self._session)
                 if self.report.backlog:
                     self._session.rows(END_READERS)
                 time.sleep(_pause(self._began))
-            except SqlError:
+            except SqlError as error:
                 self.report = None
+                if time.monotonic() - self._began > _PATIENT_SECONDS and str(error) not in errors:
+                    errors.add(str(error))
+                    _say(f"cannot ask a member: {error}")
                 time.sleep(0.25)
 
 
@@ -132,7 +141,8 @@ class PromotionGuard:
             return False
         self._ask(addresses_of(view, self._roster))
         # The own report is the last, since the others may stream from this server.
-        reports = {name: report for name, peer in self._peers.items() if (report := peer.report)}
+        asked = {name: report for name, peer in self._peers.items() if (report := peer.report)}
+        reports = {**relayed_reports(view), **asked}
         own = reports[me] = self._own_report()
         self._answered = time.monotonic()
         if own.backlog:
@@ -152,7 +162,7 @@ class PromotionGuard:
         elif isinstance(step, FetchWal):
             self._say_once(f"copying the WAL of {step.member}, which has more but cannot lead")
             self._fetch(addresses_of(view, self._roster)[step.member], own.end)
-        return isinstance(step, Promote) and self._record(view, own.end, step)
+        return isinstance(step, Promote) and self._record(view, reports, step)
 
     def _tell_awaited(self, view: EtcdView, members: tuple[str, ...]) -> None:
         """In Patroni's log, and in etcd for `status` and the alerts."""
@@ -195,10 +205,10 @@ class PromotionGuard:
             former = etcd_view(keys).cluster.sync
         return replace(view, cluster=replace(cluster, sync=former))
 
-    def _record(self, view: EtcdView, end: WalEnd, step: Promote) -> bool:
+    def _record(self, view: EtcdView, reports: Mapping[str, WalReport], step: Promote) -> bool:
         """Note the promotion in etcd before it happens; False if the view is out of date."""
-        now = datetime.now().astimezone().isoformat()
-        timeline, put, unchanged = promotion_record(self._member.name, view, end, step, now)
+        now, end = datetime.now().astimezone().isoformat(), reports[self._member.name].end
+        timeline, put, unchanged = promotion_record(self._member.name, view, reports, step, now)
         used_up = [ACCEPTED_LOSS_KEY, AWAITED_KEY]
         written = self._etcd.write(put, delete=used_up, unchanged=unchanged)
         if written:

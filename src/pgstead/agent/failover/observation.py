@@ -26,6 +26,7 @@ from pgstead.agent.failover.cluster import (
     member_in_etcd,
     stored_json,
 )
+from pgstead.agent.patroni.skipped_timelines import SKIPPED
 
 SUSPECTS, REVOKED, WITHDRAWN = "suspects", "revoked", "withdrawn"
 """A standby finds that the leader has failed; it has also cut itself off; it takes that back."""
@@ -91,6 +92,13 @@ class EtcdView:
     def address(self) -> str:
         """The leader's address; empty if it is not known."""
         return self.addresses.get(self.leader, "")
+
+    @property
+    def last_timeline(self) -> int:
+        """The highest timeline that a promotion has recorded, here or at another site."""
+        noted = self.last_leader.timeline if self.last_leader else 0
+        other_sites = (stored_json(self.keys, "config") or {}).get(SKIPPED) or 0
+        return max(1, self.cluster.timeline, noted, int(other_sites))
 
     @property
     def guard_awaits(self) -> tuple[str, ...]:

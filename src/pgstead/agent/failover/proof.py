@@ -15,6 +15,8 @@ so on the candidate. The other members are also too few to acknowledge another c
 
 WAL is compared by timeline first. That is sound because each promotion needs this proof, and takes
 a timeline that no earlier one has taken: a timeline holds all that was acknowledged before it.
+That is not true of a *stray* timeline, which no promotion has recorded. A Patroni begins one if it
+was frozen after its proof, and promotes too late. Only members on that timeline witness for it.
 """
 
 from __future__ import annotations
@@ -98,10 +100,12 @@ def prove(
     """
     own, address = reports[candidate], addresses_of(view, roster).get(candidate)
     standbys = {name: report for name, report in reports.items() if not report.primary}
+    earliest = WalEnd(own.end.timeline if is_stray(candidate, own, view) else 0, 0)
     witnesses = {
         name
         for name, report in standbys.items()
-        if report.replayed and report.end <= own.end and (not fenced or report.source == address)
+        if report.replayed and earliest <= report.end <= own.end
+        if not fenced or report.source == address
     }
     # The candidate replays all of its WAL, and stops streaming, before it is promoted.
     witnesses = {name for name in (*witnesses, candidate) if not reports[name].catching_up}
@@ -113,6 +117,23 @@ def prove(
     ahead = tuple(sorted(further, key=lambda name: (reports[name].end, name), reverse=True))
     needed = {name for group in groups for name in group.members}
     return Proof(holds, ahead, tuple(sorted(needed - witnesses - {*ahead})))
+
+
+def is_stray(name: str, report: WalReport, view: EtcdView) -> bool:
+    """Whether a member is on a timeline that no promotion has recorded, and did not lead last."""
+    has_led = view.last_leader is not None and view.last_leader.member == name
+    return report.end.timeline > view.last_timeline and not has_led
+
+
+def without_lone_stray(
+    view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]
+) -> Mapping[str, WalReport]:
+    """Leave out a standby that is alone on a stray timeline: no commit was acknowledged there."""
+    strays = [name for name, report in reports.items() if is_stray(name, report, view)]
+    others = {name: report for name, report in reports.items() if name not in strays}
+    have_replayed = {name for name, report in others.items() if report.replayed}
+    is_lone = len(strays) == 1 and addresses_of(view, roster).keys() - have_replayed == {*strays}
+    return others if is_lone and len(others) > 1 and not reports[strays[0]].primary else reports
 
 
 def commit_groups(view: EtcdView, roster: Roster) -> Iterator[Group]:

@@ -14,8 +14,7 @@ from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.cluster import Mode, stored_json
 from pgstead.agent.failover.observation import EtcdView, LastLeader
-from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
-from pgstead.agent.patroni.skipped_timelines import SKIPPED
+from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove, without_lone_stray
 
 
 @dataclass(frozen=True)
@@ -55,10 +54,13 @@ def guard_step(
     """
     if view.loss_accepted_for == me:
         return Promote(proved=False)
+    trusted = without_lone_stray(view, roster, reports)
+    best = furthest_candidate(view, trusted)
+    reports = {**trusted, me: reports[me]}
     proof, own = prove(me, view, roster, reports), reports[me]
-    best = furthest_candidate(view, reports)
     is_better = own.replayed and best in proof.ahead
-    if (best and me in view.unfit) or (is_better and reports[best].end.timeline > own.end.timeline):
+    is_unsuited = me in view.unfit or me not in trusted
+    if (best and is_unsuited) or (is_better and reports[best].end.timeline > own.end.timeline):
         return HandOver(best)
     sources = [name for name in proof.ahead if reports[name].end.timeline == own.end.timeline]
     # The last leader has everything, unless its disk has lost writes. A standby would show that.
@@ -83,6 +85,7 @@ def furthest_candidate(view: EtcdView, reports: Mapping[str, WalReport]) -> str:
 
 def predicted_proof(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) -> Proof:
     """Whether the standbys that answer have every acknowledged commit between them."""
+    reports = without_lone_stray(view, roster, reports)
     standbys = [name for name, report in reports.items() if not report.primary]
     if not standbys:
         return Proof(holds=False, awaited=tuple(sorted(roster.addresses.keys() - reports.keys())))
@@ -133,11 +136,12 @@ def nominee(view: EtcdView, roster: Roster, reports: Mapping[str, WalReport]) ->
     has_primary = any(report.primary for report in reports.values())
     if not is_agents_turn or has_primary or len(reports) < 2:  # noqa: PLR2004
         return ""
-    return furthest_candidate(view, reports) if predicted_proof(view, roster, reports).holds else ""
+    best = furthest_candidate(view, without_lone_stray(view, roster, reports))
+    return best if predicted_proof(view, roster, reports).holds else ""
 
 
 def promotion_record(
-    me: str, view: EtcdView, end: WalEnd, step: Promote, now: str = ""
+    me: str, view: EtcdView, reports: Mapping[str, WalReport], step: Promote, now: str = ""
 ) -> tuple[int, dict[str, str], dict[str, int]]:
     """The new timeline; what to write to etcd before the promotion; the keys that it relies on.
 
@@ -147,11 +151,8 @@ def promotion_record(
     not rewrite the history from its own files, which lack the timelines that were skipped.
     """
     last, history = view.last_leader, stored_json(view.keys, "history")
-    other_sites = (stored_json(view.keys, "config") or {}).get(SKIPPED) or 0
-    timeline = 1 + max(
-        end.timeline, view.cluster.timeline, last.timeline if last else 0, other_sites
-    )
-    line = [timeline - 1, end.position, "no recovery target specified", now, me]
+    timeline = 1 + max(view.last_timeline, *(report.end.timeline for report in reports.values()))
+    line = [timeline - 1, reports[me].end.position, "no recovery target specified", now, me]
     history = [*(history if isinstance(history, list) else ()), line]
     note = LastLeader(me, timeline, last.standbys if last and step.proved else ())
     put = {**view.sync_rewritten(), LAST_LEADER_KEY: note.to_json(), "history": json.dumps(history)}

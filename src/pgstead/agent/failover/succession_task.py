@@ -14,7 +14,7 @@ from typing import Any
 
 from pgstead.agent.common.wal import WalEnd, parse_lsn, timeline_of
 from pgstead.agent.daemon.etcd import Etcd
-from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY
+from pgstead.agent.daemon.keys import HOLD_KEY, LAST_LEADER_KEY, WAL_REPORT_KEYS
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
 from pgstead.agent.failover.leader_key import give_leader_key
@@ -27,7 +27,13 @@ from pgstead.agent.failover.succession import (
     leader_note,
     nominee,
 )
-from pgstead.agent.failover.wal_reports import END_READERS, read_wal_reports
+from pgstead.agent.failover.wal_reports import (
+    END_READERS,
+    read_wal_report,
+    read_wal_reports,
+    relayed_text,
+    wal_session,
+)
 from pgstead.agent.patroni.skipped_timelines import unskip_timelines
 
 _ROUND_SECONDS = 2.0
@@ -81,6 +87,7 @@ class _Succession:
                     session.rows(END_READERS)
 
     def _without_leader(self, view: EtcdView, *, patronis_turn: bool) -> None:
+        self._relay(view)
         reports = read_wal_reports(self._member, addresses_of(view, self._roster))
         self._wait_for(awaited_members(view, self._roster, reports))
         member = "" if patronis_turn else nominee(view, self._roster, reports)
@@ -93,6 +100,14 @@ class _Succession:
                 f"gave the leader key to {member}: {why}, and the members that answer have every"
                 " acknowledged commit",
             )
+
+    def _relay(self, view: EtcdView) -> None:
+        """Report through etcd to a guard that waits: a changed password may keep it from asking."""
+        me, lease = self._member.name, self._agent.lease
+        if lease and me in view.guard_awaits:
+            with suppress(OSError), closing(wal_session(self._member)) as session:
+                key, text = WAL_REPORT_KEYS + me, relayed_text(read_wal_report(session), view.term)
+                self._etcd.write({key: text}, leases={key: lease})
 
     def _wait_for(self, members: tuple[str, ...]) -> None:
         """The event waits for a second look, since a clean failover passes through this state."""

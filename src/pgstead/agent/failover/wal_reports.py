@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextlib import closing
 
 from pgstead.agent.common.wait import ask_all
 from pgstead.agent.common.wal import WalEnd, parse_lsn
+from pgstead.agent.daemon.keys import WAL_REPORT_KEYS
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.failover.cluster import stored_json
+from pgstead.agent.failover.observation import EtcdView
 from pgstead.agent.failover.proof import WalReport
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER
 from pgstead.agent.postgres.wal_positions import COPIED_AT
@@ -57,6 +61,22 @@ def wal_report(state: list[str], identity: list[str]) -> WalReport:
         source=configured if sender in ("", configured) else "",
         backlog=int(backlog),
     )
+
+
+def relayed_text(report: WalReport, term: int) -> str:
+    """For a member's key in etcd. The report must have been read after the `term` began."""
+    return json.dumps({**vars(report), "term": term})
+
+
+def relayed_reports(view: EtcdView) -> dict[str, WalReport]:
+    """What the members' own agents have reported in this term, for a guard that cannot ask them."""
+    reports = {}
+    for key in view.keys:
+        fields = key.startswith(WAL_REPORT_KEYS) and stored_json(view.keys, key)
+        if fields and fields.pop("term") == view.term:
+            end = WalEnd(*fields.pop("end"))
+            reports[key.removeprefix(WAL_REPORT_KEYS)] = WalReport(end, **fields)
+    return reports
 
 
 def wal_session(member: LocalMember, address: str | None = None) -> SqlSession:

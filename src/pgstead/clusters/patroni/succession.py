@@ -8,17 +8,18 @@ from dataclasses import dataclass
 from functools import partial
 
 from pgstead.agent.common.wait import in_time
+from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import EtcdValue
 from pgstead.agent.daemon.keys import ACCEPTED_LOSS_KEY
 from pgstead.agent.failover.leader_key import TAKE_OVER_SECONDS
 from pgstead.agent.failover.observation import EtcdView, etcd_view
-from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove
+from pgstead.agent.failover.proof import Proof, Roster, WalReport, prove, without_lone_stray
 from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import END_QUERY, STATE_QUERY, wal_report
 from pgstead.clients.etcd import EtcdClient, encoded
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.agents import etcd_of
-from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.groups import Groups, PatroniScope, status_of
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import PatroniMember
 
@@ -42,7 +43,9 @@ class Succession:
 
     def proof(self, candidate: str) -> Proof:
         """What that member's guard would find."""
-        return prove(candidate, self.view, self.roster, self.reports, fenced=False)
+        trusted = without_lone_stray(self.view, self.roster, self.reports)
+        reports = trusted if candidate in trusted else self.reports
+        return prove(candidate, self.view, self.roster, reports, fenced=False)
 
 
 def read_succession(groups: Groups, scope: PatroniScope) -> Succession:
@@ -92,7 +95,11 @@ def _wal_report(member: PatroniMember) -> WalReport | None:
         connect(login, seconds=ANSWER_SECONDS, as_wal_sender=True) as server,
     ):
         return wal_report(server.texts(STATE_QUERY), server.texts(END_QUERY))
-    return None
+    # Without a login, its Patroni still knows how much WAL it has at least.
+    own = status_of(member)
+    if own is None or own.state != "running" or not own.timeline:
+        return None
+    return WalReport(WalEnd(own.timeline, own.position), own.role == "primary", replayed=False)
 
 
 def give_leader_key(
