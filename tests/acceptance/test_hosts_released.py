@@ -118,6 +118,7 @@ def test_a_leader_is_replaced_while_the_guard_is_half_installed(own_folder: Path
             for member in (pushed, reloaded):
                 if stack.leader() != member:
                     stack.run("switchover", str(stack.file), "--to", member, "--yes")
+                stack.becomes_whole(300)
                 assert stack.leader() == member
 
             stack.up()

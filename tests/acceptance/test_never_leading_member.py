@@ -91,7 +91,7 @@ def test_commits_that_it_alone_has_acknowledged_survive_the_leader(stack: Stack)
         fill(stack)
         platform.power_off(leader, platform.power(leader).boot)
         platform.start(other)
-        eventually(lambda: not servers.one(other, "select pg_is_in_recovery()"), 180)
+        eventually(lambda: servers.api(other).answers() and servers.api(other).leads(), 180)
         platform.start(leader)
     follows(stack)
     assert stack.leader() == other

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from pgstead.agent.patroni.discarded_wal import discarded_wal_folder
-from support.members import Members, eventually, members, session_of
+from support.members import eventually, members, session_of
 from support.processes import suspended, those
 from support.stack import Stack
 
@@ -60,28 +60,6 @@ def test_a_loss_must_be_accepted_and_the_discarded_wal_is_kept(stack: Stack) -> 
         assert any(holds_the_row(segment) for segment in kept.glob("*/0*")), name
         eventually(partial(status_lists, stack, max(kept.iterdir())), 60)
         assert str(kept) in stack.run("logs", file, name, "patroni", "-n", "10000").stdout
-
-
-@pytest.mark.exhaustive
-def test_it_promotes_a_member_that_refuses_the_superusers_password(stack: Stack) -> None:
-    leader, servers = stack.leader(), members(stack)
-    standbys = [name for name in servers.postgres if name != leader]
-    servers.execute(leader, "ALTER ROLE postgres PASSWORD 'changed by hand'")
-    eventually(lambda: all(refuses_login(servers, name) for name in standbys), 60)
-    sentinels = those(stack.processes(), lambda process: "pgstead.sentinel" in process.cmdline())
-    with session_of(stack) as session, suspended([process.pid for process in sentinels]):
-        session.platform.power_off(leader, session.platform.power(leader).boot)
-        promoted = stack.json("failover", str(stack.file), "--yes", "--accept-loss")["to"]
-        assert servers.api(promoted).leads()
-    stack.up()
-    stack.becomes_whole(180)
-
-
-def refuses_login(servers: Members, name: str) -> bool:
-    try:
-        return not servers.one(name, "SELECT true")
-    except psycopg.OperationalError as error:
-        return "password authentication failed" in str(error)
 
 
 def status_lists(stack: Stack, folder: Path) -> bool:

@@ -12,7 +12,7 @@ import pytest
 from pgstead.waiting import wait
 from support.agent_steps import drills
 from support.hosts.lab import Lab
-from support.hosts.stacks import hosts_of, leader_and_host
+from support.hosts.stacks import host_of, hosts_of, leader_and_host
 from support.ledger import writing
 from support.members import members, session_of
 from support.stack import Stack
@@ -156,13 +156,20 @@ def test_a_drill_finds_lost_rows_only_without_the_standbys_refusal(
 
 
 @pytest.mark.exhaustive
-def test_a_password_that_was_changed_by_hand_prevents_no_failover(lab: Lab, stack: Stack) -> None:
+@pytest.mark.parametrize("by", ["the agents", "a person"])
+def test_a_password_that_was_changed_by_hand_prevents_no_failover(
+    lab: Lab, stack: Stack, by: str
+) -> None:
     (leader, host), servers = leader_and_host(lab, stack), members(stack)
     others = [servers.api(name) for name in servers.postgres if name != leader]
     with writing(stack.dsn("--with-password")) as ledger:
+        for name in servers.postgres if by == "a person" else ():
+            host_of(lab, stack, name).run("systemctl", "stop", "pgstead_*_agent.service")
         servers.execute(leader, "ALTER ROLE postgres PASSWORD 'changed by hand'")
         ledger.goes_on()
         host.power_off()
+        if by == "a person":
+            stack.run("failover", "--yes", "--accept-loss")
         wait(lambda: any(api.leads() for api in others), deadline=180, what="a new leader")
         ledger.goes_on()
         host.power_on()
