@@ -74,6 +74,8 @@ PRIMARY = "primary"
 SERVING = 90.0
 """Seconds for running machines to become healthy members of their clusters."""
 
+_OUTDATED_SECONDS = 5.0
+
 BETWEEN_LOOKS = 0.5
 """Seconds between two checks while waiting for a stack: each asks every member."""
 
@@ -133,7 +135,7 @@ def _status(
 ) -> Status:
     """All is asked at the start, so that a question that hangs takes no time from another."""
     known = {one.machine: one for one in earlier.members} if earlier else {}
-    readers, previous = Readers(), session.materials.server_passwords
+    readers, previous, began = Readers(), session.materials.server_passwords, time.monotonic()
     real = conditions and session.platform.kind != "memory"
     parts: dict[str, Question[Any]] = {}
 
@@ -203,8 +205,15 @@ def _status(
         awaited=awaited,
     )
     if reported and reported.is_answered():
-        now = agents.added(session, now, reported.answer(), SHOWN_EVENTS)
+        now = _with_agents(session, now, reported.answer(), began)
     return now if earlier is None else _with_earlier(now, earlier)
+
+
+def _with_agents(session: Session, now: Status, reports: agents.Seen, began: float) -> Status:
+    """A slow look asks the agents again: what held it up may be a fault that they see by now."""
+    if now.whole and time.monotonic() - began > _OUTDATED_SECONDS:
+        reports = Question(partial(agents.look, session)).answer_or(reports)
+    return agents.added(session, now, reports, SHOWN_EVENTS)
 
 
 def _failing(found: Iterable[Problem], wrong: Iterable[str]) -> list[Problem]:
