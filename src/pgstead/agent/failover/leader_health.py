@@ -58,9 +58,8 @@ class LeaderHealth:
         A slow disk still delivers some WAL. The time counts only while this member could do better:
         its own disk works, and it could replicate with another standby.
         """
-        if not any(peer.answered for peer in self._peers.values()):
-            return 0.0
-        return min(self.commit_waits_for(now), self._disk.good_for(now))
+        peers_work = max((peer.good_for(now) for peer in self._peers.values()), default=0.0)
+        return min(self.commit_waits_for(now), self._disk.good_for(now), peers_work)
 
     def ask_peers(
         self, member: LocalMember, addresses: Collection[str], login: dict[str, str], now: float

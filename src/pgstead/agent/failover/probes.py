@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import socket
 import struct
 import threading
@@ -165,24 +166,33 @@ class ConnectionProbe(Probe):
 
 
 class PeerProbe(Probe):
-    """Whether replication from another standby would work: `answered` once it has been shown to.
+    """Whether replication from another standby would work.
 
     If it would not, the trouble is shared by all members, and another leader would not help.
     """
 
     def __init__(self, member: LocalMember, address: str, replicator: dict[str, str]) -> None:
         super().__init__(member, address, 1.0)
+        self._failed_at = -math.inf
         # Only a superuser may set the usual options.
         self._replication = SqlSession(
             member, address, crowded=False, replication="true", options="", **replicator
         )
 
-    def _ask(self, session: SqlSession, asked: float) -> None:  # noqa: ARG002
+    def good_for(self, now: float) -> float:
+        """Seconds since it last failed or was slow: the leader needs time to recover as well."""
+        works = self.answered and self.silence(now) < SLOW_DISK_SECONDS
+        return now - self._failed_at if works else 0.0
+
+    def _ask(self, session: SqlSession, asked: float) -> None:
         session.rows(_LARGE_QUERY)
         with closing(self._replication):
             self._replication.rows("IDENTIFY_SYSTEM")
+        if time.monotonic() - asked > SLOW_DISK_SECONDS:
+            self._failed_at = time.monotonic()
 
     def _is_alive_despite_error(self, session: SqlSession) -> bool:  # noqa: ARG002
+        self._failed_at = time.monotonic()
         return False
 
 
