@@ -44,6 +44,9 @@ _GSS_REQUEST = struct.pack(">II", 8, 80877104)
 
 _UNACCEPTED_SECONDS = 5.0
 
+_LONGEST_BACKOFF = 60.0
+"""Seconds; PostgreSQL's `wal_receiver_timeout` then starts a new stream."""
+
 _STALLED = 3.5
 """Intervals between two answers of the agent's own server that count as a stall."""
 
@@ -173,16 +176,21 @@ class PeerProbe(Probe):
 
     def __init__(self, member: LocalMember, address: str, replicator: dict[str, str]) -> None:
         super().__init__(member, address, 1.0)
-        self._failed_at = -math.inf
+        self._began, self._failed_at = time.monotonic(), -math.inf
         # Only a superuser may set the usual options.
         self._replication = SqlSession(
             member, address, crowded=False, replication="true", options="", **replicator
         )
 
     def good_for(self, now: float) -> float:
-        """Seconds since it last failed or was slow: the leader needs time to recover as well."""
-        works = self.answered and self.silence(now) < SLOW_DISK_SECONDS
-        return now - self._failed_at if works else 0.0
+        """Seconds for which the leader's replication could have worked as well as this one.
+
+        After shared trouble, TCP waits up to as long again before it resends the leader's stream.
+        """
+        if not self.answered or self.silence(now) > SLOW_DISK_SECONDS:
+            return 0.0
+        backoff = min(max(self._failed_at - self._began, 0.0), _LONGEST_BACKOFF)
+        return max(now - self._failed_at - backoff, 0.0)
 
     def _ask(self, session: SqlSession, asked: float) -> None:
         session.rows(_LARGE_QUERY)
