@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clusters.etcd.membership import quorum
+from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
 from pgstead.errors import Refused
@@ -54,6 +55,7 @@ def recover(
         session.use_running()
         clusters = group(session.machines, session.materials.server_passwords).etcd
         planned = plan_recovery(clusters, session.observe())
+        require_no_quorum(clusters[planned.cluster], planned.survivor)
         if not accept(planned):
             return None
         run_steps(
@@ -91,6 +93,16 @@ def plan_recovery(
         "no etcd cluster of this stack has lost most of its members",
         hint="`pgstead up` starts members that are stopped, and replaces single lost ones",
     )
+
+
+def require_no_quorum(cluster: EtcdCluster, survivor: str) -> None:
+    """Machines also seem lost if the stack file has just added or moved them."""
+    member = cluster.members[survivor]
+    if cluster.client().health(member.address, member.client_port).serves:
+        view = look(cluster)
+        if view is None or len(view.seats) > 1:
+            hint = "`pgstead up` adds or moves its members"
+            raise Refused(f"etcd cluster {cluster.name} has its quorum", hint=hint)
 
 
 def _steps(session: Session, cluster: EtcdCluster, planned: Recovery) -> Steps:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 from pgstead.engine.resource import Unknown
 from pgstead.errors import Refused
+from pgstead.operations import etcd_recovery
 from pgstead.operations.etcd_recovery import Recovery, plan_recovery
 
 SEEN: dict[str, Any] = {"+": {}, "-": None, "?": Unknown("its host is off", down=True)}
@@ -40,3 +42,16 @@ def test_one_member_goes_on_and_others_with_data_join_anew() -> None:
 def test_it_is_refused_otherwise(members: str, message: str) -> None:
     with pytest.raises(Refused, match=message):
         planned(members)
+
+
+@pytest.mark.parametrize(("serves", "seats", "is_refused"), [(1, 3, 1), (1, 1, 0), (0, 3, 0)])
+def test_members_that_only_seem_lost_are_not_dropped(
+    monkeypatch: pytest.MonkeyPatch, serves: int, seats: int, is_refused: int
+) -> None:
+    """A member that serves alone is from a recovery that was interrupted."""
+    client = SimpleNamespace(health=lambda *_: SimpleNamespace(serves=serves))
+    member = SimpleNamespace(address="", client_port=0)
+    cluster: Any = SimpleNamespace(name="shop", members={"a": member}, client=lambda: client)
+    monkeypatch.setattr(etcd_recovery, "look", lambda _: SimpleNamespace(seats=[0] * seats))
+    with pytest.raises(Refused, match="has its quorum") if is_refused else nullcontext():
+        etcd_recovery.require_no_quorum(cluster, "a")
