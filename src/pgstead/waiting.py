@@ -1,15 +1,17 @@
-"""Wait for a condition, with a deadline, instead of sleeping."""
+"""Wait for a condition, with a deadline or while the work gets on, instead of sleeping."""
 
 from __future__ import annotations
 
 import itertools
+import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from pgstead.agent.common.progress import Amount, Progress
 from pgstead.errors import Interrupted, NotReady, PgsteadError
 
 T = TypeVar("T")
@@ -93,18 +95,21 @@ def wait(
     interval: tuple[float, float] = (SHORTEST, LONGEST),
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = pause,
+    progress: Callable[[], Iterable[Amount]] = tuple,
 ) -> T:
     """Ask `ready` until it gives something, `successes` times in a row; the first ask is at once.
 
     Args:
         ready: Gives the result, or None while it is not there. False counts as None.
-        deadline: Seconds from now.
+        deadline: Seconds from now, or from the last `progress`.
         what: What is waited for, in words that fit after "waited for".
         error: The last reason, in words, for the message when the deadline passes.
         successes: How many results in a row it takes.
         interval: The first and the longest pause between two asks, in seconds.
         clock: Gives the time in seconds.
         sleep: Lets time pass.
+        progress: How far the work is, if it grows with the data. It is asked every few seconds,
+            and shown with the time left. If it raises a `PgsteadError`, that is no progress.
 
     Raises:
         NotReady: The deadline passed; the message says what was waited for, how long, and
@@ -113,21 +118,31 @@ def wait(
     """
     started = clock()
     seconds, longest = interval
-    in_a_row, asks_at = 0, WORDS_AFTER
+    in_a_row, asks_at, work = 0, WORDS_AFTER, Progress(started)
     with waiting_for(what, deadline) as shown:
         while True:
             result = ready()
             in_a_row = in_a_row + 1 if result is not None and result is not False else 0
             if result is not None and in_a_row >= successes:
                 return result
-            waited = clock() - started
-            if waited >= deadline:
-                raise _late(what, waited, error())
-            if waited >= asks_at:
+            now = clock()
+            is_due = now - started >= asks_at
+            if is_due or now - work.moved >= deadline:
                 with suppress(PgsteadError):
-                    shown.reason = error() or ""
+                    amounts = list(progress())
+                    work.note(clock(), amounts)
+            if now - work.moved >= deadline:
+                reason = "; ".join(filter(None, (work.text, error())))
+                raise _late(what, now - work.moved, reason, has_moved=work.moved > started)
+            if is_due:
+                is_moving = work.moved >= now
+                # Work that gets on is about to get more time, so it shows no limit.
+                shown.deadline = math.inf if is_moving else work.moved - started + deadline
+                with suppress(PgsteadError):
+                    reason = "" if is_moving and work.text else error() or ""
+                    shown.reason = "; ".join(filter(None, (work.text, reason)))
                 asks_at = clock() - started + WORDS_EVERY
-            sleep(min(seconds, max(deadline - waited, 0.0)))
+            sleep(min(seconds, max(work.moved + deadline - now, 0.0)))
             seconds = min(seconds * 1.5, longest)
 
 
@@ -158,9 +173,10 @@ def latest(
     return seen[0]
 
 
-def _late(what: str, waited: float, reason: str | None) -> NotReady:
+def _late(what: str, waited: float, reason: str, *, has_moved: bool) -> NotReady:
     why = f": {reason}" if reason else ""
+    ending = "no progress for" if has_moved else "timed out after"
     return NotReady(
-        f"timed out after {waited:.1f} s waiting for {what}{why}",
+        f"{ending} {waited:.1f} s waiting for {what}{why}",
         hint="run the same command again to continue",
     )

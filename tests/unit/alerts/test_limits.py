@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from pgstead.agent.alerts.problems import AN_HOUR, Filling, rough_span
+from pgstead.agent.alerts.problems import AN_HOUR, Filling
+from pgstead.agent.common.units import rough_span
 from pgstead.alerts.limits import running_out, uncopied
 from pgstead.clients.http import Answer, Https
 from pgstead.clusters.condition import Disk, about

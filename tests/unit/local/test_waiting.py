@@ -1,11 +1,13 @@
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import pytest
 
-from pgstead.errors import NotReady
-from pgstead.waiting import wait
+from pgstead.agent.common.progress import Amount, progress_text
+from pgstead.errors import ClientError, NotReady
+from pgstead.waiting import under_way, wait
 
 
 @dataclass
@@ -69,3 +71,65 @@ def test_false_is_no_success() -> None:
     time = Time()
     answers = iter([False, True])
     assert wait(lambda: next(answers), deadline=1, what="it", clock=time.clock, sleep=time.sleep)
+
+
+GB = 1 << 30
+
+
+def wait_for_copy(time: Time, copied: Callable[[float], float]) -> list[str]:
+    """Wait for 1000 GB with a patience of a minute; gives what was shown meanwhile."""
+    shown: list[str] = []
+
+    def is_copied() -> bool:
+        shown.append(under_way()[0].reason)
+        return copied(time.now) >= 1000
+
+    wait(
+        is_copied,
+        deadline=60,
+        what="db2",
+        error=lambda: "its log is empty",
+        interval=(1, 1),
+        clock=time.clock,
+        sleep=time.sleep,
+        progress=lambda: [Amount("copying", int(copied(time.now) * GB), 1000 * GB)],
+    )
+    return shown
+
+
+def test_work_that_gets_on_outlasts_the_deadline_and_shows_the_time_left() -> None:
+    time = Time()
+    shown = wait_for_copy(time, lambda now: now)
+    assert time.now == 1000
+    assert "copying: 403 GB of 1000 GB, about 10 minutes left" in shown
+
+
+def test_work_that_stalls_ends_the_wait() -> None:
+    time = Time()
+    stalled = "no progress for 60.0 s waiting for db2: copying: 203 GB of 1000 GB.*its log is empty"
+    with pytest.raises(NotReady, match=stalled):
+        wait_for_copy(time, lambda now: min(now, 203))
+    assert time.now == 263
+
+
+def test_a_copy_may_begin_again_but_not_for_ever() -> None:
+    time = Time()
+    wait_for_copy(time, lambda now: now if now < 900 else now - 900)
+    assert time.now == 1900
+    with pytest.raises(NotReady, match=r"no progress for 60.0 s .* copying \(attempt 4\)"):
+        wait_for_copy(Time(), lambda now: now % 300)
+
+
+def test_progress_that_cannot_be_read_is_none() -> None:
+    def unreadable() -> list[Amount]:
+        raise ClientError("no answer")
+
+    time = Time()
+    with pytest.raises(NotReady, match=r"timed out after 60.0 s"):
+        wait(bool, deadline=60, what="it", clock=time.clock, sleep=time.sleep, progress=unreadable)
+
+
+def test_progress_is_put_into_words_as_far_as_it_is_known() -> None:
+    assert progress_text(GB, 4 * GB, GB / 3600) == "1 GB of 4 GB, about 3 hours left"
+    assert progress_text(GB, 4 * GB) == "1 GB of 4 GB"
+    assert progress_text(5 * GB, 4 * GB, 1) == progress_text(5 * GB) == "5 GB"

@@ -20,11 +20,10 @@ from pgstead.agent.alerts.problems import (
     Problem,
     about,
     how_to_drop,
-    rough_span,
     slot_findings,
 )
 from pgstead.agent.common.sql import quote_ident, quote_literal
-from pgstead.agent.common.units import counted, format_size, some
+from pgstead.agent.common.units import counted, format_size, rough_span, some
 
 Row = Mapping[str, Any]
 

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.common.units import counted, format_size
+from pgstead.agent.common.units import format_size, rough_span
 
 LEAST_FREE, LEAST_SHARE = 2**30, 0.05
 """A disk is nearly full with less free than this many bytes and than this share of it."""
@@ -176,13 +176,6 @@ def _until_full(known: Sequence[tuple[float, int]]) -> float | None:
     if last - first < _LEAST_GROWTH or now >= before:
         return None
     return now * (last - first) / (before - now)
-
-
-def rough_span(seconds: float) -> str:
-    """About how long, in words."""
-    units = ((A_DAY, "day"), (AN_HOUR, "hour"), (60.0, "minute"))
-    size, name = next((one for one in units if seconds >= one[0]), units[-1])
-    return counted(max(round(seconds / size), 1), name)
 
 
 def etcd_space(machine: str, metrics: str, file: object) -> list[str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.problems import WAL_FILE, Problem, rough_span
-from pgstead.agent.common.units import format_size
+from pgstead.agent.alerts.problems import WAL_FILE, Problem
+from pgstead.agent.common.units import format_size, rough_span
 
 FAR_BEHIND, LONG_BEHIND = 256 * 2**20, 300
 """Bytes and seconds from which a site is behind. After a quiet time the seconds count from the last

@@ -1,4 +1,4 @@
-"""Sizes, counts and lists in messages."""
+"""Sizes, times, counts and lists in messages."""
 
 from collections.abc import Iterable
 
@@ -17,6 +17,13 @@ def format_size(size: float) -> str:
 def counted(number: int, noun: str, plural: str = "s") -> str:
     """`1 table`, `1,200 tables`."""
     return f"{number:,} {noun}{'' if number == 1 else plural}"
+
+
+def rough_span(seconds: float) -> str:
+    """About how long: `1 minute`, `3 hours`."""
+    units = ((24 * 3600, "day"), (3600, "hour"), (60, "minute"))
+    size, name = next((unit for unit in units if seconds >= unit[0]), units[-1])
+    return counted(max(round(seconds / size), 1), name)
 
 
 def some(names: Iterable[str], most: int = 5) -> str:
