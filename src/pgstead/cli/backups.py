@@ -85,7 +85,7 @@ def backup(
         taken = operation.backup(file, server, full=full, say=say, tell=stopping) if takes else ()
         tried = operation.verify(file, server, say=say, tell=stopping) if verify else ()
     _tell(tried or taken, form)
-    checks = [one.verified for one in tried]
+    checks = [None if one.not_checked else one.verified for one in tried]
     return 0 if all(one and one.ok and not one.damaged for one in checks) else 1
 
 
@@ -182,12 +182,15 @@ def _show(found: Backups, console: Console) -> None:
 def _show_verified(found: Backups, console: Console) -> None:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
 
-    if found.verified is None:
+    if found.verified:
+        said = "; ".join(line for line in found.verified.said.splitlines() if line.strip())
+        how = "restored and checked" if found.verified.ok else "COULD NOT BE RESTORED"
+        console.print(f"  {how} on {shown(found.verified.at)}: {said}", markup=False)
+    if skipped := found.not_checked:
+        words = f"  not checked on {shown(skipped.at)}: {skipped.said}"
+        console.print(words, style="yellow", markup=False)
+    elif not found.verified:
         console.print("  no backup has been verified yet", style="yellow")
-        return
-    said = "; ".join(line for line in found.verified.said.splitlines() if line.strip())
-    how = "restored and checked" if found.verified.ok else "COULD NOT BE RESTORED"
-    console.print(f"  {how} on {shown(found.verified.at)}: {said}", markup=False)
 
 
 def restore(

@@ -254,6 +254,26 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.stack }} failed"
           description: "`pgstead status` says why, and `pgstead backup` takes one now."
+      - alert: BackupExpiryFailed
+        expr: |
+          max by (stack) (
+            pgstead_backup_expiry_failed and on (stack, instance) pg_replication_is_replica == 0
+          ) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Old backups of {{ $labels.stack }} cannot be removed"
+          description: "The repository grows meanwhile. `pgstead status` says why; the leader tries again by itself."
+      - alert: BackupNotChecked
+        expr: |
+          max by (stack) (
+            pgstead_backup_not_checked and on (stack, instance) pg_replication_is_replica == 0
+          ) == 1
+        for: 2d
+        labels: {severity: warning}
+        annotations:
+          summary: "The restore test of {{ $labels.stack }} could not be made"
+          description: "`pgstead backups` says why. It needs room for a second copy of the data on one member."
       - alert: BackupDamaged
         expr: |
           min by (stack) (

@@ -304,6 +304,22 @@ CASES = [
         "The last backup of shop failed",
     ),
     Case(
+        "BackupExpiryFailed",
+        {**LEADS, of("a", "pgstead_backup_expiry_failed"): "1x99"},
+        SHOP,
+        "Old backups of shop cannot be removed",
+    ),
+    Case(
+        "BackupNotChecked",
+        {
+            of("a", "pg_replication_is_replica"): "0x3000",
+            of("a", "pgstead_backup_not_checked"): "1x3000",
+        },
+        SHOP,
+        "The restore test of shop could not be made",
+        at="49h",
+    ),
+    Case(
         "BackupDamaged",
         checks(0, 1),
         SHOP,

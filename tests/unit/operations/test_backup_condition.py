@@ -7,7 +7,14 @@ from typing import Any
 import pytest
 
 from pgstead.agent.backups.damaged_pages import DamagedFile
-from pgstead.clusters.backups.catalog import Backups, Verified, _in_words, _wrong, restorable
+from pgstead.clusters.backups.catalog import (
+    Backups,
+    NotChecked,
+    Verified,
+    _in_words,
+    _wrong,
+    restorable,
+)
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
 from pgstead.spec.backup import Backup
 
@@ -30,6 +37,21 @@ def test_each_problem_has_a_word_that_stays() -> None:
     assert "12 files of WAL wait for the repository" in found["archive"]
     assert found["check"].endswith("restored: checksum verification failed in file 7")
     assert found["failed"].endswith("failed: ERROR: [041]: unable to load info file")
+
+
+def test_a_check_that_could_not_be_made_is_a_problem_once_a_check_is_overdue() -> None:
+    found = Backups("db", (taken(0),), 0, not_checked=NotChecked(time.time(), "no room"))
+    assert not dict(_wrong(found, Backup()))
+    assert "any moment" in _in_words(found)
+    assert "not checked on" in _in_words(found)
+    overdue = dict(_wrong(replace(found, taken=(taken(10), taken(0))), Backup()))
+    assert overdue.keys() == {"unchecked"}
+    assert overdue["unchecked"].endswith(": no room")
+
+
+def test_a_failed_expiry_is_a_problem_of_its_own() -> None:
+    found = Backups("db", (taken(0),), 0, expiry_failed="Permission denied")
+    assert dict(_wrong(found, Backup())).keys() == {"expiry"}
 
 
 def test_there_is_nothing_to_say_of_good_backups() -> None:

@@ -43,6 +43,8 @@ def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
         "schedule_idle_seconds": answer["schedule_idle"],
         "backup_idle_seconds": answer["backup_idle"],
         "leader_error": "",
+        "not_checked": answer.get("not_checked") or None,
+        "expiry_failed": answer.get("expiry", {}).get("said", ""),
     }
 
 
@@ -79,7 +81,8 @@ def backup_problems(
     if taken and limits["verify"]:
         since = verified["at"] if verified else taken[0]["end"]
         if time.time() - since > limits["verify"] + 2 * A_DAY:
-            yield "unchecked", f"none was restored as a test since {local_time(since)}"
+            why = f": {found['not_checked']['said']}" if found["not_checked"] else ""
+            yield "unchecked", f"none was restored as a test since {local_time(since)}{why}"
     yield from backup_warnings(found).items()
 
 
@@ -96,6 +99,10 @@ def backup_warnings(found: Mapping[str, Any]) -> dict[str, str]:
         said["corrupt"] = (
             f"the check of {local_time(verified['at'])} found corruption in"
             f" {', '.join(verified['damaged'])}. After the repair, run `pgstead backup verify`"
+        )
+    if found["expiry_failed"]:
+        said["expiry"] = (
+            f"old backups cannot be removed, so the repository grows: {found['expiry_failed']}"
         )
     if found["leader_error"]:
         said["leader"] = f"only a standby can list them; {found['leader_error']}"

@@ -170,6 +170,8 @@ HELP = {
     "pgstead_certificate_expiry_timestamp_seconds": "When a certificate of the machine ends.",
     "pgstead_backup_check_success": "Whether the last backup that was restored was good.",
     "pgstead_backup_check_timestamp_seconds": "When that backup was restored and checked.",
+    "pgstead_backup_not_checked": "Whether the last check of a backup could not be made.",
+    "pgstead_backup_expiry_failed": "Whether old backups could not be removed.",
     "pgstead_backup_failed": "Whether the last backup failed.",
     "pgstead_backup_last_timestamp_seconds": "When the newest backup ended.",
     "pgstead_backup_damaged_pages": "Whether the newest backup found a damaged page.",
@@ -284,6 +286,8 @@ def of_backups(notes: Path, data: Path) -> Iterator[Sample]:
         yield Sample("pgstead_backup_check_timestamp_seconds", int(seen["check"]["at"]))
     if seen.get("newest"):
         yield Sample("pgstead_backup_last_timestamp_seconds", seen["newest"])
+    yield Sample("pgstead_backup_not_checked", seen.get("not_checked", False))
+    yield Sample("pgstead_backup_expiry_failed", seen.get("expiry_failed", False))
     yield Sample("pgstead_backup_failed", seen.get("failed", False))
     yield Sample("pgstead_backup_damaged_pages", seen.get("damaged", False))
     yield Sample("pgstead_backup_wal_dropped", seen.get("gap") or (notes / "hole").exists())

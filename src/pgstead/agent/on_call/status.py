@@ -296,6 +296,10 @@ def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
         found.problems.append("the WAL archive has a gap after the newest backup")
     if survey["failed"]:
         found.problems.append(f"the last backup failed: {survey['failed']['said']}")
+    if expiry := survey.get("expiry"):
+        found.problems.append(f"old backups cannot be removed: {expiry['said']}")
+    if skipped := survey.get("not_checked"):
+        found.rows.append((f"not checked {_ago(skipped['at'])}: {skipped['said']}",))
     if survey["check"] and (not survey["check"]["ok"] or survey["check"].get("damaged")):
         found.problems.append(f"the last check of a backup failed: {survey['check']['said']}")
     return found

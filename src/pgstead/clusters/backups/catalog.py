@@ -48,7 +48,7 @@ class Verified:
 
     The copy took writes after `recovery_seconds`. It then lacked `lost_commits` of the leader's,
     those of the last `lost_seconds`. None is what was not measured. `damaged` names the tables and
-    indexes that were corrupt in it.
+    indexes that were corrupt in it, `not_checked` those that were not checked in full, and why.
     """
 
     at: float
@@ -62,6 +62,20 @@ class Verified:
     rows: int | None = None
     label: str = ""
     damaged: tuple[str, ...] = ()
+    not_checked: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NotChecked:
+    """A check that could not be made: when, and why. It says nothing against the backup.
+
+    `intact` tells that the checksums of that backup and of its WAL are right in the repository.
+    """
+
+    at: float
+    said: str
+    label: str = ""
+    intact: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +89,8 @@ class Backups:
     the newest backup has a damaged page. Unless `listed`, the archive may have more holes.
     The schedule, and a running backup, last gave a sign so many `idle_seconds` ago. `leader_error`
     says why the leader cannot read the repository, if a standby can. A cluster that `follows`
-    another site takes no backups.
+    another site takes no backups. `not_checked` is the last check, if it could not be made.
+    `expiry_failed` says why old backups could not be removed.
     """
 
     target: str
@@ -93,6 +108,8 @@ class Backups:
     backup_idle_seconds: int = 0
     leader_error: str = ""
     follows: bool = False
+    not_checked: NotChecked | None = None
+    expiry_failed: str = ""
 
 
 _Answer = tuple[Backups | None, str]
@@ -231,16 +248,22 @@ def _answers(ask: Callable[[str], _Answer], best: str, *others: str) -> Iterator
 def backups_of(target: str, answer: Mapping[str, Any], queue: int) -> Backups:
     """The answer of a machine's verb `state`. `queue` is the stack file's."""
     facts = backup_facts(answer, queue)
-    check = facts["verified"] or {}
-    known = {one.name: check[one.name] for one in fields(Verified) if one.name in check}
-    damaged = tuple(check.get("damaged", ()))
     typed = {
         "taken": tuple(TakenBackup(**one) for one in facts["taken"]),
-        "verified": Verified(**known | {"damaged": damaged}) if check else None,
+        "verified": _record_as(Verified, facts["verified"]),
+        "not_checked": _record_as(NotChecked, facts["not_checked"]),
         "holes": tuple(Hole(**one) for one in facts["holes"]),
         "damaged": tuple(DamagedFile(**one) for one in facts["damaged"]),
     }
     return Backups(target, **facts | typed)
+
+
+def _record_as(kind: type[Verified | NotChecked], record: Mapping[str, Any] | None) -> Any:
+    if not record:
+        return None
+    known = {field.name: record[field.name] for field in fields(kind) if field.name in record}
+    lists = {name: tuple(value) for name, value in known.items() if isinstance(value, list)}
+    return kind(**known | lists)
 
 
 def _best_first(target: Servers) -> Sequence[str]:
@@ -292,7 +315,9 @@ def restorable(found: Backups) -> str:
 def _in_words(found: Backups) -> str:
     if not found.taken:
         return "none yet"
-    tried = found.verified
+    tried, skipped = found.verified, found.not_checked
+    if skipped:
+        return f"{restorable(found)}; not checked on {shown(skipped.at)}: {skipped.said}"
     if tried is None:
         return f"{restorable(found)}; not verified, since none was restored as a test"
     checked = f"; one was restored and checked on {shown(tried.at)}" if tried.ok else ""
