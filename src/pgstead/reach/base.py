@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from pgstead.machine import File
+
+_VARIABLE = re.compile(r"[A-Za-z_]\w*=.*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,8 +23,15 @@ class Finished:
     stderr: str
 
 
+def split_variables(argv: Sequence[str]) -> tuple[list[str], list[str]]:
+    """The words NAME=VALUE after `env` at the start of a command, and the command without them."""
+    variables = list(takewhile(_VARIABLE.fullmatch, argv[1:])) if argv[0] == "env" else []
+    return variables, list(argv[1 + len(variables) :] if variables else argv)
+
+
 def named(argv: Sequence[str]) -> list[str]:
     """A command's words for a message: a program that is sent with it is named, not quoted."""
+    _, argv = split_variables(argv)
     for at, word in enumerate(argv):
         if "\n" in word and at > 1 and argv[at - 1] in ("-c", "-e"):
             is_script = argv[at - 2] == "sh"  # its name follows it

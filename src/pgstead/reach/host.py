@@ -21,7 +21,7 @@ from pathlib import Path
 from pgstead import agent, redaction
 from pgstead.errors import CommandFailed, PgsteadError, PlatformError, Unreachable
 from pgstead.reach import sudo
-from pgstead.reach.base import Finished
+from pgstead.reach.base import Finished, split_variables
 from pgstead.reach.guest import (
     Text,
     bounded,
@@ -255,10 +255,18 @@ def remote_command(argv: Sequence[str], seconds: float, password: str | None) ->
 
     The password goes through standard input. sudo may not ask for it, if it asked a moment ago, so
     that whatever it leaves is skipped, up to a line that only this command knows.
+
+    So do the variables of a command that begins with `env`: a proxy's may hold a password, which
+    would be in the lists of processes, here and there, and in sudo's log.
     """
+    variables, argv = split_variables(argv)
+    if variables:
+        argv = agent.command("hosts/with-variables.sh", *argv)
     mark = "" if password is None else secrets.token_hex(8)
     words = agent.command("hosts/as-root.sh", mark, *bounded(argv, seconds))
-    return shlex.join(words), "" if password is None else f"{password}\n{mark}\n"
+    lines = [] if password is None else [password, mark]
+    lines += [*variables, ""] if variables else []
+    return shlex.join(words), "".join(f"{line}\n" for line in lines)
 
 
 _REASONS: tuple[tuple[str, type[PlatformError], str, str], ...] = (

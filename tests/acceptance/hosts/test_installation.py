@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from support.hosts.lab import THREE, Lab
-from support.hosts.stacks import hosts_of
+from support.hosts.stacks import BARE, PROXY_PASSWORD, hosts_of
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
@@ -48,3 +48,13 @@ def test_the_pooler_of_each_host_takes_clients(lab: Lab, stack: Stack) -> None:
 def test_needrestart_leaves_the_servers_alone(lab: Lab) -> None:
     rule = lab.hosts["db1"].run("cat", "/etc/needrestart/conf.d/pgstead.conf").stdout
     assert "qr(^pgstead_)" in rule
+
+
+def test_the_password_of_the_proxy_is_in_no_log_and_no_open_file(lab: Lab) -> None:
+    host = lab.hosts[BARE]
+    journal = host.run("journalctl", "--no-pager", "--all").stdout
+    assert "COMMAND=" in journal, "sudo logs what it runs"
+    assert PROXY_PASSWORD not in journal
+    files = ("/etc", "/var/lib/pgstead", "/var/log", "-type", "f", "-perm", "-o=r")
+    search = ("-exec", "grep", "-lsF", PROXY_PASSWORD, "{}", "+")
+    assert host.run("find", *files, *search, code=None).stdout == ""

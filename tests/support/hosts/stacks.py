@@ -13,6 +13,8 @@ from support.stack import Stack
 
 VIRTUAL_IP = str(NETWORK[100])
 
+PROXY_PASSWORD = "word-for-the-proxy"
+
 BARE = "db1"
 """A host that has no packages at first."""
 
@@ -23,7 +25,8 @@ SPARE = "db4"
 def platform(lab: Lab, *names: str) -> dict[str, Any]:
     """The stack file's key for these hosts."""
     addresses = {name: lab.hosts[name].address for name in names}
-    return {"kind": "hosts", "hosts": addresses, "http_proxy": PROXY}
+    proxy = PROXY.replace("//", f"//lab:{PROXY_PASSWORD}@")
+    return {"kind": "hosts", "hosts": addresses, "http_proxy": proxy}
 
 
 def own_sockets(lab: Lab) -> dict[str, str]:

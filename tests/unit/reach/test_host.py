@@ -58,6 +58,19 @@ def test_a_command_reads_its_own_input_alone(
     assert (done.returncode, done.stdout, done.stderr) == (0, "first\nsecond", "")
 
 
+@pytest.mark.parametrize("password", [None, "pass word"])
+@pytest.mark.parametrize("name", ["", "sudo-rs"])
+def test_the_variables_of_a_command_are_in_no_command_line(
+    shell: dict[str, str], password: str | None, name: str
+) -> None:
+    shell["SUDO_NAME"] = name
+    proxy = "http://me:hunter2'$x\\ *@proxy:3128"
+    argv = ["env", f"http_proxy={proxy}", "EMPTY=", "sh", "-c", "printenv http_proxy EMPTY; cat"]
+    command, before = remote_command(argv, 10, password)
+    assert "hunter2" not in command
+    assert run(command, f"{before}input", shell).stdout == f"{proxy}\n\ninput"
+
+
 @pytest.mark.parametrize(("code", "told"), [(0, 0), (3, 3), (255, 254)])
 def test_the_code_is_never_that_of_ssh_itself(shell: dict[str, str], code: int, told: int) -> None:
     command, before = remote_command(["sh", "-c", f"exit {code}"], 10, None)

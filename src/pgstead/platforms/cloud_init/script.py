@@ -36,14 +36,12 @@ class SetupFiles:
     """Where the files that set a machine up are; by default on a guest, at its first boot.
 
     `done` exists once a machine is set up on a host that it shares with others; None on a guest.
-    `proxy` is the HTTP proxy for what the setup downloads; `wheels` is a folder with all Python
-    packages, where nothing can be downloaded.
+    `wheels` is a folder with all Python packages, where nothing can be downloaded.
     """
 
     script: str = SCRIPT
     volatile: str = VOLATILE
     done: str | None = None
-    proxy: str | None = None
     wheels: str | None = None
 
 
@@ -87,7 +85,6 @@ def first_boot_script(
         release=release_check() if setup.done is None and machine.guest.install else None,
         volatile=shlex.quote(setup.volatile),
         shared=None if setup.done is None else shlex.quote(setup.done),
-        proxy=None if setup.proxy is None else shlex.quote(setup.proxy),
         wheels=None if setup.wheels is None else shlex.quote(setup.wheels),
     )
 

@@ -95,7 +95,7 @@ def _first(file: File, bindings: Mapping[str, str]) -> File:
 
 
 def _run_script(guest: RunningMachine, script: str) -> None:
-    done = guest.way.run([script], timeout=SECONDS)
+    done = guest.way.run(guest.with_environment([script]), timeout=SECONDS)
     if done.code != 0:
         said = tail("\n".join(part for part in (done.stdout, done.stderr) if part), _OUTPUT_LINES)
         raise PlatformError(

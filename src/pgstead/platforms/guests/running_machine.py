@@ -123,9 +123,12 @@ class RunningMachine:
 
     def install(self, script: str, *words: str, timeout: float) -> None:
         """Run a shell's script that installs software; $0 is the first of the words."""
+        self.run(self.with_environment(["sh", "-c", script, *words]), timeout=timeout)
+
+    def with_environment(self, words: Sequence[str]) -> list[str]:
+        """A command with the variables for what installs software."""
         variables = [f"{name}={value}" for name, value in self.environment.items()]
-        call = ["env", *variables] if variables else []
-        self.run([*call, "sh", "-c", script, *words], timeout=timeout)
+        return ["env", *variables, *words] if variables else list(words)
 
     def push(self, paths: Iterable[str]) -> None:
         """Write those files and create those folders, as the machine's software defines them."""

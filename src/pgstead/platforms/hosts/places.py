@@ -76,13 +76,12 @@ class Places:
     def disk_note(self) -> str:
         return f"{self.disk_notes}/{self.machine}"
 
-    def setup_files(self, proxy: str | None = None, *, pushed: bool = False) -> SetupFiles:
+    def setup_files(self, *, pushed: bool = False) -> SetupFiles:
         """Where the files are that set the machine up."""
         return SetupFiles(
             script=f"{self.folder}/set-up.sh",
             volatile=f"/etc/tmpfiles.d/{self.units.removesuffix('_')}.conf",
             done=f"{self.folder}/{DONE}",
-            proxy=proxy,
             wheels=wheels_folder(self.of_stack) if pushed else None,
         )
 

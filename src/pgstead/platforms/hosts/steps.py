@@ -38,7 +38,7 @@ def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, st
     host = deployment.host_at(machine.address)
     places = deployment.places(machine)
     settings = deployment.settings
-    files = places.setup_files(settings.http_proxy, pushed=settings.packages == "push")
+    files = places.setup_files(pushed=settings.packages == "push")
 
     def set_up() -> None:
         guest = deployment.guest(machine)
