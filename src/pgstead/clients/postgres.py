@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, LiteralString
 from urllib.parse import quote
 
+from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
@@ -572,12 +573,8 @@ class PostgresClient:
             psycopg.sql.Identifier(name), psycopg.sql.Literal(verifier)
         )
         try:
-            # A server may log statements; verifiers have no place in a log.
             with self._connection.transaction():
-                self._connection.execute("set local log_statement = 'none'")
-                self._connection.execute("set local log_min_duration_statement = -1")
-                self._connection.execute("set local pg_stat_statements.track = 'none'")
-                self._connection.execute("set local log_min_error_statement = 'panic'")
+                self._connection.execute(SILENCE_TRANSACTION.encode(), prepare=False)
                 self._connection.execute(statement)
         except psycopg.Error as error:
             raise self._error(error) from None

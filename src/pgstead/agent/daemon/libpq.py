@@ -7,6 +7,7 @@ import sys
 from functools import cache
 
 from pgstead.agent.daemon.member import LocalMember
+from pgstead.agent.postgres.log_settings import UNLOGGED
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 
@@ -14,17 +15,7 @@ AGENT_SESSION = "pgstead-agent"
 
 _SYSTEM_LIBPQ = "libpq.so.5"
 
-_QUIET = {
-    "client_min_messages": "error",
-    "log_statement": "none",
-    "log_duration": "off",
-    "log_min_duration_statement": "-1",
-    "log_min_duration_sample": "-1",
-    "log_transaction_sample_rate": "0",
-    "auto_explain.log_min_duration": "-1",
-    "pg_stat_statements.track": "none",
-    "pgaudit.log": "none",
-}
+_QUIET = {**UNLOGGED, "client_min_messages": "error"}
 """Ten queries a second would bury the user's own."""
 
 _CONNECTION_OK, _COMMAND_OK, _TUPLES_OK, _PING_OK, _PING_REJECT = 0, 1, 2, 0, 1

@@ -19,6 +19,7 @@ from typing import IO, Any
 
 from pgstead.agent.common.process import run_program
 from pgstead.agent.common.wait import attempts
+from pgstead.agent.postgres.log_settings import SILENT
 
 JOBS = str(min(max(os.cpu_count() or 1, 2), 4))
 
@@ -84,7 +85,9 @@ class Dump:
                 *("--snapshot", self.options["snapshot"], "-d", self.options["source"]),
                 settings="-c lc_monetary=C",
             )
-            self._restore("--section=pre-data")
+            # User mappings of foreign servers have passwords.
+            silent = "".join(f" -c {name}={value}" for name, value in SILENT.items())
+            self._restore("--section=pre-data", settings=silent)
         return {}
 
     def load(self) -> dict[str, Any]:
@@ -94,14 +97,14 @@ class Dump:
             shutil.rmtree(self.folder)
         return {}
 
-    def _restore(self, *words: str) -> None:
+    def _restore(self, *words: str, settings: str = "") -> None:
         # The last commit, which is pgstead's, waits for the standby. Event triggers stay quiet.
         self._run(
             "pg_restore",
             *(*words, "--exit-on-error", "--no-tablespaces", "-d", self.options["target"]),
             self.folder,
             settings="-c lc_monetary=C -c synchronous_commit=local -c temp_file_limit=-1"
-            " -c session_replication_role=replica",
+            f" -c session_replication_role=replica{settings}",
         )
 
     def clean(self) -> dict[str, Any]:

@@ -8,9 +8,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.agent.upgrades import fallback
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.imports import contents, roles
+from pgstead.clusters.imports import contents
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, Side, literal
 from pgstead.errors import NotReady
@@ -108,7 +110,7 @@ def first_snapshot(source: Side, database: str, name: str) -> Iterator[str]:
 def subscribe(source: Database, copy: Database, name: str, conninfo: str) -> None:
     """Keep the slot of `first_snapshot`. A commit is confirmed only once a standby has it."""
     with copy.transaction():
-        copy.rows(roles.QUIET)
+        copy.rows(SILENCE_TRANSACTION)
         copy.rows(
             f"CREATE SUBSCRIPTION {name} CONNECTION {literal(conninfo)} PUBLICATION {NAME} WITH"
             " (create_slot = false, copy_data = false, enabled = false, synchronous_commit = on)"
@@ -119,12 +121,19 @@ def subscribe(source: Database, copy: Database, name: str, conninfo: str) -> Non
 def follow(copy: Database, name: str, conninfo: str) -> None:
     """Have the copy apply changes, without the checks and triggers that the source has run."""
     with copy.transaction():
-        copy.rows(roles.QUIET)
+        copy.rows(SILENCE_TRANSACTION)
         if not _has_noted(copy, "relations"):
             tighten(copy)
             copy.rows(fallback.RELAX)
         copy.rows(f"ALTER SUBSCRIPTION {name} CONNECTION {literal(conninfo)}")
+        # At the level debug1, the subscription's worker logs its connection string.
+        copy.rows(f"{_alter_worker(copy)} SET log_min_messages = warning")
         copy.rows(f"ALTER SUBSCRIPTION {name} ENABLE")
+
+
+def _alter_worker(copy: Database) -> str:
+    """The start of a statement that changes a setting of the subscription's worker."""
+    return f"ALTER ROLE CURRENT_USER IN DATABASE {quote_ident(copy.connection.info.dbname)}"
 
 
 def _has_noted(copy: Database, what: str) -> bool:
@@ -150,6 +159,7 @@ def halt(copy: Database, name: str) -> None:
             f"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = '{name}'"
         )
         wait(lambda: not copy.value(worker), deadline=STALL_SECONDS, what="the copy to stop")
+        copy.rows(f"{_alter_worker(copy)} RESET log_min_messages")
     tighten(copy)
 
 

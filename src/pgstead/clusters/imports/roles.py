@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 
 PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|cloud_admin$")
@@ -15,12 +16,6 @@ PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|clou
 
 REMEDY = "give each a `password` in the stack file's `roles`, and run `pgstead up`"
 """For roles that came without theirs."""
-
-QUIET = (
-    "SET LOCAL log_statement = none; SET LOCAL log_min_duration_statement = -1;"
-    " SET LOCAL log_min_error_statement = panic; SET LOCAL pg_stat_statements.track = none"
-)
-"""For a transaction with a password: keeps it out of the server's log."""
 
 _ROLES = """
 SELECT rolname, rolcanlogin, rolsuper OR rolreplication, rolpassword,
@@ -106,7 +101,7 @@ def copy_roles(
     for role in wanted:
         password = f"PASSWORD {literal(role.verifier)}" if role.verifier else ""
         with target.transaction():
-            target.rows(QUIET)
+            target.rows(SILENCE_TRANSACTION)
             target.rows(
                 f"{'ALTER' if role.name in there else 'CREATE'} ROLE {quote_ident(role.name)}"
                 f" {'LOGIN' if role.login else 'NOLOGIN'} {role.attributes} {password};"

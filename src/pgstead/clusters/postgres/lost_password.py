@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from pgstead.agent.common.sql import quote_ident, quote_literal
+from pgstead.agent.postgres.log_settings import SILENT
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.clients import scram
 from pgstead.errors import NotReady, PgsteadError
@@ -31,10 +32,6 @@ SCRIPT = "/run/postgresql/regain"
 
 SQL = """\
 set synchronous_commit to local;
-set log_statement to none;
-set log_min_duration_statement to -1;
-set log_min_error_statement to panic;
-set pg_stat_statements.track to none;
 select pg_catalog.pg_is_in_recovery() as standby,
   not exists (select from pg_catalog.pg_database where datname = 'postgres') as homeless,
   exists (select from pg_catalog.pg_authid where rolname = {name} and rolpassword = {verifier}
@@ -105,7 +102,7 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
         sql=sql,
         seconds=SECONDS,
         absent=ABSENT,
-        pgoptions=pgoptions(statement_timeout="20s"),
+        pgoptions=pgoptions(0, statement_timeout="20s", client_min_messages="error", **SILENT),
         pinned_since=PINNED_SINCE,
     )
     script = File(SCRIPT, text, mode=0o600, owner="postgres", secret=True)

@@ -68,6 +68,7 @@ from pgstead.modules.patroni_server.release import (
 from pgstead.modules.patroni_server.settings import (
     access,
     dynamic,
+    initial,
     is_logical,
     is_strict,
     own_roles,
@@ -359,9 +360,7 @@ def _files(
         "scope": variables.patroni.scope,
         "namespace": variables.patroni.namespace,
     }
-    settings = dynamic(variables, archives=context.backups is not None)
-    # Slots come once the standbys are there: these have no WAL from before their first copy.
-    settings.pop("slots", None)
+    settings = initial(variables, archives=context.backups is not None)
     if context.other_site and context.starts_following:
         settings[STANDBY_CLUSTER] = context.other_site.standby_cluster
     bootstrap = {"dcs": settings, "initdb": _initdb(variables, locale)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from pgstead.agent.postgres.log_settings import SILENT
 from pgstead.membership import POOLER, SITE_SLOT, Database, OtherSite, PostgresAccess, Role
 from pgstead.modules.backups.pgbackrest import ARCHIVING
 from pgstead.modules.base import Context
@@ -14,10 +15,23 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres, Synchronous
 from pgstead.modules.upgrades import LOGICAL
 
-__all__ = ["NO_LAG_LIMIT", "access", "dynamic", "is_logical", "is_strict", "own_roles", "shared"]
+__all__ = [
+    "NO_LAG_LIMIT",
+    "access",
+    "dynamic",
+    "initial",
+    "is_logical",
+    "is_strict",
+    "own_roles",
+    "shared",
+]
 
 REQUIRED_PARAMETERS = {"password_encryption": "scram-sha-256"}
 """pg_hba.conf requires it."""
+
+_SILENCED_BY_PATRONI = {"log_statement", "log_min_duration_statement"}
+"""Patroni sends the passwords of its roles in clear, and turns off only some of the logging for
+that (patroni.postgresql.bootstrap, `create_or_update_role`)."""
 
 NO_LAG_LIMIT = 1 << 50
 """More bytes than any cluster writes. Patroni applies `maximum_lag_on_failover`, by default 1 MiB,
@@ -45,6 +59,16 @@ def dynamic(
             "parameters": (ARCHIVING if archives else {}) | _parameters(variables.postgres),
         },
     }
+
+
+def initial(variables: PatroniServer, *, archives: bool) -> dict[str, Any]:
+    """The dynamic configuration that Patroni makes a new cluster with; `up` adds the rest later."""
+    settings = dynamic(variables, archives=archives)
+    # Slots come once the standbys are there: these have no WAL from before their first copy.
+    settings.pop("slots", None)
+    for name in SILENT.keys() - _SILENCED_BY_PATRONI:
+        settings["postgresql"]["parameters"].pop(name, None)
+    return settings
 
 
 def _slots(postgres: Postgres, other: OtherSite | None) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from typing import Any
 from pgstead.agent.common.sql import quote_literal
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.observation import LastLeader
+from pgstead.agent.postgres.log_settings import SILENCE_SESSION
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clusters import condition
@@ -389,7 +390,7 @@ def push_passwords(
     roles = postgres_of(session, target).access.roles
     text = "".join(_password(one) for one in roles if one.login and not one.drop)
     text += "".join(_REVIVE.format(row=quote_literal(row)) for row in dropping)
-    text = f"SET default_transaction_read_only = off; SET pg_stat_statements.track = none;\n{text}"
+    text = f"SET default_transaction_read_only = off; {SILENCE_SESSION}\n{text}"
     file = File(f"{NOTES}/passwords.sql", text, mode=0o600, owner="postgres", secret=True)
     session.platform.reach(machine).push(file)
 
