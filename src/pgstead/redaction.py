@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 
+from pgstead.agent.common.urls import url_secrets
 from pgstead.passwords import unambiguous
 
 SHORTEST = 6
 """Shorter secrets would blank out ordinary words; they are refused as passwords anyway."""
+
+_VERIFIER = re.compile(r"(SCRAM-SHA-256\$)\d+:[\w+/=]+\$[\w+/=]+:[\w+/=]+")
+"""Programs quote the statement that failed, also one with the verifier of a user's own role."""
 
 _known: list[str] = []
 """The longest first, since a secret may hold another one."""
@@ -19,6 +24,12 @@ def remember(secrets: Iterable[str]) -> None:
     spelled = {one for secret in secrets for one in (secret, unambiguous(secret))}
     new = {form for secret in spelled if len(secret) >= SHORTEST for form in _forms(secret)}
     _known[:] = sorted(new.union(_known), key=len, reverse=True)
+
+
+def remember_urls(texts: Iterable[str]) -> None:
+    """Remove the passwords of the URLs among these texts from every text from now on."""
+    urls = (text.strip() for text in texts if ":/" in text)
+    remember(secret for url in urls for secret in url_secrets(url))
 
 
 def _forms(secret: str) -> Iterator[str]:
@@ -33,8 +44,8 @@ def _forms(secret: str) -> Iterator[str]:
 
 
 def redact(text: str) -> str:
-    """`text` with every known secret replaced by `***`."""
+    """`text` with every known secret and every SCRAM verifier replaced by `***`."""
     for secret in _known:
         if secret in text:
             text = text.replace(secret, "***")
-    return text
+    return _VERIFIER.sub(r"\1***", text)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from urllib.parse import urlsplit
 
+from pgstead.agent.common.urls import safe_url, url_secrets
 from pgstead.errors import PlatformError
 from pgstead.image.lock import Lock
 from pgstead.image.recipe import Source
@@ -103,9 +103,9 @@ def _source(row: list[str]) -> Source:
 
 
 def _without_password(uri: str) -> None:
-    if urlsplit(uri).password:
+    if url_secrets(uri):
         raise PlatformError(
-            f"the apt source at {urlsplit(uri).hostname} has a password in its address,"
+            f"the apt source {safe_url(uri)} has a password in its address,"
             " which would be readable in the image",
             hint="put it into /etc/apt/auth.conf.d (see apt_auth.conf(5))",
         )

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Annotated, Any, Literal
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult
 
 from pydantic import (
     AfterValidator,
@@ -19,6 +19,7 @@ from pydantic import (
     model_validator,
 )
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.spec import scalars
 from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
 from pgstead.timings import table
@@ -58,12 +59,13 @@ PauseOrNever = Annotated[Pause | Literal[False], WrapValidator(_pause_or_never)]
 
 
 def _server(endpoint: str) -> SplitResult:
-    return urlsplit(endpoint if "//" in endpoint else f"https://{endpoint}")
+    url = parse_url(endpoint if "://" in endpoint else f"https://{endpoint.removeprefix('//')}")
+    return SplitResult(url.scheme, url.server, url.path, url.query, "")
 
 
 def _with_tls(endpoint: str) -> str:
     server = _server(endpoint)
-    if server.scheme != "https" or not server.hostname or server.port == 0:
+    if server.scheme != "https" or not server.hostname or "@" in server.path:
         raise ValueError("must be the address of a server with TLS, e.g. https://s3.example.org")
     return endpoint
 

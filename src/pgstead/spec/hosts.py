@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
+from pgstead.agent.common.urls import ESCAPES, parse_url
 from pgstead.spec.layout import Runs
 from pgstead.spec.models import Label, Line, Location, Model, Problems, Text, is_address
 
@@ -21,7 +22,6 @@ _FOLDER = re.compile(r"(/[A-Za-z0-9_][A-Za-z0-9_.-]*)+")
 _DNS_LABEL = r"(?!-)[a-z0-9-]{1,63}(?<!-)"
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$)({_DNS_LABEL}\.)*(?!\d+$){_DNS_LABEL}")
 """Its last label is no number, so that a mistyped address is not taken for a name."""
-_PROXY = re.compile(r"https?://[^\s/]+/?")
 
 
 def _user(value: str) -> str:
@@ -37,8 +37,11 @@ def _folder(value: str) -> str:
 
 
 def _proxy(value: str) -> str:
-    if not _PROXY.fullmatch(value):
+    if not value.startswith(("http://", "https://")):
         raise ValueError("must be a URL such as http://proxy.example.org:3128")
+    url = parse_url(value)
+    if not url.host or url.target.strip("/") or " " in value:
+        raise ValueError(f"must have a host, and neither a path nor a space; {ESCAPES}")
     return value.rstrip("/")
 
 
@@ -231,8 +234,10 @@ class HostsPlatform(Model):
     )
     http_proxy: Annotated[Text, AfterValidator(_proxy)] | None = Field(
         None,
+        repr=False,
         description=(
             "HTTP proxy by which the hosts download packages, e.g. http://proxy.example.org:3128."
+            " With USER:PASSWORD@ before the host, best as ${env:NAME} or ${file:PATH}."
         ),
     )
 

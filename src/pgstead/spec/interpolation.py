@@ -73,7 +73,7 @@ def references(
         for found in _PIECE.finditer(text):
             body = _body(found, source, place)
             if body is not None and not _is_outside(body):
-                yield place, _reference(body, source, place)
+                yield place, _reference(found, source, place)
 
 
 def gather(tree: Tree, source: SourceMap, environ: Mapping[str, str]) -> dict[str, str]:
@@ -150,7 +150,7 @@ def _value(found: re.Match[str], lookup: Lookup, source: SourceMap, path: TreePa
     if _is_outside(body):
         return _outside(body, source, path)
     try:
-        return lookup(_reference(body, source, path))
+        return lookup(_reference(found, source, path))
     except UnknownName as unknown:
         raise source.error(path, f"{found[0]}: {unknown}") from None
 
@@ -176,11 +176,13 @@ def _is_outside(body: str) -> bool:
     return body.startswith(("file:", "env:"))
 
 
-def _reference(body: str, source: SourceMap, path: TreePath) -> Reference:
-    found = _REFERENCE.fullmatch(body)
+def _reference(piece: re.Match[str], source: SourceMap, path: TreePath) -> Reference:
+    found = _REFERENCE.fullmatch(piece["body"].strip())
     if found is None:
         hint = f"Known are {_FORMS}. Write $${{ for a literal ${{."
-        raise source.error(path, f"${{{body}}} is not a reference that pgstead knows", hint=hint)
+        # Inside a longer text, it may be a part of a password.
+        shown = piece[0] if piece[0] == piece.string else "${...}"
+        raise source.error(path, f"{shown} is not a reference that pgstead knows", hint=hint)
     if found["password"]:
         return Reference("passwords", found["password"])
     return Reference("modules", found["module"], found["output"])

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, model_validator
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.spec.models import Image, Label, Location, Model, Problems, Text
 from pgstead.spec.virtual import Address, AddressRange, FirstUser, Name
 
@@ -19,6 +20,8 @@ _URI = re.compile(r"[a-z][a-z0-9+.-]*://\S*")
 def _uri(value: str) -> str:
     if not _URI.fullmatch(value):
         raise ValueError("must be a libvirt URI such as qemu+ssh://root@host/system")
+    if parse_url(value).password:
+        raise ValueError("must not have a password, which libvirt does not take from a URI")
     return value
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel, SecretStr
 
 from pgstead.errors import SpecError
+from pgstead.redaction import remember_urls
 from pgstead.spec import expansion, layout, scalars
 from pgstead.spec.cluster import Cluster, risks, unshared_virtual_ip
 from pgstead.spec.interpolation import NotHere, Reference, gather, interpolate, references
@@ -21,7 +22,7 @@ from pgstead.spec.parser import Collected, parse
 from pgstead.spec.reader import read
 from pgstead.spec.scalars import SCALARS
 from pgstead.spec.settings import FORMAT, Password, Platform, StackSettings
-from pgstead.spec.source import SourceMap, Tree, TreePath
+from pgstead.spec.source import SourceMap, Tree, TreePath, walk
 from pgstead.spec.stack import ModuleSource, Stack
 from pgstead.spec.text_encoding import NotText, decoded
 
@@ -132,7 +133,17 @@ def _stack(tree: dict[str, Tree], source: SourceMap, environ: Mapping[str, str] 
         written=MappingProxyType(tree),
     )
     _check_references(stack)
+    _remember_urls(stack)
     return stack
+
+
+def _remember_urls(stack: Stack) -> None:
+    """A key of plain text, such as a proxy, may have a password in its URL."""
+    for path, written in walk(stack.written):
+        if isinstance(written, str):
+            text = interpolate(written, str, stack.source, path)
+            if text.startswith(("http://", "https://")):
+                remember_urls([text])
 
 
 def _checked(
@@ -198,8 +209,10 @@ def _check_top(tree: dict[str, Tree], source: SourceMap) -> None:
 
 def _check_keys(tree: dict[str, Tree], source: SourceMap) -> None:
     """Raise `SpecError` for names that references and file names cannot have."""
+    words = "a name is 1 to 63 letters, digits and inner - or _"
     lines = [
-        source.line((top, key), "a name is 1 to 63 letters, digits and inner - or _")
+        # In `{app:PASSWORD}`, YAML takes all for the name.
+        source.line((top,) if ":" in key else (top, key), words)
         for top in _NAMED
         if isinstance(tree.get(top), Mapping)
         for key in tree[top]

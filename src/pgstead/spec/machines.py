@@ -5,10 +5,11 @@ Modules use some of these models, too.
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import AfterValidator, Field
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.spec.models import Line, Model, Port
 
 
@@ -53,10 +54,17 @@ class NodeExporter(Model):
     port: Port = Field(default=9100, description="Port that they are served on.")
 
 
+def _url(value: str) -> str:
+    parse_url(value)
+    return value
+
+
 class Download(Model):
     """An archive (.tar.gz) of programs, all in its one folder."""
 
-    url: Line = Field(pattern=r"^https://\S+$", description="Where the archive is.")
+    url: Annotated[Line, Field(pattern=r"^https://\S+$"), AfterValidator(_url)] = Field(
+        repr=False, description="Where the archive is."
+    )
     sha256: str = Field(
         pattern=r"^[0-9a-f]{64}$", description="Its SHA-256 checksum, in hexadecimal."
     )

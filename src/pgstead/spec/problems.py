@@ -9,11 +9,11 @@ from typing import Any, NamedTuple, get_args, get_origin
 from pydantic import BaseModel, SecretStr, ValidationError
 
 from pgstead.spec.models import Problems
-from pgstead.spec.nearest import suggestion
+from pgstead.spec.nearest import did_you_mean, suggestion
 from pgstead.spec.source import Tree, TreePath
 
 _SENSITIVE = re.compile(r"pass|secret|key$|private|token|credential|url|cert", re.IGNORECASE)
-_WITH_PASSWORD = re.compile(r"://.*:.*@|password *=")
+_WITH_PASSWORD = re.compile(r"://|:.*@|password *=")
 _LONGEST_SHOWN = 60
 
 _EXPECTED = {
@@ -78,8 +78,7 @@ def _translated(one: Any, model: type[BaseModel], tree: Tree) -> Iterator[_Probl
     if kind == "missing":
         yield _Problem(path, None, "this key is required")
     elif kind == "extra_forbidden":
-        known = {name for owner in _models_at(model, path[:-1]) for name in owner.model_fields}
-        yield _Problem(path, None, "unknown key" + suggestion(str(path[-1]), known))
+        yield _unknown_key(model, path, value)
     elif isinstance(value, SecretStr) and kind != "value_error":
         yield _Problem(path, None, "a secret cannot be used here")
     elif isinstance(context.get("error"), Problems):
@@ -87,6 +86,17 @@ def _translated(one: Any, model: type[BaseModel], tree: Tree) -> Iterator[_Probl
             yield _Problem(path + below, None, words)
     else:
         yield _of_value(one, path, hidden=_is_hidden(model, path))
+
+
+def _unknown_key(model: type[BaseModel], path: TreePath, value: Any) -> _Problem:
+    """`{password:abc}` and `{password: ab,c}` have keys without values, which are not shown."""
+    key, parent = str(path[-1]), path[:-1]
+    known = {name for owner in _models_at(model, parent) for name in owner.model_fields}
+    is_misspelt = key.isidentifier() and did_you_mean(key, known)
+    if value is None and not is_misspelt and (_is_hidden(model, parent) or ":" in key):
+        words = "has an unknown key without a value; look for a missing space or missing quotes"
+        return _Problem(parent, None, words)
+    return _Problem(path, None, "unknown key" + suggestion(key, known))
 
 
 def _of_value(one: Any, path: TreePath, *, hidden: bool) -> _Problem:
@@ -107,7 +117,13 @@ def _of_value(one: Any, path: TreePath, *, hidden: bool) -> _Problem:
 
 
 def _is_hidden(model: type[BaseModel], path: TreePath) -> bool:
-    """Whether a value there may be a secret: by its field's type, or by its name."""
+    """Whether a value there may be a secret: by its field's type, or by its name.
+
+    So may one in the place of a mapping with such a field, as in `roles: {app: PASSWORD}`.
+    """
+    fields = (field for owner in _models_at(model, path) for field in owner.model_fields.values())
+    if any(_takes_secret(field.annotation) for field in fields):
+        return True
     if any(isinstance(key, str) and _SENSITIVE.search(key) for key in path):
         return True
     return any(_takes_secret(annotation) for annotation in _annotations_at(model, path))

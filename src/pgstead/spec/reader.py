@@ -26,6 +26,8 @@ MAX_COPIES = 100_000
 
 _LOADER: Any = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _TEXT_TAG = "tag:yaml.org,2002:str"
+_QUOTES = "put quotes around a text that begins with"
+"""Such a text may be a password, so the message does not name the tag or the alias."""
 _UNPRINTABLE = re.compile(
     "[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]"  # YAML's own set
 )
@@ -151,7 +153,7 @@ class _Reader:
 
     def _value(self, event: Any, path: TreePath) -> _Node:
         if event.tag not in (None, "!", _TEXT_TAG):
-            raise self._error(event, path, f"the YAML tag {event.tag} is not supported")
+            raise self._error(event, path, f"a YAML tag is not supported; {_QUOTES} !")
         if isinstance(event, yaml.MappingStartEvent):
             return self._mapping(event, path)
         if isinstance(event, yaml.SequenceStartEvent):
@@ -163,7 +165,7 @@ class _Reader:
     def _alias(self, event: Any, path: TreePath) -> _Node:
         node = self.anchors.get(event.anchor)
         if node is None:
-            raise self._error(event, path, f"the alias *{event.anchor} has no anchor before it")
+            raise self._error(event, path, f"this alias has no anchor before it; {_QUOTES} *")
         self.copies += node.size
         if self.copies > MAX_COPIES or len(path) + node.depth > MAX_DEPTH:
             raise self._error(event, path, f"the alias *{event.anchor} makes the file too large")

@@ -1,11 +1,13 @@
-"""The URL of a PostgreSQL that a cluster follows. No error quotes it: it holds a password."""
+"""The URL of a PostgreSQL to follow or to import. No error quotes it: it holds a password."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
 
-__all__ = ["SourceUrl", "parse_url"]
+from pgstead.agent.common import urls
+
+__all__ = ["SourceUrl", "libpq_parameters", "parse_url"]
 
 _EXAMPLE = "postgresql://postgres:PASSWORD@db1:5432,db2:5432/postgres"
 _TAKEN = {"host", "port", "user", "password", "dbname", "sslmode"}
@@ -29,14 +31,25 @@ class SourceUrl:
         return f"{','.join(self.hosts)} (port {self.port})"
 
 
-def parse_url(url: str, ca: str | None = None) -> SourceUrl:
-    """Raises `ValueError`."""
+def libpq_parameters(text: str) -> dict[str, str]:
+    """The parameters in a URL or a connection string. Raises `ValueError`.
+
+    libpq ends a login at its first `@` or `/`. It would take the rest of the password for the host
+    or the port, which its errors show.
+    """
     import psycopg.conninfo  # noqa: PLC0415 - heavy
 
+    if text.startswith("postgres") and {"@", "/"} & set(urls.parse_url(text).login):
+        raise ValueError(f"has a bare @ or / before its host; {urls.ESCAPES}")
     try:
-        parts = {key: str(one) for key, one in psycopg.conninfo.conninfo_to_dict(url).items()}
-    except (psycopg.Error, UnicodeError):
+        return {key: str(value) for key, value in psycopg.conninfo.conninfo_to_dict(text).items()}
+    except (psycopg.Error, UnicodeError):  # libpq's words would quote the password
         raise ValueError(f"expected a URL like {_EXAMPLE}") from None
+
+
+def parse_url(url: str, ca: str | None = None) -> SourceUrl:
+    """Raises `ValueError`."""
+    parts = libpq_parameters(url)
     if "sslrootcert" in parts:
         raise ValueError('take sslrootcert out of the URL, and add ca: "${file:PATH}" to `follow`')
     if others := sorted(parts.keys() - _TAKEN - _IGNORED):
@@ -45,11 +58,8 @@ def parse_url(url: str, ca: str | None = None) -> SourceUrl:
     ports = {one or "5432" for one in parts.get("port", "").split(",")}
     is_whole = all(re.fullmatch(r"[\w.:-]+", one) for one in hosts) and parts.get("user")
     has_ports = all(one.isdecimal() and 0 < int(one) < 2**16 for one in ports)
-    # With a bare @ in the password, libpq takes the rest of it for the host, which errors show.
-    if not (is_whole and has_ports) or (url.startswith("postgres") and url.count("@") > 1):
-        raise ValueError(
-            f"expected a user and hosts, as in {_EXAMPLE}; in a password, write @ as %40, / as %2F"
-        )
+    if not (is_whole and has_ports):
+        raise ValueError(f"expected a user and hosts, as in {_EXAMPLE}")
     if len(ports) > 1:
         raise ValueError("all hosts of the URL need the same port: Patroni takes only one")
     modes = _VERIFIED if ca else _UNVERIFIED

@@ -9,7 +9,7 @@ from pgstead.agent.common.urls import parse_url, safe_url, url_secrets
 
 def test_a_url_is_taken_apart() -> None:
     url = parse_url("HTTPS://me%40corp:p%21@ss@Hooks.example.org:8443/a@b/c?key=1#top")
-    assert (url.scheme, url.host, url.port) == ("https", "hooks.example.org", 8443)
+    assert (url.scheme, url.host, url.port) == ("https", "Hooks.example.org", 8443)
     assert (url.user, url.password) == ("me@corp", "p!@ss")
     assert url.without_login == "https://Hooks.example.org:8443/a@b/c?key=1"
     assert url.basic_authorization == f"Basic {base64.b64encode(b'me@corp:p!@ss').decode()}"

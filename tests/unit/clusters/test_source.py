@@ -102,7 +102,7 @@ def test_a_command_is_never_shown() -> None:
         ("postgresql://me:hunter2@/postgres", "expected a user and hosts"),
         ("postgresql://me:a@hunter2@db/postgres", "write @ as %40"),
         ("postgresql://me:a@hunter2/x@db/postgres", "write @ as %40"),
-        ("postgresql://me:hunter2/x@db/postgres", "expected a user and hosts"),
+        ("postgresql://me:hunter2/x@db/postgres", "/ as %2F"),
         ("postgresql://me:hunter2@a:5432,b:5433/postgres", "the same port"),
         ("postgresql://me:hunter2@db?sslmode=verify-full", "without `ca`"),
         ("postgresql://me:hunter2@db?sslrootcert=ca.crt", "add ca:"),

@@ -309,7 +309,7 @@ def test_a_locked_database(
     [
         ("mysql://root:hunter2@host/db", "starts with 'mysql'"),
         ("postgresql://u:hunter2@host:port/db", "is malformed"),
-        ("nonsense", "starts with 'nonsense'"),
+        ("nonsense", "must be a URL"),
     ],
 )
 def test_urls_that_cannot_be(bad: str, words: str) -> None:

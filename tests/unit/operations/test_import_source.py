@@ -5,10 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 
+from pgstead.certificates import make_authority
 from pgstead.clusters.imports.sides import source_of
 from pgstead.errors import SpecError
-from pgstead.operations.imports.ends import given_url, refuse_url
+from pgstead.operations.imports.ends import _decrypted, given_url, refuse_url
 
 URL = "postgresql://admin:s3cret%40@old:5433/shop"
 
@@ -37,6 +39,9 @@ def test_each_spelling_names_the_same_source(tmp_path: Path, text: str, encoding
     [
         (f"{URL}?sslmode=require&schema=public", "has schema,"),
         ("postgresql://admin:s3cret@x@old/shop", "cannot be read"),
+        ("postgresql://admin@old:s3cret@old/shop", "cannot be read"),
+        ("postgresql://admin:s3cret/shop", "cannot be read"),
+        ("postgresql://admin:a@s3cret/x@old/shop", "cannot be read"),
         ("postgresql://admin:s3cret/x@old/shop", "cannot be read"),
         ("postgresql://admin:s3cret%@old/shop", "cannot be read"),
         ("postgresql://old/shop", "names no user"),
@@ -56,3 +61,15 @@ def test_a_url_is_no_argument() -> None:
 
 def test_several_hosts_are_shown_with_their_ports() -> None:
     assert str(source_of("postgresql://admin@a:1,b:2/shop")) == "a:1,b:2"
+
+
+def test_the_members_get_a_key_that_needs_no_password() -> None:
+    plain = make_authority("client", "test").key or ""
+    locked = serialization.load_pem_private_key(plain.encode(), None).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.PKCS8,
+        serialization.BestAvailableEncryption(b"s3cret"),
+    )
+    assert _decrypted(locked.decode(), "s3cret") == _decrypted(plain, "s3cret") == plain
+    with pytest.raises(SpecError, match="does not open its sslkey"):
+        _decrypted(locked.decode(), "another")

@@ -9,8 +9,10 @@ from urllib.parse import unquote, unquote_to_bytes
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*(?=://)")
 _PARTS = re.compile(r"(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#[^@]*)?")
-_LIBPQ_PARTS = re.compile(r"(?:([^/@]*)@)?([^/?]*)([^?]*)(?:\?(.*))?")
-"""libpq knows no fragment, and takes `?` and `#` in a password."""
+_LIBPQ_PARTS = re.compile(
+    r"(?:([^/?]*|[^/@]*|[^/?@:]*:[^?@]*)@)?([^/?]*)([^?]*)(?:\?([^=@]*(?:=.*)?))?"
+)
+"""libpq knows no fragment. A password may have bare signs, as long as its end is clear."""
 _SERVER = re.compile(r"(?:\[([0-9A-Fa-f:.]+(?:%[\w.%-]+)?)\]|([\w.%~-]*))(?::([0-9]{0,5}))?")
 _SECRET_PARAMETER = re.compile(r"[?&]\w*(?:password|secret|token)=([^&]+)", re.IGNORECASE)
 
@@ -19,7 +21,7 @@ ESCAPES = "in a user or password, write @ as %40, / as %2F, ? as %3F, # as %23 a
 
 @dataclass(frozen=True, repr=False)
 class Url:
-    """The parts as they are written, but for `scheme` and `host`, which are in lower case.
+    """The parts as they are written, but for `scheme`, which is in lower case.
 
     `login` is what stands before the `@`. `server` is the host with its port. A URL of PostgreSQL
     may name several servers: `host` and `port` are then those of the first.
@@ -75,8 +77,8 @@ def parse_url(text: str) -> Url:
     scheme = start[0].lower()
     is_libpq = scheme.startswith("postgres")
     parts = (_LIBPQ_PARTS if is_libpq else _PARTS).fullmatch(text, start.end() + len("://"))
-    if parts is None:
-        raise ValueError(f"has an @ after a #; {ESCAPES}")
+    if parts is None or (is_libpq and re.search("@.*[/:]", parts[3])):
+        raise ValueError(f"has an @ after its host; {ESCAPES}")
     login, server, path, query = parts.groups("")
     addresses = [_address(address) for address in (server.split(",") if is_libpq else [server])]
     return Url(scheme, login, server, *addresses[0], path, query)
@@ -86,7 +88,7 @@ def _address(server: str) -> tuple[str, int | None]:
     parts = _SERVER.fullmatch(server)
     if parts is None or (parts[3] and not 0 < int(parts[3]) < 2**16):
         raise ValueError(f"has a malformed host or port; {ESCAPES}")
-    return (parts[1] or parts[2]).lower(), int(parts[3]) if parts[3] else None
+    return parts[1] or parts[2], int(parts[3]) if parts[3] else None
 
 
 def _basic_token(login: str) -> str:
@@ -104,19 +106,18 @@ def safe_url(text: str) -> str:
 
 
 def url_secrets(text: str) -> list[str]:
-    """What has to be hidden of a URL: its passwords as written, decoded, and as HTTP sends them.
+    """What has to be hidden of a URL: its passwords as written, decoded, and with their user.
 
-    A malformed URL has its login up to the last `@`. A user without a password is a token, except
-    for PostgreSQL.
+    A malformed URL has its login up to the last `@`. In HTTP, a user without a password is a token.
     """
     try:
         login = parse_url(text).login
     except ValueError:
-        login = text.split("://", 1)[-1].rpartition("@")[0]
+        login = re.sub("^[^/@]*:/+", "", text).rpartition("@")[0]
     user, _, password = login.partition(":")
-    secrets = [password or ("" if text.startswith("postgres") else user)]
+    secrets = [password or (user if text.startswith("http") else "")]
     secrets += _SECRET_PARAMETER.findall(text)
     forms = [form for secret in secrets if secret for form in (secret, unquote(secret))]
-    if login and login.isprintable():
-        forms.append(_basic_token(login))
+    if secrets[0] and login.isprintable():
+        forms += [login, _basic_token(login)]
     return list(dict.fromkeys(forms))

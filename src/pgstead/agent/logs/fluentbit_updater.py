@@ -23,6 +23,7 @@ from typing import Any
 
 from pgstead.agent.common.files import remove_file, write_durably
 from pgstead.agent.common.process import run_program
+from pgstead.agent.common.urls import parse_url
 
 INDEX = "index.conf"
 SECONDS = 60
@@ -157,10 +158,22 @@ def from_git(git: Mapping[str, Any], state: Path) -> Files:
     run(["git", "init", "--quiet", "--bare", repository])
     with tempfile.TemporaryDirectory(dir=str(state)) as folder:
         ssh = {"GIT_SSH_COMMAND": ssh_command(git, Path(folder))} if "ssh_key" in git else {}
-        words = ["fetch", "--quiet", "--no-tags", "--depth=1", git["repo"], git["ref"]]
-        run(["git", "--git-dir", repository, *words], GIT_TERMINAL_PROMPT="0", **ssh)
+        address, login = apart_from_login(git["repo"])
+        words = ["fetch", "--quiet", "--no-tags", "--depth=1", address, git["ref"]]
+        run(["git", "--git-dir", repository, *words], GIT_TERMINAL_PROMPT="0", **ssh, **login)
         verify(git["trusted_keys"], repository, Path(folder))
     return read_commit(repository, git["path"].strip("/"))
+
+
+def apart_from_login(repo: str) -> tuple[str, dict[str, str]]:
+    """The URL for git's command line, and the variables with which it logs in by HTTP."""
+    if not repo.startswith(("http://", "https://")) or not (url := parse_url(repo)).login:
+        return repo, {}
+    return url.without_login, {
+        "GIT_CONFIG_COUNT": "1",
+        "GIT_CONFIG_KEY_0": "http.extraHeader",
+        "GIT_CONFIG_VALUE_0": f"Authorization: {url.basic_authorization}",
+    }
 
 
 def read_commit(repository: str, below: str) -> Files:
@@ -231,9 +244,8 @@ def server(repo: str) -> list[str]:
     """Host and port of `ssh://user@host:port/path` or `user@host:path`."""
     if "://" not in repo:
         return [repo.partition(":")[0].rpartition("@")[2], "22"]
-    place = repo.partition("://")[2].partition("/")[0].rpartition("@")[2]
-    host, _, port = place.partition(":")
-    return [host, port or "22"]
+    url = parse_url(repo)
+    return [url.host, str(url.port or 22)]
 
 
 # -- running

@@ -13,13 +13,14 @@ from typing import Any
 
 import psycopg
 from psycopg import sql
-from psycopg.conninfo import conninfo_to_dict
 
 from pgstead import redaction
+from pgstead.agent.common.urls import ESCAPES
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.clients.postgres import first_line
 from pgstead.clusters.imports.watchdog import Patience, Watchdog
 from pgstead.errors import ClientError, SpecError
+from pgstead.spec.source_url import libpq_parameters
 
 NAME = "pgstead_import"
 """Of the publication and of pgstead's sessions; the prefix of slots, subscriptions and copies."""
@@ -167,15 +168,12 @@ class Side:
 
 def source_of(url: str) -> Side:
     """The source that a URL or a connection string names. Raises `SpecError`."""
-    example = (
-        "write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE; in the password, write @ as"
-        " %40, / as %2F and % as %25"
-    )
+    example = f"write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE; {ESCAPES}"
     redaction.remember([url])
     url = re.sub(r"^(?:jdbc:)?postgres(?:ql)?(?:\+\w+)?://", "postgresql://", url)
     try:
-        given = {key: str(value) for key, value in conninfo_to_dict(url).items()}
-    except (psycopg.Error, UnicodeError):  # libpq's words would quote the password
+        given = libpq_parameters(url)
+    except ValueError:
         known = {one.keyword.decode() for one in psycopg.pq.Conninfo.get_defaults()}
         named = re.findall(r"[?&](\w+)=", url.rpartition("@")[2]) if "@" in url else []
         if unknown := ", ".join(one for one in named if one not in known):
@@ -185,8 +183,6 @@ def source_of(url: str) -> Side:
             ) from None
         raise SpecError("the source's URL cannot be read", hint=example) from None
     redaction.remember([given.get("password", ""), given.get("sslpassword", "")])
-    if "@" in given.get("host", "") or ("user" not in given and "@" in url):
-        raise SpecError("the source's URL cannot be read", hint=example)
     for key in ("host", "user"):
         if not given.get(key):
             raise SpecError(f"the source's URL names no {key}", hint=example)

@@ -8,6 +8,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 import sqlalchemy as sa
 
+from pgstead.agent.common import urls
 from pgstead.errors import StateError
 
 __all__ = ["FOLDER", "default_url", "inside", "parse_url", "sqlite_file", "url_of"]
@@ -36,9 +37,8 @@ def url_of(given: str | None, stack_file: Path, name: str) -> str:
 
 def sqlite_file(url: str) -> Path | None:
     """SQLite's file; None for PostgreSQL and for a database in memory."""
-    scheme, _, rest = url.partition("://")
-    path = unquote(rest.removeprefix("/"))
-    return Path(path).absolute() if scheme == "sqlite" and path else None
+    path = unquote(url.removeprefix(_SQLITE)) if url.startswith(_SQLITE) else ""
+    return Path(path).absolute() if path else None
 
 
 def inside(url: str, folder: Path) -> str:
@@ -69,26 +69,30 @@ def _path(text: str, folder: Path) -> str:
 
 def parse_url(url: str) -> sa.URL:
     """The URL for SQLAlchemy. Raises `StateError`, without the URL's secrets."""
-    scheme, _, rest = url.partition("://")
-    if scheme == "sqlite":
+    if url.startswith("sqlite://"):
         # A path is taken as it is, since SQLAlchemy would end it at a question mark.
-        return sa.URL.create("sqlite", database=unquote(rest.removeprefix("/")) or None)
-    if scheme not in {"postgres", "postgresql", "postgresql+psycopg"}:
-        raise StateError(
-            f"the state cannot be stored at a URL that starts with {scheme!r}", hint=_HINT
-        ).about("state.url")
-    place, _, query = rest.partition("?")
-    login, at, where = place.rpartition("@")
-    hosts, slash, database = where.partition("/")
-    several = tuple(hosts.split(",")) if "," in hosts else ()
-    first = several[0] if several else hosts
+        path = url.removeprefix("sqlite://").removeprefix("/")
+        return sa.URL.create("sqlite", database=unquote(path) or None)
     try:
-        found = sa.make_url(f"postgresql+psycopg://{login}{at}{first}{slash}{database}")
-        options = dict(sa.make_url(f"postgresql://?{query.replace('+', '%2B')}").query)
-    except (sa.exc.ArgumentError, ValueError):
-        raise StateError("the state's PostgreSQL URL is malformed", hint=_HINT).about(
-            "state.url"
-        ) from None
-    if several:  # SQLAlchemy takes them as parameters only
-        options["host"] = several
-    return found.set(database=unquote(found.database or "") or None, query=options)
+        parts = urls.parse_url(url)
+    except ValueError as error:
+        message = f"the state's PostgreSQL URL is malformed: it {error}"
+        raise StateError(message, hint=_HINT).about("state.url") from None
+    if parts.scheme not in {"postgres", "postgresql", "postgresql+psycopg"}:
+        raise StateError(
+            f"the state cannot be stored at a URL that starts with {parts.scheme!r}", hint=_HINT
+        ).about("state.url")
+    options: dict[str, tuple[str, ...]] = {}
+    for name, value in parse_qsl(parts.query.replace("+", "%2B")):
+        options[name] = (*options.get(name, ()), value)
+    if "," in parts.server:  # SQLAlchemy takes several as parameters only
+        options["host"] = tuple(parts.server.split(","))
+    return sa.URL.create(
+        "postgresql+psycopg",
+        parts.user or None,
+        parts.password or None,
+        parts.host or None,
+        parts.port,
+        unquote(parts.path.removeprefix("/")) or None,
+        {name: values if len(values) > 1 else values[0] for name, values in options.items()},
+    )

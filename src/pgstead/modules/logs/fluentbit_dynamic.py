@@ -7,6 +7,7 @@ from typing import Literal, Self
 
 from pydantic import Field, model_validator
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Service, Software, path
 from pgstead.modules.base import Context
 from pgstead.modules.parts.model import Line, Many, MaybeLine, Model, Secret, problem, reveal
@@ -136,6 +137,11 @@ class Git(Model):
         for name in ("repo", "ref"):
             if not getattr(self, name):
                 raise problem("is required where the configuration comes from git", "git", name)
+        try:
+            if "://" in self.repo:
+                parse_url(self.repo)
+        except ValueError as error:
+            raise problem(str(error), "git", "repo") from None
         if reveal(self.auth.client_ssh_key) and not self.auth.server_ssh_fingerprint:
             words = "is required with client_ssh_key, to verify the server"
             raise problem(words, "git", "auth", "server_ssh_fingerprint")

@@ -12,6 +12,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, SecretStr, model_validator
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
 from pgstead.modules.parts.model import Line, MaybeLine, Model, Secret, problem, reveal
 from pgstead.modules.parts.scripts import DONE, call, folders, script
@@ -88,6 +89,8 @@ class ContainerRegistry(Model):
     def _whole(self) -> Self:
         if bool(self.username) != bool(reveal(self.password)):
             raise ValueError("give both of username and password, or none")
+        if self.url is not None:
+            parse_url(self.url)
         if self.url is None and (self.username or self.ca_certificate):
             beside = "username" if self.username else "ca_certificate"
             raise problem(f"is required beside {beside}", "url")
@@ -96,7 +99,7 @@ class ContainerRegistry(Model):
     @property
     def host(self) -> str | None:
         """Host and port of the registry."""
-        return None if self.url is None else self.url.partition("://")[2].rstrip("/")
+        return None if self.url is None else parse_url(self.url).server
 
     @property
     def encrypted(self) -> bool:

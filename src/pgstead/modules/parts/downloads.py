@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from pgstead.machine import Command, Directory, Package, Software, path
+from pgstead.agent.common.urls import parse_url
+from pgstead.machine import Command, Directory, File, Package, Software, path
 from pgstead.modules.parts.scripts import call, folders, script
 from pgstead.spec.machines import Download
 
@@ -20,7 +21,7 @@ ETCD_RELEASES = "https://github.com/etcd-io/etcd/releases/download"
 class Archive:
     """An archive of programs: its URL, its SHA-256 or the URL of a list of them, and a name."""
 
-    url: str
+    url: str = field(repr=False)
     checksum: str
     name: str
 
@@ -44,18 +45,20 @@ def downloaded(archive: Archive, software: str, program: str) -> str:
 
 def download_software(archive: Archive, software: str, programs: tuple[str, ...]) -> Software:
     """Download and check the archive, and install its programs, the first one last."""
-    folder = _folder(archive, software)
+    folder, url = _folder(archive, software), parse_url(archive.url)
+    address = url.without_login if url.login else archive.url
+    command = call("download", address, archive.checksum, path(folder), *programs)
+    files = [script("packages/download.sh.j2")]
+    if url.login:
+        # curl reads this file by itself, and sends that header to no other host.
+        header = f'header = "Authorization: {url.basic_authorization}"\n'
+        files.append(File(f"/opt/{software}/.curlrc", header, mode=0o600, secret=True))
+        command = ("/usr/bin/env", f"CURL_HOME={path(f'/opt/{software}')}", *command)
     return Software(
         packages=(Package("ca-certificates"), Package("curl")),
         directories=(*folders(), Directory(f"/opt/{software}", mode=0o755)),
-        files=(script("packages/download.sh.j2"),),
-        setup=(
-            Command(
-                f"download-{software}",
-                call("download", archive.url, archive.checksum, path(folder), *programs),
-                creates=f"{folder}/{programs[0]}",
-            ),
-        ),
+        files=tuple(files),
+        setup=(Command(f"download-{software}", command, creates=f"{folder}/{programs[0]}"),),
     )
 
 

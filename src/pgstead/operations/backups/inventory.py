@@ -17,13 +17,13 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from pgstead.agent.backups.server import Failure
 from pgstead.agent.backups.stack_folder import survey_folders
 from pgstead.agent.common.units import format_size
+from pgstead.agent.common.urls import parse_url, safe_url
 from pgstead.clusters.backups.calls import ask
 from pgstead.clusters.backups.catalog import servers
 from pgstead.clusters.backups.timelines import shown
@@ -161,15 +161,21 @@ def named_place(text: str, own: Sequence[Place]) -> Place:
     """A folder, or a bucket or SFTP server whose keys the stack file or the state has."""
     if not text.startswith(("s3://", "sftp://")):
         return Place(str(Path(text).expanduser().absolute()))
-    url = urlsplit(text)
+    try:
+        url = parse_url(text)
+    except ValueError as error:
+        raise SpecError(f"the repository's URL {error}") from None
+    if url.password:
+        hint = "take it out; the keys belong into backup.repository"
+        raise SpecError("the repository's URL must not have a password", hint=hint)
     for one in own:
-        if f"{one.address}/".startswith(f"{url.scheme}://{url.netloc}/"):
+        if f"{one.address}/".startswith(f"{url.scheme}://{url.server}/"):
             return Place(url.path.rstrip("/") or one.top, one.access)
     if url.scheme == "s3":
         hint = "name the bucket, its server and its keys in backup.repository.s3"
-        raise SpecError(f"{text} is not the stack file's bucket", hint=hint)
+        raise SpecError(f"{safe_url(text)} is not the stack file's bucket", hint=hint)
     hint = "give `sftp://` and the host of backup.repository.sftp, without user or port"
-    raise SpecError(f"{text} is not the stack file's SFTP server", hint=hint)
+    raise SpecError(f"{safe_url(text)} is not the stack file's SFTP server", hint=hint)
 
 
 def _survey(session: Session, top: Place) -> list[dict[str, Any]]:

@@ -12,6 +12,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
 from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, redaction
@@ -47,7 +53,7 @@ HOMES = ("postgres", "template1", "defaultdb")
 """Databases that most servers have. A database can be closed only from another one."""
 
 _FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
-_OF_THIS_COMPUTER = ("password", "passfile", "service", "options")
+_OF_THIS_COMPUTER = ("password", "sslpassword", "passfile", "service", "options")
 
 
 def given_url(file: Path | None) -> str | None:
@@ -80,6 +86,17 @@ def refuse_url(argument: Path) -> None:
             "the source's URL must not be an argument, which other users can read",
             hint=f"put it into {VARIABLE}, or into a file that --source-file names",
         )
+
+
+def _decrypted(key: str, password: str) -> str:
+    """A private key without its password, which programs would take only as an argument."""
+    if "ENCRYPTED" not in key:
+        return key
+    try:
+        opened = load_pem_private_key(key.encode(), password.encode())
+    except ValueError:
+        raise SpecError("sslpassword of the source does not open its sslkey") from None
+    return opened.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
 class Ends:
@@ -192,6 +209,8 @@ class Ends:
                 text = Path(given[key]).read_text("utf-8")
             except (OSError, UnicodeError):
                 raise SpecError(f"{key} of the source cannot be read: {given[key]}") from None
+            if key == "sslkey" and (password := self.source.parameters.get("sslpassword")):
+                text = _decrypted(text, password)
             given[key] = self._push(self.leader, key, text)
             for machine in self.servers.servers.keys() - {self.leader}:
                 with suppress(PlatformError):  # if it ever leads, the import stalls and says so

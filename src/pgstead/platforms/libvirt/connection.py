@@ -9,6 +9,7 @@ from typing import Any
 
 import libvirt
 
+from pgstead.agent.common.urls import parse_url
 from pgstead.errors import PlatformError, Unreachable
 from pgstead.platforms.libvirt.errors import explained, quiet, translated
 from pgstead.spec.libvirt import driver
@@ -93,7 +94,7 @@ def why_no_kvm(host: Host) -> str | None:
 
 def is_local(uri: str) -> bool:
     """Whether a URI names no other machine."""
-    return uri.partition("://")[2].startswith("/")
+    return not parse_url(uri).server
 
 
 class Hosts:
