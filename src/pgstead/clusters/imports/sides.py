@@ -15,7 +15,7 @@ import psycopg
 from psycopg import sql
 
 from pgstead import redaction
-from pgstead.agent.common.urls import ESCAPES
+from pgstead.agent.common.urls import ESCAPES, parse_url
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.clients.postgres import first_line
 from pgstead.clusters.imports.watchdog import Patience, Watchdog
@@ -174,9 +174,7 @@ def source_of(url: str) -> Side:
     try:
         given = libpq_parameters(url)
     except ValueError:
-        known = {one.keyword.decode() for one in psycopg.pq.Conninfo.get_defaults()}
-        named = re.findall(r"[?&](\w+)=", url.rpartition("@")[2]) if "@" in url else []
-        if unknown := ", ".join(one for one in named if one not in known):
+        if unknown := ", ".join(_unknown_parameters(url)):
             hint = "take that out of it"
             raise SpecError(
                 f"the source's URL has {unknown}, which libpq lacks", hint=hint
@@ -189,3 +187,15 @@ def source_of(url: str) -> Side:
     if "," in given["host"]:
         given.setdefault("target_session_attrs", "primary")
     return Side(SOURCE, given)
+
+
+def _unknown_parameters(url: str) -> list[str]:
+    """Those in the query that libpq lacks, such as other drivers have."""
+    known = {option.keyword.decode() for option in psycopg.pq.Conninfo.get_defaults()}
+    try:
+        parts = parse_url(url)
+    except ValueError:
+        return []
+    # Without a login before the host, they may be the rest of a password in the query.
+    named = re.findall(r"(?:^|&)(\w+)=", parts.query) if parts.login else []
+    return [name for name in named if name not in known]
