@@ -9,6 +9,7 @@ from typing import Protocol
 
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.membership import EtcdMember, OtherSite
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.spec.backup import Backup
 from pgstead.spec.source import TreePath, dotted
 
@@ -88,11 +89,19 @@ class Backups:
     """Backups as the stack file wants them; `place` is the stack's own folder of the repository.
 
     `in_user_data` is only accepted, for programs that give it: `Context.in_user_data` decides.
+    `second_place` is the stack's folder in the second repository, if it has one.
     """
 
     settings: Backup
     place: str
     in_user_data: bool = False
+    second_place: str = ""
+
+    def of_each_repository(self) -> dict[str, Backups]:
+        """The settings and the place of each repository, by its name."""
+        places = {FIRST: self.place, SECOND: self.second_place}
+        each = self.settings.of_each_repository()
+        return {name: Backups(settings, places[name]) for name, settings in each.items()}
 
 
 class Materials(Protocol):

@@ -192,7 +192,7 @@ class Session:
 
     @property
     def backups(self) -> Backups | None:
-        """The stack's backups, and its own folder in their repository."""
+        """The stack's backups, and its own folder in each repository."""
         settings = self.stack.backup
         if settings is None:
             return None
@@ -202,9 +202,9 @@ class Session:
         if repository is None and self.stack.platform.kind != "local":
             words = "is required here: a folder that all servers see, or a bucket"
             raise self.stack.source.error(("backup", "repository"), words)
-        if repository is None:
-            return Backups(settings, str(self.local_platform.backups))
-        return Backups(settings, f"{repository.path}/{own}")
+        place = f"{repository.path}/{own}" if repository else str(self.local_platform.backups)
+        second = f"{settings.second.repository.path}/{own}" if settings.second else ""
+        return Backups(settings, place, second_place=second)
 
     def read(self, machine: str, path: str) -> str | None:
         """The content of a file on a machine, if it can be read."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +20,7 @@ from pydantic import (
     model_validator,
 )
 
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.common.urls import parse_url
 from pgstead.spec import scalars
 from pgstead.spec.models import Duration, Host, Line, Location, Model, Port, Problems, Secret, Text
@@ -237,6 +239,32 @@ class Repository(Model):
             return self.sftp.path.rstrip("/")
         return self.s3.prefix.rstrip("/") if self.s3 else str(self.folder)
 
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """What tells it from another repository, whoever logs in."""
+        if self.s3:
+            return (self.s3.server.hostname, self.s3.server.port or 443, self.s3.bucket, self.path)
+        if self.sftp:
+            return (self.sftp.host, self.sftp.port, self.path)
+        return (os.path.normpath(self.path),)
+
+
+Keep = Annotated[Duration, AfterValidator(_days)]
+
+
+class SecondRepository(Model):
+    """A second repository, which gets all WAL and has backups of its own."""
+
+    repository: Repository = Field(description="Where it is; best far from the first one.")
+    keep: Keep | None = Field(None, description="As `backup.keep`, which is the default.")
+    full: Pause | None = Field(None, description="As `backup.full`, which is the default.")
+    incremental: Pause | None = Field(
+        None, description="As `backup.incremental`, which is the default."
+    )
+    verify: PauseOrNever | None = Field(
+        None, description="As `backup.verify`, which is the default."
+    )
+
 
 class Backup(Model):
     """Backups of every PostgreSQL server of the stack, and of all that happens in between."""
@@ -246,9 +274,7 @@ class Backup(Model):
         description="Where backups are kept. On the local platform by default a folder of this "
         "machine; elsewhere it must be named.",
     )
-    keep: Annotated[Duration, AfterValidator(_days)] = Field(
-        "14d", description="How far back any moment can be restored."
-    )
+    keep: Keep = Field("14d", description="How far back any moment can be restored.")
     full: Pause = Field("7d", description="How often a full backup is taken.")
     incremental: Pause = Field("1d", description="How often an incremental backup is taken.")
     verify: PauseOrNever = Field(
@@ -269,6 +295,22 @@ class Backup(Model):
         description="How many processes take a backup, archive a backlog of WAL, or restore. By"
         " default it follows the machine's cores.",
     )
+    second: SecondRepository | None = Field(
+        None, description="A second repository. Either one alone restores everything."
+    )
+
+    def of_each_repository(self) -> dict[str, Backup]:
+        """The settings that hold for each repository, by its name: `first`, and maybe `second`."""
+        if self.second is None:
+            return {FIRST: self}
+        given = {name: value for name, value in self.second if value is not None}
+        first = self.model_copy(update={"second": None})
+        return {FIRST: first, SECOND: first.model_copy(update=given)}
+
+    @property
+    def s3(self) -> S3 | None:
+        """The repository, if it is a bucket."""
+        return self.repository.s3 if self.repository else None
 
     @property
     def sftp(self) -> Sftp | None:
@@ -277,16 +319,36 @@ class Backup(Model):
 
     def cautions(self) -> Iterator[tuple[tuple[str, ...], str]]:
         """What is allowed and may be a mistake, each with its key."""
-        s3 = self.repository.s3 if self.repository else None
-        if s3 and s3.server.path.strip("/"):
-            words = f"its path {s3.server.path} is ignored; use `bucket` and `prefix`"
-            yield ("repository", "s3", "endpoint"), words
+        for name, settings in self.of_each_repository().items():
+            if (s3 := settings.s3) and s3.server.path.strip("/"):
+                words = f"its path {s3.server.path} is ignored; use `bucket` and `prefix`"
+                yield (*_KEYS_OF[name], "repository", "s3", "endpoint"), words
 
     @model_validator(mode="after")
     def _covers(self) -> Backup:
-        if seconds(self.full) > seconds(self.keep):
-            raise Problems([(("full",), f"must not be longer than keep, which is {self.keep}")])
+        for name, settings in self.of_each_repository().items():
+            if seconds(settings.full) > seconds(settings.keep):
+                words = f"must not be longer than keep, which is {settings.keep}"
+                if name == SECOND and self.second and self.second.full is None:
+                    words = f"must not be shorter than full, which is {settings.full}"
+                    raise Problems([((SECOND, "keep"), words)])
+                raise Problems([((*_KEYS_OF[name], "full"), words)])
         return self
+
+    @model_validator(mode="after")
+    def _has_two_places(self) -> Backup:
+        first, second = self.repository, self.second.repository if self.second else None
+        if first and second and first.identity == second.identity:
+            raise Problems([((SECOND, "repository"), "must be another place than the first one")])
+        return self
+
+
+_KEYS_OF = {FIRST: (), SECOND: (SECOND,)}
+
+
+def repository_key(name: str) -> str:
+    """The key of the stack file that names the `first` or the `second` repository."""
+    return ".".join(("backup", *_KEYS_OF[name], "repository"))
 
 
 def backup_limits(settings: Backup) -> dict[str, Any]:

@@ -37,8 +37,8 @@ def test_only_a_standby_in_a_failover_does_without_the_archive(
         fenced.touch()
         os.utime(fenced, (time.time() - fenced_ago,) * 2)
     places = ("python", "program", "program_settings", "conf", "notes", "data", "programs")
-    values = dict.fromkeys(places, tmp_path) | {"folder": None, "queue": 1, "processes": 1}
-    values["paired"] = False
+    values = dict.fromkeys(places, tmp_path) | {"folders": [""], "queue": 1, "processes": 1}
+    values |= {"paired": False, "second_conf": None}
     text = script(
         "backups/pgbackrest.sh.j2", pgbackrest=pgbackrest, fenced=fenced, **values
     ).content

@@ -6,8 +6,9 @@ import fcntl
 import os
 import struct
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
+from pgstead.agent.backups.listing import waiting_files
 from pgstead.agent.backups.repository import archive_ids, check_answers
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.common.files import read_text, remove_file
@@ -23,6 +24,7 @@ from pgstead.agent.common.wal import (
 FLUSH_PATIENCE = 170.0
 """Seconds without an archived file. After failures, PostgreSQL tries again once a minute."""
 
+_UNAVAILABLE_SECONDS = 30
 
 _SLOT_ON_DISK = struct.Struct("=I76xI12xQ")
 """Of ReplicationSlotOnDisk (slot.c), the same from 9.4 on: magic, database, restart_lsn."""
@@ -83,8 +85,21 @@ def archive_missed(server: Server) -> None:
             _push_segment(server, name)
 
 
+def check_takes_wal(server: Server) -> None:
+    """Raise `Failure` if this is one of two repositories, and has failed for half a minute.
+
+    Nothing waits for it then, since the other one may do. The rule is `unavailable` in the script.
+    """
+    if server.other and (server.age("trying") or 0) > _UNAVAILABLE_SECONDS:
+        raise Failure(f"the {server.repository} repository takes no WAL: {_refusal(server)}")
+
+
+def _refusal(server: Server) -> str:
+    return (read_text(server.note("refusal")) or "").strip() or "it hangs"
+
+
 def flush_archive(server: Server) -> bool:
-    """Wait until all that was written is in the archive. False if this server takes no writes.
+    """Wait until all that was written is in this repository. False if the server takes no writes.
 
     The commit gives any moment until now a later one, without which a recovery could not tell that
     it got there.
@@ -100,24 +115,25 @@ def flush_archive(server: Server) -> bool:
 
     def left() -> int:
         waiting = _waiting_until(server, last)
+        if waiting:
+            check_takes_wal(server)
         server.report(f"{waiting} left")
         return waiting
 
     if not wait_for_zero(left, FLUSH_PATIENCE, 0.05):
         check_answers(server)
-        said = (read_text(server.note("refusal")) or "").strip()
-        raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {said or 'it hangs'}")
+        raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {_refusal(server)}")
     if not _is_archived(server, last):
         raise Failure(f"the WAL segment {last} was dropped, and is not in the archive")
     return True
 
 
 def _waiting_until(server: Server, last: str) -> int:
-    statuses = os.listdir(f"{server.data}/pg_wal/archive_status")
-    ready = {one for one in statuses if one.endswith(".ready") and one[:24] <= last}
-    if not _has_status(server, last, "done") and os.path.exists(f"{server.data}/pg_wal/{last}"):
-        ready.add(f"{last}.ready")
-    return len(ready)
+    is_marked = _has_status(server, last, "ready") or _has_status(server, last, "done")
+    waiting = {name for name in waiting_files(server) if name[:24] <= last}
+    if not is_marked and os.path.exists(f"{server.data}/pg_wal/{last}"):
+        waiting.add(last)
+    return len(waiting)
 
 
 def is_wal_full(server: Server) -> bool:
@@ -131,44 +147,55 @@ def is_wal_full(server: Server) -> bool:
 def free_wal(server: Server, *, how: str, drops: bool = True) -> str:
     """Remove the segments that recovery does not need, as the next checkpoint would.
 
-    They are archived first: by this server (`push`), or by the leader (`keep`). What the repository
-    does not take is dropped (`drop`), if the caller `drops`. Gives how the next server is to do it.
+    They are archived first: by this server (`push`), or by the leader (`keep`). What no repository
+    takes is dropped (`drop`), if the caller `drops`. Gives how the next server is to do it.
     """
     control = server.control()
     if "Latest checkpoint's REDO location" not in control:
         raise Failure("pg_controldata does not tell which WAL is needed")
     size, ends = _segment_bytes(server), _timeline_ends(server)
     needed = min((parse_lsn(control["Latest checkpoint's REDO location"]), *_slot_starts(server)))
-    with open(server.note("delivering"), "w", encoding="utf-8") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    repositories = server.repositories()
+    with ExitStack() as locks:
+        for each in repositories:
+            lock = locks.enter_context(open(each.note("delivering"), "w", encoding="utf-8"))
+            fcntl.flock(lock, fcntl.LOCK_EX)
         old = [one for one in _local_segments(server) if segment_begin(one, size) + size <= needed]
-        how = how if _has_archive(server) else "drop"
+        working = [] if how == "drop" else list(filter(_has_archive, repositories))
         for number, name in enumerate(old):
             server.report(f"{len(old) - number} segments left")
             # Patroni removes all statuses before it has a server recover on its own.
             if not _has_status(server, name, "done") and not _is_past_end(name, size, ends):
-                try:
-                    if how == "push":
-                        _push_segment(server, name)
-                    elif how == "keep" and not _is_archived(server, name):
-                        continue
-                except Failure:
-                    # With the first room the server starts, and may have removed it itself.
-                    if not os.path.exists(f"{server.data}/pg_wal/{name}"):
-                        continue
-                    how = "drop"
-                if how == "drop":
-                    _note_gap(server, allowed=drops)
+                has_it = _archived_in(working, name, pushes=how == "push")
+                if has_it is None or (working and not has_it):
+                    continue
+                if not (working or drops):
+                    raise Failure("the repository takes no WAL", kind="repository")
+                for each in repositories:
+                    if each not in working:
+                        each.touch("hole")
             _remove_segment(server, name)
     if is_wal_full(server):
         raise Failure("all of its WAL is needed")
-    return "keep" if how == "push" else how
+    return "keep" if working else "drop"
 
 
-def _note_gap(server: Server, *, allowed: bool) -> None:
-    if not allowed:
-        raise Failure("the repository takes no WAL", kind="repository")
-    server.touch("hole")
+def _archived_in(working: list[Server], name: str, *, pushes: bool) -> bool | None:
+    """Whether one of these repositories has the segment now; those that fail leave the list.
+
+    None if it is gone: with the first room the server starts, and may remove it itself.
+    """
+    has_it = False
+    for server in list(working):
+        try:
+            if pushes:
+                _push_segment(server, name)
+            has_it = has_it or pushes or _is_archived(server, name)
+        except Failure:
+            if not os.path.exists(f"{server.data}/pg_wal/{name}"):
+                return None
+            working.remove(server)
+    return has_it
 
 
 def _remove_segment(server: Server, name: str) -> None:

@@ -29,6 +29,7 @@ from pgstead.agent.backups.disks import (
     set_link,
 )
 from pgstead.agent.backups.repository import check_answers
+from pgstead.agent.backups.repository_names import IN_OTHER_REPOSITORY
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.watch import RESERVE, Watch
 from pgstead.agent.common.files import read_text, write_durably
@@ -53,9 +54,16 @@ class Manifest:
     sizes: dict[str, int]
 
 
+def _holder_of(server: Server, label: str) -> tuple[Server, str]:
+    """The server as it reads that backup, and pgBackRest's label."""
+    own = label.removesuffix(IN_OTHER_REPOSITORY)
+    return server if own == label else replace(server, conf=server.then_conf), own
+
+
 def read_manifest(server: Server, label: str) -> Manifest:
     """Raises `Failure`; its kind is `damaged` if the repository answers, but not with this."""
-    file = f"backup/{server.stanza()}/{label}/backup.manifest"
+    server, folder = _holder_of(server, label)
+    file = f"backup/{server.stanza()}/{folder}/backup.manifest"
     for name in (file, f"{file}.copy"):
         try:
             return parse_manifest(label, server.backrest("repo-get", name, seconds=server.patience))
@@ -212,8 +220,9 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
     copy.save()
     for folder in (*copy.folders, copy.data, *map(copy.folder, manifest.locations)):
         os.makedirs(folder, 0o700, exist_ok=True)
+    server, label = _holder_of(server, manifest.label)
     words = server.backrest_words(
-        f"--set={manifest.label}",
+        f"--set={label}",
         "--type=default",
         f"--target-timeline={timeline}",
         f"--tablespace-map-all={copy.root}/tablespaces",

@@ -17,12 +17,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE, SECOND
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.process import Child, send_signal, start_program
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.daemon.tasks import Agent, task
 
-_JOBS_NOTE = "backup-jobs"
+SECOND_TASK = "second-backup"
+"""The second repository has a schedule of its own, so that one that hangs holds up only itself."""
 
 _LOOK_SECONDS = 600
 
@@ -30,7 +32,8 @@ _LOOK_SECONDS = 600
 class _BackupJobs:
     """The task's children by verb: the `pid` of each, when it `began`, and its request."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, repository: str) -> None:
+        self.note, self.repository = f"{name}-jobs", repository
         self.lock = threading.RLock()
         self.running: dict[str, dict[str, Any]] = {}
         # subprocess would reap a child whose object is gone, and its exit code would be lost.
@@ -39,7 +42,8 @@ class _BackupJobs:
     def start(self, verb: str, words: list[str], request: object, **output: Any) -> Any:
         with self.lock:
             began = time.time()
-            self._started[verb] = process = start_program(words, **output)
+            environment = {**os.environ, REPOSITORY_VARIABLE: self.repository}
+            self._started[verb] = process = start_program(words, environment, **output)
             self.running[verb] = {"pid": process.pid, "began": began, "request": request}
         return process
 
@@ -59,12 +63,12 @@ class _BackupJobs:
         return found
 
 
-_BACKUP_JOBS = _BackupJobs()
+_BACKUP_JOBS = {FIRST: _BackupJobs("backup", FIRST), SECOND: _BackupJobs(SECOND_TASK, SECOND)}
 
 
-def end_backup_jobs(_agent: Agent, _settings: Mapping[str, Any]) -> None:
+def end_backup_jobs(_agent: Agent, settings: Mapping[str, Any]) -> None:
     """Let them clean up. The lock is kept, so that nothing starts any more."""
-    jobs = _BACKUP_JOBS
+    jobs = _BACKUP_JOBS[settings.get("repository", FIRST)]
     jobs.lock.acquire()
     jobs.ended()
     for job in jobs.running.values():
@@ -76,17 +80,19 @@ def end_backup_jobs(_agent: Agent, _settings: Mapping[str, Any]) -> None:
 
 
 @task("backup", stop=end_backup_jobs)
+@task(SECOND_TASK, stop=end_backup_jobs)
 def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
     """Look after each pause, and as soon as PostgreSQL has started."""
-    with _BACKUP_JOBS.lock:  # jobs outlive a reload
-        _BACKUP_JOBS.running = _BACKUP_JOBS.running or agent.note(_JOBS_NOTE) or {}
+    jobs = _BACKUP_JOBS[settings.get("repository", FIRST)]
+    with jobs.lock:  # jobs outlive a reload
+        jobs.running = jobs.running or agent.note(jobs.note) or {}
     server, due, retry = "", 0.0, 1.0
     while True:
         before, server = server, _ready_postmaster(agent.member.data)
         if server and server != before:
             due, retry = 0.0, 1.0
         if time.monotonic() >= due:
-            found = _look_and_start(agent, settings["program"])
+            found = _look_and_start(agent, jobs, settings["program"])
             silent = server and not found["answers"]
             due = time.monotonic() + min(found["pause"], retry if silent else found["pause"])
             retry = min(2 * retry, found["pause"]) if silent else 1.0
@@ -99,9 +105,9 @@ def _ready_postmaster(data: str) -> str:
     return f"{postmaster.pid} {postmaster.started}" if postmaster.status == "ready" else ""
 
 
-def _look_and_start(agent: Agent, program: list[str]) -> Any:
+def _look_and_start(agent: Agent, jobs: _BackupJobs, program: list[str]) -> Any:
     """The answer of `schedule.look_at_schedule`, whose job has been started."""
-    jobs, python = _BACKUP_JOBS, [sys.executable, "-IS"]
+    python = [sys.executable, "-IS"]
     ended = jobs.ended()
     for verb, job in ended.items():
         agent.log(f"{verb} ended with exit code {job['code']}")
@@ -128,5 +134,5 @@ def _look_and_start(agent: Agent, program: list[str]) -> Any:
         jobs.start(verb, words, found["request"], stdout=subprocess.DEVNULL, stderr=None)
     if verb or ended:
         with suppress(OSError):  # the disk may be full
-            agent.keep(_JOBS_NOTE, jobs.running)
+            agent.keep(jobs.note, jobs.running)
     return found

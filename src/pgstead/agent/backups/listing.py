@@ -145,14 +145,23 @@ def runs_as_leader(server: Server) -> bool:
 
 
 def waiting_files(server: Server) -> dict[str, float]:
-    """The files of WAL that are not archived yet, and since when each waits."""
-    found = {}
+    """The files of WAL that this repository has yet to take, and since when each waits."""
+    found, taken = {}, _taken_ahead(server)
     with suppress(OSError), os.scandir(f"{server.data}/pg_wal/archive_status") as entries:
         for one in entries:
-            if one.name.endswith(".ready"):
+            if one.name.endswith(".ready") and one.name[: -len(".ready")] not in taken:
                 with suppress(OSError):  # it was archived meanwhile
                     found[one.name[: -len(".ready")]] = one.stat().st_mtime
     return found
+
+
+def _taken_ahead(server: Server) -> set[str]:
+    """Files that this repository has, and that PostgreSQL keeps for the other one."""
+    if server.other:
+        with suppress(OSError):
+            marks = os.listdir(server.note(f"spool/archive/{server.stanza()}/out"))
+            return {name[: -len(".ok")] for name in marks if name.endswith(".ok")}
+    return set()
 
 
 def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
@@ -195,11 +204,10 @@ def _first_pending(server: Server) -> str:
     if server.stanza_of or not runs_as_leader(server):
         return ""
     names = sorted(os.listdir(f"{server.data}/pg_wal/archive_status"))
-    ready = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.ready", one)]
-    done = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.done", one)]
-    if ready or not done:
-        return ready[0] if ready else ""
-    return f"{int(done[-1], 16) + 1:024X}"
+    whole = [one[:24] for one in names if re.fullmatch(r"[0-9A-F]{24}\.(ready|done)", one)]
+    waiting = waiting_files(server)
+    following = f"{int(whole[-1], 16) + 1:024X}" if whole else ""
+    return next((name for name in whole if name in waiting), following)
 
 
 def _list_folders(

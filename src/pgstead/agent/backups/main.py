@@ -35,6 +35,7 @@ from pgstead.agent.backups.replacement import (
     take_back,
 )
 from pgstead.agent.backups.repository import prepare_stanza
+from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE
 from pgstead.agent.backups.schedule import look_at_schedule
 from pgstead.agent.backups.server import Ended, Failure, Server
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
@@ -149,14 +150,16 @@ def _as_json(value: Any) -> Any:
 
 
 def _carry_out(settings: str, verb: str, request: dict[str, Any]) -> Any:
-    """`_server` in a request replaces settings, such as `conf` and `stanza_of`.
+    """`_server` in a request chooses the `repository`, and replaces settings such as `stanza_of`.
 
     With `data` it has all of them, for a machine that has no backups yet.
     """
     script, given = request.pop("_script", None), request.pop("_server", {})
-    server = (
-        Server(**given) if "data" in given else replace(load_settings(settings, script), **given)
-    )
+    if "data" in given:
+        server = Server(**given)
+    else:
+        repository = given.get("repository") or os.environ.get(REPOSITORY_VARIABLE) or FIRST
+        server = replace(load_settings(settings, script).with_repository(repository), **given)
     try:
         server.report("")
         return VERBS[verb](server, **request)

@@ -243,6 +243,7 @@ def fetch_wal(
     """Fetch a file of the archive to a path below the copy's data. Whether the archive has it."""
     words = ["/bin/sh", server.script, "get", name, path]
     environment = {**copy.environment(server), "strict": "y" if server.stanza_of else "own"}
+    environment["then_conf"] = server.then_conf
     done = Watch(server).run(words, environment, progress, folder=copy.data)
     if done.returncode not in (0, 1):
         raise Failure(f"{name} cannot be read from the WAL archive: {reason_of(done)}", kind="wal")

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from pgstead.agent.backups.archive import check_takes_wal
 from pgstead.agent.backups.copies import (
     DATA_KEY,
     Copy,
@@ -45,6 +46,7 @@ from pgstead.agent.backups.disks import (
     set_link,
     tablespace_home,
 )
+from pgstead.agent.backups.listing import waiting_files
 from pgstead.agent.backups.recovery import (
     HandStarted,
     Replay,
@@ -476,17 +478,31 @@ def _is_outdated(
 
 
 def _archive_rest(server: Server) -> None:
-    """Archive what a leader has left when it stopped: it does not wait long for the repository."""
+    """Archive what a leader has left when it stopped: it does not wait long for a repository.
+
+    Raises `Failure` unless one of those that the recovery reads has taken all of it.
+    """
     if os.path.exists(f"{server.data}/standby.signal"):
         return
-    for name in names_in(f"{server.data}/{PG_WAL}/archive_status"):
-        if name.endswith(".ready"):
-            words = ["/bin/sh", server.script, "push", f"{PG_WAL}/{name[: -len('.ready')]}"]
-            done = Watch(server).run(
-                words, server.environment(), lambda: "archiving the last WAL", folder=server.data
-            )
-            if done.returncode != 0:
-                raise Failure(f"the last writes cannot be archived: {reason_of(done)}")
+    reasons = {}
+    for each in server.repositories():
+        try:
+            _archive_waiting(each)
+        except Failure as error:
+            reasons[each.repository] = error.message
+    if server.repository in reasons and not (server.then_conf and len(reasons) == 1):
+        raise Failure(f"the last writes cannot be archived: {'; '.join(reasons.values())}")
+
+
+def _archive_waiting(server: Server) -> None:
+    for name in sorted(waiting_files(server)):
+        check_takes_wal(server)
+        words = ["/bin/sh", server.script, "push", f"{PG_WAL}/{name}"]
+        done = Watch(server).run(
+            words, server.environment(), lambda: "archiving the last WAL", folder=server.data
+        )
+        if done.returncode != 0:
+            raise Failure(reason_of(done))
 
 
 # -- the server's own folders
@@ -567,12 +583,16 @@ def _archive_timeline(server: Server, copy: Copy, journal: RestoreJournal) -> No
     that finds the first one nowhere replays that of the former timeline instead, past the fork.
     """
     settings = {**journal.settings, **archiving_settings(server), "wal_keep_size": "8GB"}
-    status = f"{server.data}/{PG_WAL}/archive_status"
-    server.touch("owed")  # if the repository does not take it now
+    taking = []
+    for each in server.repositories():
+        each.touch("owed")  # if the repository does not take it now
+        with suppress(Failure):
+            check_takes_wal(each)
+            taking.append(each)
     with HandStarted(server, copy, settings, server.data) as postgres:
         postgres.open()
         for _ in attempts(30, 0.02):
-            if not (postgres.runs() and any(name.endswith(".ready") for name in names_in(status))):
+            if not (postgres.runs() and any(map(waiting_files, taking))):
                 break
         postgres.stop()
     remove_path(f"{server.data}/postmaster.opts")

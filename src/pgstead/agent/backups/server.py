@@ -7,14 +7,21 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE
 from pgstead.agent.common.files import read_text, remove_file, write_durably
 from pgstead.agent.common.pgdata import data_version, parse_controldata
 from pgstead.agent.common.process import TIMED_OUT, Completed, reason_of, run_program
 from pgstead.agent.common.sql import PSQL_SCRIPT
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
+
+_NOTES_OF_THE_MACHINE = (
+    *("stanza", "disks", "copying", "checking", "restoring", "preview", "passwords.sql"),
+    *("source", "state", "job-"),
+)
+"""How the names begin of notes that are about no repository. Each repository has all others."""
 
 
 class Failure(Exception):
@@ -40,6 +47,9 @@ class Server:
     `pause` are the seconds between two looks of the schedule.
     `stanza_of` is set to read another cluster's backups, `job` while pgstead shows the progress.
     If `conf` is a former repository's, `then_conf` is that of the one with the WAL that follows.
+
+    It has one `repository`. Where the stack has two, `other` has the fields that differ for the
+    other one, and a restore that reads both has the other one's configuration as `then_conf`.
     """
 
     data: str
@@ -67,6 +77,22 @@ class Server:
     job: str = ""
     patience: float = 600.0
     """Seconds without progress after which a restore or a recovery is given up."""
+    repository: str = FIRST
+    other: Mapping[str, Any] = field(default_factory=dict)
+
+    def repositories(self) -> list[Server]:
+        """This server with each of the stack's repositories, the first one first."""
+        if not self.other:
+            return [self]
+        own = {name: getattr(self, name) for name in self.other}
+        both = (self, replace(self, **self.other, other=own))
+        return sorted(both, key=lambda server: server.repository != FIRST)
+
+    def with_repository(self, name: str) -> Server:
+        for server in self.repositories():
+            if server.repository == name:
+                return server
+        raise Failure(f"the {name} repository is not set up here", hint="run `pgstead up`")
 
     def program(self, name: str) -> str:
         """The path of one of PostgreSQL's programs."""
@@ -83,6 +109,7 @@ class Server:
             "PGBACKREST_PG1_PATH": self.data,
             "PGBACKREST_PG1_SOCKET_PATH": self.sockets,
             "PGBACKREST_PG1_USER": self.role,
+            REPOSITORY_VARIABLE: self.repository,
         }
 
     def control(self, folder: str | None = None) -> dict[str, str]:
@@ -159,7 +186,9 @@ class Server:
 
     def note(self, name: str) -> str:
         """The path of a file in which this machine remembers something."""
-        return f"{self.notes}/{name}"
+        if self.repository == FIRST or name.startswith(_NOTES_OF_THE_MACHINE):
+            return f"{self.notes}/{name}"
+        return f"{self.notes}/{self.repository}/{name}"
 
     def touch(self, name: str) -> None:
         """Create an empty note, or set its time; not on a full disk."""

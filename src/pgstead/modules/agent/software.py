@@ -47,6 +47,7 @@ TASKS: Sequence[Callable[[Site], Task | None]] = (
     alerts_task,
     checks_task,
     upkeep.backup_task,
+    upkeep.second_backup_task,
     upkeep.lost_clients_task,
     upkeep.lost_slots_task,
     upkeep.orphans_task,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pgstead.agent.backups.jobs import SECOND_TASK
+from pgstead.agent.backups.repository_names import SECOND
 from pgstead.machine import path
 from pgstead.modules.agent.tasks import Site, Task
 from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS, SERVICE
@@ -20,6 +22,13 @@ def backup_task(site: Site) -> Task | None:
     if not any(one.path == PROGRAM for one in site.machine.software.files):
         return None
     return Task(SERVICE, "backups/jobs.py", {"program": [path(PROGRAM), path(PROGRAM_SETTINGS)]})
+
+
+def second_backup_task(site: Site) -> Task | None:
+    first = backup_task(site)
+    if first is None or site.stack.backup is None or site.stack.backup.second is None:
+        return None
+    return Task(SECOND_TASK, "backups/jobs.py", {**first.settings, "repository": SECOND})
 
 
 def lost_clients_task(site: Site) -> Task | None:

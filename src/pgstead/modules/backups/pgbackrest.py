@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from math import ceil
 
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
@@ -38,7 +39,7 @@ from pgstead.modules.parts.scripts import (
 )
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
-from pgstead.spec.backup import DAY, S3, Backup, Repository, Sftp, seconds
+from pgstead.spec.backup import DAY, S3, Repository, Sftp, repository_key, seconds
 from pgstead.spec.source import TreePath
 
 __all__ = [
@@ -58,7 +59,9 @@ __all__ = [
     "archive_command",
     "backup_software",
     "check_parameters",
+    "configuration_of",
     "copy_command",
+    "folder_for",
     "passfile",
     "restore_command",
 ]
@@ -76,7 +79,8 @@ SETTINGS = "/etc/pgbackrest"
 CONFIGURATION = f"{SETTINGS}/pgbackrest.conf"
 PROGRAM_SETTINGS = f"{SETTINGS}/backups.json"
 PASSWORDS = f"{SETTINGS}/pgpass"
-AUTHORITY = f"{SETTINGS}/ca.crt"
+_AUTHORITY = "ca.crt"
+AUTHORITY = f"{SETTINGS}/{_AUTHORITY}"
 ACCESS_FILES = {
     "storage-ca-file": AUTHORITY,
     "sftp-private-key-file": f"{SETTINGS}/{ssh.KEY}",
@@ -133,6 +137,16 @@ OWN_VERBS = ("backup", "closed", "copy", "look", "missed", "ready")
 """Those that a machine calls by itself. User data has no room for the check of backups."""
 
 
+def folder_for(repository: str, folder: str) -> str:
+    """Where a machine has for that repository what it has in `folder` for the first one."""
+    return folder if repository == FIRST else f"{folder}/{repository}"
+
+
+def configuration_of(repository: str) -> str:
+    """Each repository is the only one of its configuration, so that none waits for the other."""
+    return f"{folder_for(repository, SETTINGS)}/pgbackrest.conf"
+
+
 def archive_command() -> str:
     """The command with which PostgreSQL archives a WAL file."""
     return f"/bin/sh {word(path(SCRIPT))} push %p"
@@ -162,26 +176,28 @@ def backup_software(
     """
     if context.backups is None:
         return Software()
-    settings = context.backups.settings
-    s3 = settings.repository.s3 if settings.repository else None
-    sftp = settings.sftp
-    packages = ("pgbackrest", *(["openssh-client"] if sftp else []))
+    settings, repositories = context.backups.settings, context.backups.of_each_repository()
+    has_sftp = any(backups.settings.sftp for backups in repositories.values())
+    packages = ("pgbackrest", *(["openssh-client"] if has_sftp else []))
     verbs = (*OWN_VERBS, "relay") if server.api else OWN_VERBS
-    if s3:
-        _check_bucket(context, s3)
+    own_folders = [folder_for(name, folder) for name in repositories for folder in _FOLDERS]
     software = Software(
         packages=tuple(map(Package, packages)) if install else (),
         directories=(
             *folders(),
-            Directory(SETTINGS, mode=0o750, owner="postgres"),
-            *(Directory(f"{HOME}{one}", mode=0o750, owner="postgres") for one in _FOLDERS),
+            Directory(HOME, mode=0o750, owner="postgres"),
+            *(Directory(folder, mode=0o750, owner="postgres") for folder in own_folders),
         ),
         files=(
-            *_configuration(context, server, settings),
-            *(ssh.sftp_files(sftp, SETTINGS, owner="postgres") if sftp else ()),
-            _program_settings(server, context.backups, s3, checks=not context.in_user_data),
+            *(
+                file
+                for name, backups in repositories.items()
+                for file in _configuration(context, server, name, backups)
+            ),
+            passfile(PASSWORDS, server),
+            _program_settings(server, repositories, checks=not context.in_user_data),
             *installed_program(context, PROGRAM, SOURCE, verbs=verbs),
-            _script(context, server, context.backups, s3),
+            _script(context, server, repositories),
         ),
     )
     if install and source == "postgresql" and not context.facts.shares_kernel:
@@ -193,19 +209,19 @@ def backup_software(
     return software
 
 
-def _check_bucket(context: Context, s3: S3) -> None:
+def _check_bucket(context: Context, s3: S3, key: str) -> None:
     """Raise `SpecError` for what no release of pgBackRest can do on this platform."""
     if "." in s3.bucket and not s3.path_style:
         raise SpecError(
             f"pgBackRest cannot use the bucket {s3.bucket} with `path_style: false`: TLS does not"
             " allow its dots in a host's name",
             hint="set `path_style: true`, or use a bucket without dots",
-        ).about("backup.repository.s3.bucket")
+        ).about(f"{key}.s3.bucket")
     if s3.instance_role and not context.facts.shares_host:
         raise SpecError(
             f"machines of the platform {context.facts.platform} have no instance role",
             hint="give `key` and `secret` instead; a role is for `hosts` on Amazon EC2",
-        ).about("backup.repository.s3.instance_role")
+        ).about(f"{key}.s3.instance_role")
 
 
 def _release_check(need: versions.Need) -> Software:
@@ -221,32 +237,36 @@ def _release_check(need: versions.Need) -> Software:
     return Software(files=(check,), setup=(step("check-pgbackrest", path(done), creates=done),))
 
 
-_FOLDERS = ("", "/notes", "/spool", "/locks", "/logs")
+_SPOOL, _LOCKS, _LOGS = (f"{HOME}/{name}" for name in ("spool", "locks", "logs"))
+_FOLDERS = (SETTINGS, NOTES, _SPOOL, _LOCKS, _LOGS)
+"""Those of which each repository has its own."""
 
 
-def _configuration(context: Context, server: Server, settings: Backup) -> Iterator[File]:
-    assert context.backups is not None  # noqa: S101 - the caller looked
-    repository = settings.repository
-    s3 = repository.s3 if repository else None
-    place = f"{context.backups.place}/{server.cluster}"
+def _configuration(context: Context, server: Server, name: str, backups: Backups) -> Iterator[File]:
+    """pgBackRest's configuration for one repository, and the files that it names."""
+    settings, folder = backups.settings, folder_for(name, SETTINGS)
+    s3, sftp = settings.s3, settings.sftp
+    if s3:
+        _check_bucket(context, s3, repository_key(name))
     text = render(
         "pgstead.modules.backups",
         "pgbackrest.conf.j2",
         repository=[
-            ("path", place),
-            *(_s3(s3) if s3 else ()),
-            *(_sftp(settings.sftp) if settings.sftp else ()),
+            ("path", f"{backups.place}/{server.cluster}"),
+            *(_s3(s3, folder) if s3 else ()),
+            *(_sftp(sftp, folder) if sftp else ()),
         ],
         passphrase=context.materials.password("backup"),
         days=ceil(seconds(settings.keep) / DAY),
-        spool=path(f"{HOME}/spool"),
-        locks=path(f"{HOME}/locks"),
-        logs=path(f"{HOME}/logs"),
+        spool=path(folder_for(name, _SPOOL)),
+        locks=path(folder_for(name, _LOCKS)),
+        logs=path(folder_for(name, _LOGS)),
     )
-    yield _file(CONFIGURATION, text)
-    yield passfile(PASSWORDS, server)
+    yield _file(configuration_of(name), text)
     if s3 and s3.ca_certificate:
-        yield _file(AUTHORITY, s3.ca_certificate)
+        yield _file(f"{folder}/{_AUTHORITY}", s3.ca_certificate)
+    if sftp:
+        yield from ssh.sftp_files(sftp, folder, owner="postgres")
 
 
 def _file(place: str, text: str) -> File:
@@ -258,7 +278,7 @@ def passfile(place: str, server: Server) -> File:
     return _file(place, passfile_line(server.superuser, server.password))
 
 
-def _s3(s3: S3) -> Iterator[tuple[str, str]]:
+def _s3(s3: S3, folder: str = SETTINGS) -> Iterator[tuple[str, str]]:
     yield "type", "s3"
     yield "s3-bucket", s3.bucket
     yield "s3-endpoint", s3.server.hostname or ""
@@ -272,16 +292,16 @@ def _s3(s3: S3) -> Iterator[tuple[str, str]]:
     if s3.server.port:
         yield "storage-port", str(s3.server.port)
     if s3.ca_certificate:
-        yield "storage-ca-file", path(AUTHORITY)
+        yield "storage-ca-file", path(f"{folder}/{_AUTHORITY}")
 
 
-def _sftp(sftp: Sftp) -> Iterator[tuple[str, str]]:
+def _sftp(sftp: Sftp, folder: str = SETTINGS) -> Iterator[tuple[str, str]]:
     yield "type", "sftp"
     yield "sftp-host", sftp.host
     yield "sftp-host-port", str(sftp.port)
     yield "sftp-host-user", sftp.user
-    yield "sftp-private-key-file", path(f"{SETTINGS}/{ssh.KEY}")
-    yield "sftp-known-host", path(f"{SETTINGS}/{ssh.HOSTS}")
+    yield "sftp-private-key-file", path(f"{folder}/{ssh.KEY}")
+    yield "sftp-known-host", path(f"{folder}/{ssh.HOSTS}")
     yield "sftp-host-key-check-type", "strict"
     yield "sftp-host-key-hash-type", "sha256"
 
@@ -299,46 +319,61 @@ def access(repository: Repository | None) -> dict[str, str]:
     return {}
 
 
-def _program_settings(server: Server, backups: Backups, s3: S3 | None, *, checks: bool) -> File:
+def _program_settings(server: Server, repositories: Mapping[str, Backups], *, checks: bool) -> File:
     """The fields of `agent.backups.server.Server`."""
-    settings = backups.settings
+
+    def of_repository(name: str) -> dict[str, object]:
+        settings = repositories[name].settings
+        return {
+            "conf": path(configuration_of(name)),
+            "kind": "s3" if settings.s3 else "sftp" if settings.sftp else "folder",
+            "place": repositories[name].place,
+            "full": seconds(settings.full),
+            "incremental": seconds(settings.incremental),
+            "verify": seconds(settings.verify) if settings.verify and checks else 0,
+        }
+
+    settings = repositories[FIRST].settings
     values = {
         "data": path(server.data),
         "sockets": path(server.sockets),
         "programs": directory_of("postgresql"),
         "pgbackrest": binary("pgbackrest"),
-        "conf": path(CONFIGURATION),
         "notes": path(NOTES),
         "script": path(SCRIPT),
         "role": server.superuser,
         "pgpass": path(PASSWORDS),
         "tls": path(server.tls),
-        "kind": "s3" if s3 else "sftp" if settings.sftp else "folder",
-        "place": backups.place,
         "cluster": server.cluster,
         "queue": settings.queue,
         "processes": settings.processes or 0,
-        "full": seconds(settings.full),
-        "incremental": seconds(settings.incremental),
-        "verify": seconds(settings.verify) if settings.verify and checks else 0,
+        **of_repository(FIRST),
         **({"api": server.api} if server.api else {}),
     }
+    if SECOND in repositories:
+        values["other"] = {"repository": SECOND, **of_repository(SECOND)}
     text = json.dumps(values, indent=1, ensure_ascii=False) + "\n"
     return File(PROGRAM_SETTINGS, text, owner="postgres", on_change=OnChange.RELOAD)
 
 
-def _script(context: Context, server: Server, backups: Backups, s3: S3 | None) -> File:
-    settings = backups.settings
+def _script(context: Context, server: Server, repositories: Mapping[str, Backups]) -> File:
+    settings = repositories[FIRST].settings
+    # The folder of each repository; empty for one on a server.
+    places = {
+        name: "" if each.settings.s3 or each.settings.sftp else f"{each.place}/{server.cluster}"
+        for name, each in repositories.items()
+    }
     return script(
         "backups/pgbackrest.sh.j2",
         python=python(context.facts),
         program=path(PROGRAM),
         program_settings=path(PROGRAM_SETTINGS),
         conf=path(CONFIGURATION),
+        second_conf=path(configuration_of(SECOND)) if SECOND in repositories else None,
         notes=path(NOTES),
         fenced=path(f"{AGENT_NOTES}/{FENCED_NOTE}"),
         data=path(server.data),
-        folder=None if s3 or settings.sftp else f"{backups.place}/{server.cluster}",
+        folders=list(places.values()),
         programs=directory_of("postgresql"),
         pgbackrest=binary("pgbackrest"),
         queue=settings.queue,

@@ -58,10 +58,10 @@ ADDRESS = Need(
 
 def needs(settings: Backup, major: str | None) -> list[Need]:
     """What these backups need beyond 2.45, the newest first. `ADDRESS` is not among them."""
-    s3 = settings.repository.s3 if settings.repository else None
+    repositories = settings.of_each_repository().values()
     found = [Need(FOR_POSTGRESQL[major], f"PostgreSQL {major}")] if major in FOR_POSTGRESQL else []
-    if settings.sftp:
+    if any(each.sftp for each in repositories):
         found.append(SFTP)
-    if s3 and "." in s3.bucket:
+    if any(each.s3 and "." in each.s3.bucket for each in repositories):
         found.append(DOTS)
     return sorted(found, key=lambda one: numbers(one.release), reverse=True)

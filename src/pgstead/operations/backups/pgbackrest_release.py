@@ -51,8 +51,9 @@ def too_old(session: Session, machines: Iterable[Machine]) -> list[str]:
     settings = session.stack.backup
     if settings is None or session.platform.kind == "memory":
         return []
-    s3 = settings.repository.s3 if settings.repository else None
-    by_address = [versions.ADDRESS] if s3 and s3.is_at_an_address else []
+    buckets = (each.s3 for each in settings.of_each_repository().values())
+    at_addresses = [s3 for s3 in buckets if s3 and s3.is_at_an_address]
+    by_address = [versions.ADDRESS] if at_addresses else []
     asked = {
         one.name: (one, needs)
         for one in filter(has_backups, machines)
@@ -68,7 +69,7 @@ def too_old(session: Session, machines: Iterable[Machine]) -> list[str]:
     return [
         f"{', '.join(names)}: {need.refusal(release)}"
         for (need, release), names in unmet.items()
-        if need != versions.ADDRESS or (s3 and _lacks_address_as_name(s3))
+        if need != versions.ADDRESS or any(map(_lacks_address_as_name, at_addresses))
     ]
 
 
