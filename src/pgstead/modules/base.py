@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Protocol
 
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.certificates import Authority, CertificateRequest, KeyPair
 from pgstead.membership import EtcdMember, OtherSite
-from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.spec.backup import Backup
 from pgstead.spec.source import TreePath, dotted
 

@@ -243,7 +243,7 @@ _FOLDERS = (SETTINGS, NOTES, _SPOOL, _LOCKS, _LOGS)
 
 
 def _configuration(context: Context, server: Server, name: str, backups: Backups) -> Iterator[File]:
-    """pgBackRest's configuration for one repository, and the files that it names."""
+    """PgBackRest's configuration for one repository, and the files that it names."""
     settings, folder = backups.settings, folder_for(name, SETTINGS)
     s3, sftp = settings.s3, settings.sftp
     if s3:
