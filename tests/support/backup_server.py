@@ -80,9 +80,9 @@ class BackupServer:
         """Write the machine's files; `backup` is that section of a stack file."""
         settings = Backup.model_validate(backup)
         place = f"{settings.repository.path}/stack" if backup.get("repository") else self.repository
-        context = Context(
-            Facts("local", {}), FakeMaterials(), backups=Backups(settings, str(place))
-        )
+        second = f"{settings.second.repository.path}/stack" if settings.second else ""
+        backups = Backups(settings, str(place), second_place=second)
+        context = Context(Facts("local", {}), FakeMaterials(), backups=backups)
         server = pgbackrest.Server("main", DATA, "/run", "postgres", "unused", "/etc/tls")
         software = pgbackrest.backup_software(context, server, install=False)
         for one in software.directories:

@@ -31,7 +31,7 @@ from pgstead.modules.agent.alerts import recipient_of
 from pgstead.modules.backups.pgbackrest import SERVICE as BACKUPS
 from pgstead.redaction import remember
 from pgstead.sentinel.service import StackLocation, settings_file
-from pgstead.spec.backup import Backup
+from pgstead.spec.backup import Backup, Repository
 
 if TYPE_CHECKING:
     from pgstead.spec import Stack
@@ -58,7 +58,11 @@ def watched(stack: Stack, file: Path, machines: Sequence[Machine]) -> Watched:
 
     So most changes of a stack leave the watcher alone.
     """
-    backup = stack.backup and stack.backup.model_copy(update={"repository": None})
+    backup = stack.backup
+    if backup is not None:
+        nowhere = {"repository": Repository(folder=Path("/"))}
+        second = backup.second and backup.second.model_copy(update=nowhere)
+        backup = backup.model_copy(update={"repository": None, "second": second})
     return Watched(stack.name, file.absolute(), backup, tuple(_reduced(machines)))
 
 

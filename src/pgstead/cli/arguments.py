@@ -94,6 +94,15 @@ def _offer_passphrase(context: typer.Context, file: Path | None) -> Path | None:
     return file
 
 
+Repository = Annotated[
+    str | None,
+    typer.Option(
+        "--repository",
+        metavar="first|second",
+        help="Use only this one of the stack's two backup repositories.",
+    ),
+]
+
 PassphraseFile = Annotated[
     Path | None,
     typer.Option(

@@ -15,6 +15,7 @@ from pgstead.cli.arguments import (
     DEFAULT_FILE,
     Output,
     PassphraseFile,
+    Repository,
     StackFile,
     Yes,
     at_most,
@@ -58,6 +59,7 @@ def backup(
         ),
     ] = False,
     server: Server = None,
+    repository: Repository = None,
     form: Output = Format.TEXT,
 ) -> int:
     """Take a backup now, or verify the newest one.
@@ -82,8 +84,9 @@ def backup(
     file = find_file(Path(files[0]) if files else None)
     with telling():
         takes = full or not verify
-        taken = operation.backup(file, server, full=full, say=say, tell=stopping) if takes else ()
-        tried = operation.verify(file, server, say=say, tell=stopping) if verify else ()
+        how: dict[str, Any] = {"say": say, "tell": stopping, "repository": repository}
+        taken = operation.backup(file, server, full=full, **how) if takes else ()
+        tried = operation.verify(file, server, **how) if verify else ()
     _tell(tried or taken, form)
     checks = [None if one.not_checked else one.verified for one in tried]
     return 0 if all(one and one.ok and not one.damaged for one in checks) else 1
@@ -110,7 +113,7 @@ def backups(
         ),
     ] = None,
     passphrase_file: PassphraseFile = None,
-) -> None:
+) -> int:
     """List backups, and the time range that can be restored."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.inventory import has_earlier  # noqa: PLC0415
@@ -120,13 +123,14 @@ def backups(
         from pgstead.cli.stored_clusters import list_clusters  # noqa: PLC0415
 
         list_clusters(file, place, passphrase_file, form)
-        return
+        return 0
     with telling():
         found = run(file)
     _tell(found, form)
     if form is Format.TEXT and has_earlier(file):
         words = f"There are earlier backups too: `pgstead backups {file} --all` lists them."
         out().print(words, markup=False, soft_wrap=True)
+    return 1 if any(one.error for one in found) else 0
 
 
 def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
@@ -136,7 +140,9 @@ def _tell(found: Sequence[Backups | Snapshots], form: Format) -> None:
         print_json([asdict(one) for one in found])
         return
     for one in found:
-        if isinstance(one, Backups):
+        if one.error:
+            out().print(one.error, style="red", markup=False)
+        elif isinstance(one, Backups):
             _show(one, out())
         else:
             show_snapshots(one, out())
@@ -148,7 +154,7 @@ def _show(found: Backups, console: Console) -> None:
     from pgstead.clusters.backups.catalog import restorable, warnings  # noqa: PLC0415
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
 
-    console.print(f"{found.target}:", style="bold")
+    console.print(f"{found.title}:", style="bold")
     if not found.taken:
         console.print(
             "  none while it follows another site" if found.follows else "  no backup yet"
@@ -248,6 +254,7 @@ def restore(
         typer.Option("--overwrite", help="Delete the current data, so no extra space is needed."),
     ] = False,
     server: Server = None,
+    repository: Repository = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> int:
@@ -271,6 +278,7 @@ def restore(
             hint="add --to TIME, --to-point NAME or --latest",
         )
     wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite, label)
+    wanted = replace(wanted, repository=repository)
     with telling():
         source = _Source(lost, clusters or [], passphrase_file)
         chosen = _for_machines(file, wanted, source, given=given, beside=preview or bool(copy))

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.common.units import format_size
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes, moment_of
+from pgstead.cli.arguments import DEFAULT_FILE, Output, Repository, StackFile, Yes, moment_of
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
 from pgstead.errors import SpecError
 
@@ -114,6 +115,7 @@ def restore(
         str | None,
         typer.Option("--server", metavar="NAME", help="Which etcd cluster, if there are several."),
     ] = None,
+    repository: Repository = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
 ) -> None:
@@ -130,7 +132,7 @@ def restore(
     if to is not None and latest:
         raise SpecError("give one of --to and --latest")
     moment = moment_of(to) if to is not None else None
-    wanted = Wanted(moment, server) if to is not None or latest else None
+    wanted = Wanted(moment, server, repository) if to is not None or latest else None
     console = err()
 
     def accept(planned: Restoring) -> bool:
@@ -179,7 +181,7 @@ def show_snapshots(found: Snapshots, console: Console) -> None:
 
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
 
-    console.print(f"{found.target} (etcd):", style="bold")
+    console.print(f"{backups_title(f'{found.target} (etcd)', found.repository)}:", style="bold")
     if found.taken:
         table = Table(box=None, padding=(0, 1, 0, 2), header_style="dim")
         for column in ("snapshot", "taken"):

@@ -175,7 +175,11 @@ class Board:
                 session.must_exist()
                 if session.stack.backup is None or session.platform.kind == "memory":
                     return Archive(configured=session.stack.backup is not None)
-                found = tuple(catalog.glance(session, one) for one in catalog.servers(session))
+                found = tuple(
+                    backups
+                    for target in catalog.servers(session)
+                    for backups in catalog.in_each_repository(session, target, thorough=False)
+                )
                 return Archive(found)
         except PgsteadError as error:
             return Archive(error=error)

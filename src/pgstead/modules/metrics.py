@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+from pgstead.agent.backups.repository_names import SECOND
 from pgstead.machine import (
     Directory,
     File,
@@ -21,7 +22,7 @@ from pgstead.machine import (
     path,
 )
 from pgstead.membership import NUMBERS_PORT
-from pgstead.modules.backups.pgbackrest import NOTES, Server, passfile
+from pgstead.modules.backups.pgbackrest import NOTES, Server, folder_for, passfile
 from pgstead.modules.base import Context
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
@@ -65,6 +66,8 @@ def monitoring_software(
         "port": NUMBERS_PORT,
         "command": call(SERVICE, "--serve"),
     }
+    if context.backups and context.backups.settings.second:
+        settings["second_notes"] = path(folder_for(SECOND, NOTES))
     return Software(
         packages=(Package("python3"),) if install else (),
         directories=(*folders(), Directory(CONFIGURATION, mode=0o750, owner="postgres")),

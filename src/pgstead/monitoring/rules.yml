@@ -246,7 +246,7 @@ groups:
       # -- backups: only the leader takes them, and a former one keeps its old metrics
       - alert: BackupFailed
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_failed and on (stack, instance) pg_replication_is_replica == 0
           ) == 1
         for: 5m
@@ -256,7 +256,7 @@ groups:
           description: "`pgstead status` says why, and `pgstead backup` takes one now."
       - alert: BackupExpiryFailed
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_expiry_failed and on (stack, instance) pg_replication_is_replica == 0
           ) == 1
         for: 5m
@@ -266,7 +266,7 @@ groups:
           description: "The repository grows meanwhile. `pgstead status` says why; the leader tries again by itself."
       - alert: BackupNotChecked
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_not_checked and on (stack, instance) pg_replication_is_replica == 0
           ) == 1
         for: 2d
@@ -276,9 +276,10 @@ groups:
           description: "`pgstead backups` says why. It needs room for a second copy of the data on one member."
       - alert: BackupDamaged
         expr: |
-          min by (stack) (
+          min by (stack, repository) (
             pgstead_backup_check_success
-            and on (stack, instance) topk by (stack) (1, pgstead_backup_check_timestamp_seconds)
+            and on (stack, instance, repository)
+            topk by (stack, repository) (1, pgstead_backup_check_timestamp_seconds)
           ) == 0
         for: 5m
         labels: {severity: critical}
@@ -287,7 +288,7 @@ groups:
           description: "Run `pgstead backup --verify --full`, which takes a new one and checks it."
       - alert: PageDamaged
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_damaged_pages and on (stack, instance) pg_replication_is_replica == 0
           ) == 1
         for: 5m
@@ -297,7 +298,7 @@ groups:
           description: "`pgstead backups` names the table. Repair it before the backups from before the damage expire."
       - alert: BackupsNotScheduled
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_schedule_idle_seconds and on (stack, instance) pg_replication_is_replica == 0
           ) > 600
         for: 5m
@@ -307,7 +308,7 @@ groups:
           description: "The leader's service `backup` is down or stuck. `pgstead backup` takes one now."
       - alert: ArchiveLate
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_wal_waiting_seconds and on (stack, instance) pg_replication_is_replica == 0
           ) > 600
         for: 5m
@@ -317,7 +318,7 @@ groups:
           description: "Bring the repository back. Otherwise WAL is eventually dropped, and some moments cannot be restored."
       - alert: ArchiveHole
         expr: |
-          max by (stack) (
+          max by (stack, repository) (
             pgstead_backup_wal_dropped and on (stack, instance) pg_replication_is_replica == 0
           ) == 1
         for: 30m

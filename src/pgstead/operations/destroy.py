@@ -6,8 +6,10 @@ import shutil
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
@@ -23,6 +25,7 @@ from pgstead.operations.session import Session, archives, observe, open_session
 from pgstead.operations.up import apply_plan
 from pgstead.parallel import together
 from pgstead.platforms.guests.attributes import GIVEN_DATA
+from pgstead.spec.backup import Backup
 
 
 def destroy(
@@ -113,12 +116,14 @@ def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
     """So that the backups have all of the data that is deleted; gives warnings."""
     from pgstead.clusters.backups import calls  # noqa: PLC0415 - start-up time
 
-    def archive(machine: str) -> str:
+    repositories = list((session.stack.backup or Backup()).of_each_repository())
+
+    def archive(repository: str, machine: str) -> str:
         try:
-            calls.ask(session, machine, "probe")  # soon tells that the repository is unavailable
-            calls.follow(session, machine, "flush", what="the last WAL to be archived")
+            calls.archive_last_writes(session, machine, repository)
         except calls.Failed as error:
-            return f"the backups may lack the last writes: {error.message}"
+            which = backups_title("the backups", repository if repositories[1:] else "")
+            return f"{which} may lack the last writes: {error.message}"
         except PlatformError:  # a machine that is down has none
             pass
         return ""
@@ -128,19 +133,20 @@ def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
         for one in (made.pending if session.platform.kind != "memory" else ())
         if one.action is Action.DELETE and one.recorded and archives(one.recorded)
     }
-    return tuple(filter(None, together(archive, members).values()))[:1]
+    warnings = (together(partial(archive, name), members).values() for name in repositories)
+    return tuple(filter(None, (max(each, default="") for each in warnings)))
 
 
 def _repositories(session: Session) -> tuple[str, ...]:
     """The stack's folders in repositories that the user named, now or earlier."""
-    from pgstead.operations.backups.places import remembered, wanted  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.places import all_wanted, remembered  # noqa: PLC0415 - start-up time
 
     named = session.stack.backup is not None and session.stack.backup.repository is not None
     found = []
     with suppress(StateError):  # the machines of a state whose key is lost can be removed, too
         if session.state.materials():
             found = [one for one in remembered(session) if one.until != 0]
-            found += filter(None, [wanted(session)] if named and not found else [])
+            found += all_wanted(session).values() if named and not found else ()
     own = str(session.local_platform.backups) if session.stack.platform.kind == "local" else None
     return tuple(dict.fromkeys(one.address for one in found if one.address != own))
 

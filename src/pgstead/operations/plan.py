@@ -225,8 +225,9 @@ def _folders(session: Session) -> Iterator[Folder]:
         )
         for path, role in dict.fromkeys(data):
             yield Folder(path, "data", f"on each {role} machine")
-    if backup and backup.repository and backup.repository.folder:
-        yield Folder(backup.repository.path, "backups", here if local else "on each server")
+    for each in backup.of_each_repository().values() if backup else ():
+        if each.repository and each.repository.folder:
+            yield Folder(each.repository.path, "backups", here if local else "on each server")
     yield Folder(str(session.client_folder.parent), "pgstead's own files", here)
 
 

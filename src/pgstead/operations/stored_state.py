@@ -13,9 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.backups.repository_names import SECOND, backups_title
 from pgstead.agent.backups.stack_folder import digest_of_state
 from pgstead.clusters.backups.calls import ask
 from pgstead.clusters.backups.catalog import servers
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.servers import Servers, leading
 from pgstead.engine.secrets.materials import BACKUP_KEY, BACKUP_PLACES, RECOVERY
 from pgstead.engine.state.export import SHORTEST_PASSPHRASE, export_state, read_export
@@ -35,24 +37,27 @@ TOLD = "If everything here is lost, the backups and one passphrase bring it back
 
 
 def store(session: Session) -> tuple[str, ...]:
-    """Store the state; gives what the user should know, in sentences."""
+    """Store the state in each repository; gives what the user should know, in sentences."""
     if session.stack.backup is None or session.platform.kind == "memory":
         return ()
     # Without a PostgreSQL there is no machine to store it; or its data is still to come.
     chosen = servers(session)
     if not chosen or session.filling.exists():
         return ()
-    note = session.client_folder / STORED
-    before = read_file(note)
-    try:
-        write_file(note, _put(session, leading(chosen[0]), before or ""))
-        places.note_systems(session, [system_of(session, one) for one in chosen])
-    except PgsteadError as error:
-        words = f"The state was not stored beside the backups: {error.message}."
-        return (f"{words} The next `up` tries again.",)
-    if before is not None or RECOVERY in session.stack.passwords or session.sharing:
-        return ()
-    return (f"{TOLD}: `pgstead state passphrase {session.file}`",)
+    is_new = read_file(session.client_folder / STORED) is None
+    repositories, warnings = repositories_of(session), []
+    for name in repositories:
+        note = session.client_folder / (f"{STORED}-{name}" if name == SECOND else STORED)
+        try:
+            write_file(note, _put(session, leading(chosen[0]), name, read_file(note) or ""))
+            places.note_systems(session, [system_of(session, one) for one in chosen])
+        except PgsteadError as error:
+            words = f"The state was not stored beside {backups_title('the backups', name)}"
+            warnings.append(f"{words}: {error.message}. The next `up` tries again.")
+    is_stored = len(warnings) < len(repositories)
+    if is_new and is_stored and RECOVERY not in session.stack.passwords and not session.sharing:
+        warnings.append(f"{TOLD}: `pgstead state passphrase {session.file}`")
+    return tuple(warnings)
 
 
 def about_sharing(session: Session) -> tuple[str, ...]:
@@ -79,7 +84,7 @@ def system_of(session: Session, target: Servers) -> str:
     return str(ask(session, leading(target), "stanza"))
 
 
-def _put(session: Session, machine: str, last: str) -> str:
+def _put(session: Session, machine: str, repository: str, last: str) -> str:
     """Store it in place of the one with the digest `last`; gives its own.
 
     Another one stays beside it if it may hold a key that this state lacks.
@@ -97,7 +102,7 @@ def _put(session: Session, machine: str, last: str) -> str:
     def keep(**request: Any) -> Any:
         pushed = File(f"{NOTES}/{STATE}", text, mode=0o600, owner="postgres", secret=True)
         session.platform.reach(machine).push(pushed)
-        return ask(session, machine, "keep", **request)
+        return ask(session, machine, "keep", server={"repository": repository}, **request)
 
     if (other := keep(replaces=last)) is not None:
         content = opened(other, session.stack.name, passphrase)

@@ -27,6 +27,7 @@ from pgstead.agent.alerts.problems import (
     shortages,
     slot_findings,
 )
+from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_subject, backups_title
 from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import run_program, time_limited
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
@@ -151,18 +152,23 @@ def backup_findings(
 ) -> Iterator[str]:
     if backups is None:
         return
-    target = agent.member.cluster
-    try:
-        said = _answer_of([sys.executable, "-IS", *backups["program"], "state"], 120)
-    except (OSError, ValueError) as error:
-        said = {"error": str(error)}
-    answer = said.get("answer")
-    if why := (answer or said)["error"]:
-        yield Problem(f"the backups of {target} cannot be listed: {why}", f"{target} backups")
-    if answer:
-        facts = backup_facts(answer, backups["limits"]["queue"])
-        for what, words in backup_problems(facts, backups["limits"], follows=follows):
-            yield Problem(f"backups of {target}: {words}", f"{target} backups {what}")
+    target, limits = agent.member.cluster, {"": backups["limits"]}
+    if SECOND in backups:
+        limits = {FIRST: backups["limits"], SECOND: backups[SECOND]}
+    for repository, own in limits.items():
+        name, subject = backups_title(target, repository), backups_subject(target, repository)
+        request = json.dumps({"_server": {"repository": repository}})
+        try:
+            said = _answer_of([sys.executable, "-IS", *backups["program"], "state", request], 120)
+        except (OSError, ValueError) as error:
+            said = {"error": str(error)}
+        answer = said.get("answer")
+        if why := (answer or said)["error"]:
+            yield Problem(f"the backups of {name} cannot be listed: {why}", subject)
+        if answer:
+            facts = backup_facts(answer, own["queue"])
+            for what, words in backup_problems(facts, own, follows=follows):
+                yield Problem(f"backups of {name}: {words}", f"{subject} {what}")
 
 
 def _answer_of(command: Sequence[str], seconds: int) -> Any:

@@ -106,10 +106,18 @@ def list_timelines(server: Server) -> tuple[Timeline, ...]:
 
 
 def is_superseded(server: Server, *, segment: str) -> bool:
-    """Whether a backup began after that segment. Raises `Failure` if none did, for the shell."""
+    """Whether no backup needs that segment. Raises `Failure` if one may, for the shell.
+
+    One began after it; or there is none yet, and the archive begins later, as in a new repository.
+    """
     stanza = read_stanza(server)
     ends = segment_begin(segment, stanza.segment_size) + stanza.segment_size
-    if not stanza.taken or stanza.taken[-1].first < ends:
+    if stanza.taken:
+        begins = stanza.taken[-1].first
+    else:
+        timelines = list_archive(server, stanza, GLANCE).timelines
+        begins = min((row.begin for line in timelines for row in line.archived), default=0)
+    if begins < ends:
         raise Failure(f"no backup began after {segment}")
     return True
 

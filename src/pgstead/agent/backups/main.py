@@ -158,7 +158,7 @@ def _carry_out(settings: str, verb: str, request: dict[str, Any]) -> Any:
     if "data" in given:
         server = Server(**given)
     else:
-        repository = given.get("repository") or os.environ.get(REPOSITORY_VARIABLE) or FIRST
+        repository = given.pop("repository", "") or os.environ.get(REPOSITORY_VARIABLE) or FIRST
         server = replace(load_settings(settings, script).with_repository(repository), **given)
     try:
         server.report("")

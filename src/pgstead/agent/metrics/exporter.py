@@ -201,6 +201,9 @@ def samples(settings: Mapping[str, Any]) -> Iterator[Sample]:
     yield from of_disks(settings["data"])
     if settings["notes"]:
         yield from of_backups(Path(settings["notes"]), Path(settings["data"]))
+    if settings.get("second_notes"):
+        second = of_backups(Path(settings["second_notes"]), Path(settings["data"]))
+        yield from (sample._replace(labels={"repository": "second"}) for sample in second)
     for one in sorted(Path(settings["tls"]).glob("*.crt")):
         yield from of_certificate(one)
 
@@ -295,9 +298,10 @@ def of_backups(notes: Path, data: Path) -> Iterator[Sample]:
         idle = time.time() - (notes / "looked").stat().st_mtime
         yield Sample("pgstead_backup_schedule_idle_seconds", max(idle, 0))
     waiting = []
+    taken_ahead = {mark.stem for mark in notes.glob("spool/archive/*/out/*.ok")}
     for one in (data / "pg_wal/archive_status").glob("*.ready"):
         with suppress(OSError):  # it was archived meanwhile
-            waiting.append(one.stat().st_mtime)
+            waiting += [] if one.stem in taken_ahead else [one.stat().st_mtime]
     yield Sample("pgstead_backup_wal_waiting_files", len(waiting))
     age = time.time() - min(waiting) if waiting else 0
     yield Sample("pgstead_backup_wal_waiting_seconds", max(age, 0))

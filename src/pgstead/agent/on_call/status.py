@@ -24,6 +24,7 @@ from pgstead.agent.alerts.succession import (
     takeover_problem,
     waiting_problems,
 )
+from pgstead.agent.backups.repository_names import REPOSITORY_VARIABLE, SECOND, backups_title
 from pgstead.agent.backups.server import Failure, run_tool
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import TIMED_OUT, reason_of, time_limited
@@ -255,9 +256,9 @@ def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
     return Section([(peer.name, peer.address, "; ".join(parts))], problems)
 
 
-def _backups(card: Card) -> Section:
+def _backups(card: Card, repository: str = "") -> Section:
     words = [sys.executable, "-IS", card.files["backup program"], card.files["backups"], "state"]
-    done = run_tool(words, None, BACKUP_SECONDS)
+    done = run_tool(words, {**os.environ, REPOSITORY_VARIABLE: repository}, BACKUP_SECONDS)
     if done.returncode != 0:
         slow = f"the repository did not answer within {BACKUP_SECONDS:g} s"
         raise Failure(slow if done.returncode == TIMED_OUT else reason_of(done))
@@ -383,6 +384,8 @@ def _looks(cards: list[Card]) -> Iterator[tuple[str, Callable[[], Section]]]:
     yield "Load balancers", partial(_balancers, cards)
     if server and "backups" in server.files:
         yield "Backups", partial(_backups, server)
+        if '"other":' in (read_text(server.files["backups"]) or ""):
+            yield backups_title("Backups", SECOND), partial(_backups, server, SECOND)
     yield "Services on this host", partial(_services, cards)
     yield "Disks on this host", partial(_disks, cards)
     if server:

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 
+from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.common.process import become_user
 from pgstead.agent.common.wait import ask_all
@@ -104,6 +105,7 @@ def pgbackrest(cards: list[Card], words: list[str]) -> Call:
         raise Failure(f"{card.own.name} has no backups", hint="add `backup` to the stack file")
     said = json.loads(text_of(card.files["backups"]))
     server = Server(**{one.name: said[one.name] for one in fields(Server) if one.name in said})
+    server = server.with_repository(os.environ.get(REPOSITORY_VARIABLE) or FIRST)
     become("postgres")  # the stanza may be noted in a file
     settings = {
         "PGBACKREST_CONFIG": server.conf,

@@ -59,8 +59,8 @@ def ask(
 ) -> Any:
     """The answer of a verb. Raises `Failed` with the machine's words.
 
-    `server` replaces settings for this request, such as `conf` and `stanza_of`. The request is
-    part of a command line, so it must hold no secret.
+    `server` replaces settings for this request, such as `repository` and `stanza_of`. The request
+    is part of a command line, so it must hold no secret.
     """
     platform: Any = getattr(session, "platform", session)
     reach = platform.reach(machine)
@@ -134,6 +134,13 @@ def follow(
             end(platform, machine, job, answered)
         raise
     return answer.result()
+
+
+def archive_last_writes(session: HasPlatform | Platform, machine: str, repository: str) -> None:
+    """Wait until that repository has all that the machine has written. Raises `Failed`."""
+    server = {"repository": repository}
+    ask(session, machine, "probe", server=server)  # soon tells that it is unavailable
+    follow(session, machine, "flush", what="the last WAL to be archived", server=server)
 
 
 def _within(event: threading.Event, seconds: float) -> bool:

@@ -11,8 +11,10 @@ from pgstead import deadline
 from pgstead.agent.alerts.backups import backup_facts, backup_problems, backup_warnings
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.agent.backups.listing import INFO_SECONDS
+from pgstead.agent.backups.repository_names import backups_subject, backups_title
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import (
     Hole,
     TakenBackup,
@@ -91,6 +93,9 @@ class Backups:
     says why the leader cannot read the repository, if a standby can. A cluster that `follows`
     another site takes no backups. `not_checked` is the last check, if it could not be made.
     `expiry_failed` says why old backups could not be removed.
+
+    Where the stack has two repositories, `repository` is `first` or `second`. If only the other one
+    can be read, `error` says why.
     """
 
     target: str
@@ -110,6 +115,13 @@ class Backups:
     follows: bool = False
     not_checked: NotChecked | None = None
     expiry_failed: str = ""
+    repository: str = ""
+    error: str = ""
+
+    @property
+    def title(self) -> str:
+        """The target, and the repository if there are two."""
+        return backups_title(self.target, self.repository)
 
 
 _Answer = tuple[Backups | None, str]
@@ -175,15 +187,30 @@ def archived_timelines(
     return timelines_of(calls.follow(session, machine, "timelines", what=what, server=server))
 
 
-def look(session: StackView, target: Servers) -> Backups:
-    """The backups of one target, as whichever of its machines answers tells of them."""
+def look(session: StackView, target: Servers, repository: str = "") -> Backups:
+    """A target's backups in one repository, as whichever of its machines answers tells of them."""
     with waiting_for(f"the backups of {target.name} to be listed", LONGEST):
-        return _listed(*_look(session, target, thorough=True))
+        return _listed(*_look(session, target, repository, thorough=True))
 
 
 def glance(session: StackView, target: Servers) -> Backups:
     """A target's backups, with a listing of the WAL archive that may be some minutes old."""
-    return _listed(*_look(session, target, thorough=False))
+    return _listed(*_look(session, target, "", thorough=False))
+
+
+def in_each_repository(session: StackView, target: Servers, *, thorough: bool) -> list[Backups]:
+    """As `look` or `glance`, for each repository. Raises `NotReady` if none can be read."""
+    with waiting_for(f"the backups of {target.name} to be listed", LONGEST):
+        found = _look_at_each(session, target, thorough=thorough)
+    if all(backups.error for backups in found):
+        raise NotReady("\n".join(backups.error for backups in found))
+    return found
+
+
+def _look_at_each(session: StackView, target: Servers, *, thorough: bool) -> list[Backups]:
+    looking, names = partial(_look, session, target, thorough=thorough), repositories_of(session)
+    answers = side_by_side(looking, names) if names[1:] else map(looking, names)
+    return [replace(found, error=error) for found, error in answers]
 
 
 def _listed(found: Backups, error: str) -> Backups:
@@ -192,19 +219,23 @@ def _listed(found: Backups, error: str) -> Backups:
     return found
 
 
-def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backups, str]:
+def _look(
+    session: StackView, target: Servers, repository: str, *, thorough: bool
+) -> tuple[Backups, str]:
     """The backups; or why they cannot be listed, with what the leader knows by itself."""
     queue = (session.stack.backup or Backup()).queue
 
     def ask(machine: str) -> _Answer:
         seconds = LONGEST if thorough else 120  # each request to the repository has its own limit
         request: dict[str, Any] = {"thorough": thorough, "seconds": _repository_seconds()}
+        request["server"] = {"repository": repository}
         try:
             answer = calls.ask(session, machine, "state", timeout=seconds, **request)
         except PgsteadError as error:
             return None, error.message
         why = f"{machine}: {answer['error']}" if answer["error"] else ""
-        return replace(backups_of(target.name, answer, queue), follows=following), why
+        found = backups_of(target.name, answer, queue)
+        return replace(found, follows=following, repository=repository), why
 
     following = follows(target)
     asked = _answers(ask, *_best_first(target))
@@ -216,8 +247,8 @@ def _look(session: StackView, target: Servers, *, thorough: bool) -> tuple[Backu
         if found and not why:
             return replace(found, leader_error=error if first else ""), ""
     said = "; ".join((error, *(why for _, why in answers)))
-    words = f"the backups of {target.name} cannot be listed: {said}"
-    return first or Backups(target.name, (), 0), words
+    found = first or Backups(target.name, (), 0, repository=repository)
+    return found, f"the backups of {found.title} cannot be listed: {said}"
 
 
 def _repository_seconds() -> int:
@@ -273,24 +304,26 @@ def _best_first(target: Servers) -> Sequence[str]:
 
 
 def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """How the backups are, a sentence for each target, and what is wrong with them."""
+    """How the backups are, a sentence for each target and repository, and what is wrong."""
     settings = session.stack.backup
     assert settings is not None  # noqa: S101 - the caller looked
     sentences: list[str] = []
     problems: list[str] = []
     for target in servers(session):
-        found, error = _look(session, target, thorough=False)
-        if error:
-            problems.append(Problem(error, f"{target.name} backups"))
-        elif found.follows:
-            earlier = f"; {restorable(found)}" if found.taken else ""
-            sentences.append(f"backups of {target.name}: {NONE_WHILE_FOLLOWING}{earlier}")
-        else:
-            sentences.append(f"backups of {target.name}: {_in_words(found)}")
-        problems += (
-            Problem(f"backups of {target.name}: {words}", f"{target.name} backups {what}")
-            for what, words in _wrong(found, settings)
-        )
+        for found in _look_at_each(session, target, thorough=False):
+            name = f"backups of {found.title}"
+            subject = backups_subject(found.target, found.repository)
+            if found.error:
+                problems.append(Problem(found.error, subject))
+            elif found.follows:
+                earlier = f"; {restorable(found)}" if found.taken else ""
+                sentences.append(f"{name}: {NONE_WHILE_FOLLOWING}{earlier}")
+            else:
+                sentences.append(f"{name}: {_in_words(found)}")
+            problems += (
+                Problem(f"{name}: {words}", f"{subject} {what}")
+                for what, words in _wrong(found, settings)
+            )
     etcd = etcd_snapshots.condition(session, settings)
     return (*sentences, *etcd[0]), (*problems, *etcd[1])
 
@@ -326,7 +359,8 @@ def _in_words(found: Backups) -> str:
 
 def _wrong(found: Backups, settings: Backup) -> Iterator[tuple[str, str]]:
     """What is wrong: a word that stays the same, and a sentence."""
-    return backup_problems(asdict(found), backup_limits(settings), follows=found.follows)
+    own = settings.of_each_repository().get(found.repository, settings)
+    return backup_problems(asdict(found), backup_limits(own), follows=found.follows)
 
 
 def warnings(found: Backups) -> dict[str, str]:

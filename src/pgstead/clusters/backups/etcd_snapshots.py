@@ -8,6 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from pgstead.agent.backups.repository_names import backups_subject, backups_title
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.condition import Problem
 from pgstead.clusters.etcd.view import roles
@@ -15,7 +17,8 @@ from pgstead.clusters.groups import EtcdCluster, Previous, group, never
 from pgstead.clusters.servers import StackView
 from pgstead.errors import ClientError, NotReady, PgsteadError
 from pgstead.machine import path
-from pgstead.modules.etcd_server.backup import SCRIPT, SERVICE
+from pgstead.modules.etcd_server.backup import SCRIPT, SERVICE, named_for
+from pgstead.parallel import side_by_side
 from pgstead.spec.backup import Backup, seconds
 from pgstead.waiting import waiting_for
 
@@ -39,11 +42,16 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Snapshots:
-    """The snapshots of one cluster, the oldest first; `failed` says why the last try failed."""
+    """The snapshots of one cluster, the oldest first; `failed` says why the last try failed.
+
+    `repository` and `error` are as in `catalog.Backups`.
+    """
 
     target: str
     taken: tuple[Snapshot, ...]
     failed: str = ""
+    repository: str = ""
+    error: str = ""
 
 
 def clusters(
@@ -66,9 +74,12 @@ def clusters(
     )
 
 
-def call(session: StackView, machine: str, *words: str, seconds: float = 120.0) -> str:
+def call(
+    session: StackView, machine: str, *words: str, seconds: float = 120.0, repository: str = ""
+) -> str:
     """What the machine's script of that verb says. Raises `NotReady` with why it failed."""
-    done = session.platform.reach(machine).run(("/bin/sh", path(SCRIPT), *words), timeout=seconds)
+    script = path(named_for(repository, SCRIPT))
+    done = session.platform.reach(machine).run(("/bin/sh", script, *words), timeout=seconds)
     if done.code != 0:
         raise NotReady(f"{machine}: {_reason(done.stderr or done.stdout) or f'exit {done.code}'}")
     return done.stdout
@@ -80,7 +91,9 @@ def _reason(said: str) -> str:
     return "; ".join([line for line in lines if line and not line.startswith("{")][-2:])
 
 
-def take(session: StackView, cluster: EtcdCluster, *, say: Callable[[str], None]) -> Snapshots:
+def take(
+    session: StackView, cluster: EtcdCluster, *, say: Callable[[str], None], repository: str = ""
+) -> Snapshots:
     """Take a snapshot now. Raises `NotReady` with why it failed."""
     try:
         machine = next(name for name, role in roles(cluster).items() if role == "leader")
@@ -88,13 +101,33 @@ def take(session: StackView, cluster: EtcdCluster, *, say: Callable[[str], None]
         raise NotReady(
             f"no member of etcd cluster {cluster.name} leads", hint="see `pgstead status`"
         ) from None
-    say(f"{cluster.name}: taking a snapshot of etcd on {machine}")
+    say(f"{backups_title(cluster.name, repository)}: taking a snapshot of etcd on {machine}")
     with waiting_for(f"the snapshot of {cluster.name}", LONGEST):
-        call(session, machine, "backup", seconds=LONGEST)
-    return look(session, cluster)
+        call(session, machine, "backup", seconds=LONGEST, repository=repository)
+    return look(session, cluster, repository)
 
 
-def look(session: StackView, cluster: EtcdCluster) -> Snapshots:
+def in_each_repository(
+    session: StackView, cluster: EtcdCluster, only: str | None = None
+) -> list[Snapshots]:
+    """`look` in each repository, or `only` in that one. Raises `NotReady` if none can be read."""
+    found = _look_at_each(session, cluster, only)
+    if all(snapshots.error for snapshots in found):
+        raise NotReady("\n".join(snapshots.error for snapshots in found))
+    return found
+
+
+def _look_at_each(session: StackView, cluster: EtcdCluster, only: str | None) -> list[Snapshots]:
+    def listed(repository: str) -> Snapshots:
+        try:
+            return look(session, cluster, repository)
+        except PgsteadError as error:
+            return Snapshots(cluster.name, (), repository=repository, error=error.message)
+
+    return side_by_side(listed, repositories_of(session, only))
+
+
+def look(session: StackView, cluster: EtcdCluster, repository: str = "") -> Snapshots:
     """The snapshots of a cluster, as the first of its machines that answers tells of them."""
     said: list[str] = []
     taken: tuple[Snapshot, ...] | None = None
@@ -102,17 +135,19 @@ def look(session: StackView, cluster: EtcdCluster) -> Snapshots:
     for machine in cluster.members:
         try:
             if taken is None:
-                taken = parse(call(session, machine, "names"))
-            at, _, words = call(session, machine, "failed").partition("\n")
+                taken = parse(call(session, machine, "names", repository=repository))
+            at, _, words = call(session, machine, "failed", repository=repository).partition("\n")
         except PgsteadError as error:
             said.append(error.message)
         else:
             failures += [(float(at), _reason(words))] if at else []
     if taken is None:
-        raise NotReady(f"the snapshots of {cluster.name} cannot be listed: {'; '.join(said)}")
+        title = backups_title(cluster.name, repository)
+        raise NotReady(f"the snapshots of {title} cannot be listed: {'; '.join(said)}")
     # A member that led once may have failed before another one succeeded.
     since, failed = max(failures, default=(0.0, ""))
-    return Snapshots(cluster.name, taken, failed if not taken or since > taken[-1].end else "")
+    failed = failed if not taken or since > taken[-1].end else ""
+    return Snapshots(cluster.name, taken, failed, repository)
 
 
 def parse(text: str) -> tuple[Snapshot, ...]:
@@ -134,20 +169,21 @@ def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tu
     sentences: list[str] = []
     problems: list[Problem] = []
     for cluster in clusters(session):
-        name = f"backups of {cluster.name}"
-        try:
-            found = look(session, cluster)
-        except PgsteadError as error:
-            problems.append(Problem(error.message, f"{cluster.name} backups"))
-            continue
-        sentences.append(f"{name}: {_in_words(found)}")
-        problems += (
-            Problem(f"{name}: {words}", f"{cluster.name} backups {what}")
-            for what, words in _wrong(found, settings)
-        )
-        if not (found.taken or found.failed) and _age(session, cluster) > FIRST:
-            words = "there is none, although etcd has data; `pgstead backup` shows why"
-            problems.append(Problem(f"{name}: {words}", f"{cluster.name} backups late"))
+        for found in _look_at_each(session, cluster, None):
+            name = f"backups of {backups_title(cluster.name, found.repository)}"
+            subject = backups_subject(cluster.name, found.repository)
+            if found.error:
+                problems.append(Problem(found.error, subject))
+                continue
+            sentences.append(f"{name}: {_in_words(found)}")
+            own = settings.of_each_repository().get(found.repository, settings)
+            problems += (
+                Problem(f"{name}: {words}", f"{subject} {what}")
+                for what, words in _wrong(found, own)
+            )
+            if not (found.taken or found.failed) and _age(session, cluster) > FIRST:
+                words = "there is none, although etcd has data; `pgstead backup` shows why"
+                problems.append(Problem(f"{name}: {words}", f"{subject} late"))
     return tuple(sentences), tuple(problems)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 
 from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.patroni.lost_slots import LOST
 from pgstead.machine import Machine, path
@@ -58,7 +59,8 @@ def alerts_settings(
     backups = None
     if stack.backup is not None and PROGRAM in files:
         program = [path(PROGRAM), path(PROGRAM_SETTINGS)]
-        backups = {"program": program, "limits": backup_limits(stack.backup)}
+        first, *second = map(backup_limits, stack.backup.of_each_repository().values())
+        backups = {"program": program, "limits": first, **({SECOND: second[0]} if second else {})}
     member = machine.membership
     other = member.other_site if isinstance(member, PatroniMember) else None
     return {

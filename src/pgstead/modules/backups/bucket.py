@@ -13,13 +13,13 @@ from pgstead.spec.backup import S3
 __all__ = ["address", "curl_files", "listing"]
 
 
-def curl_files(s3: S3, place: str, *, owner: str) -> Iterator[File]:
+def curl_files(s3: S3, place: str, *, owner: str, key: str = "backup.repository") -> Iterator[File]:
     """The configuration of curl at `place`. S3 wants a content's hash, or to be told of none."""
     if s3.key is None or s3.secret is None:
         raise SpecError(
             "snapshots of a standalone etcd cannot be stored with an instance role",
             hint="give `key` and `secret` instead, or put that etcd into a stack of its own",
-        ).about("backup.repository.s3.instance_role")
+        ).about(f"{key}.s3.instance_role")
     authority = f"{place}-ca.crt"
     options = {
         "user": f"{reveal(s3.key)}:{reveal(s3.secret)}",

@@ -15,13 +15,20 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clients.etcd import EtcdClient, alarms, disarm
-from pgstead.clusters.backups.etcd_snapshots import LONGEST, Snapshot, call, clusters, look
+from pgstead.clusters.backups.etcd_snapshots import (
+    LONGEST,
+    Snapshot,
+    call,
+    clusters,
+    in_each_repository,
+)
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root, peer_url, roles, serving
 from pgstead.clusters.groups import EtcdCluster, group
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
-from pgstead.modules.etcd_server.backup import SERVICE
+from pgstead.modules.etcd_server.backup import SERVICE, named_for
 from pgstead.modules.etcd_server.machine import DATA
 from pgstead.operations.backups.restore import forget
 from pgstead.operations.disks import missing_disks, refuse_missing
@@ -47,10 +54,14 @@ SERVES = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What to go back to: the last snapshot before a moment (seconds since 1970), or of all."""
+    """What to go back to: the last snapshot before a moment (seconds since 1970), or of all.
+
+    It is looked for in both repositories, unless a `repository` is named.
+    """
 
     moment: float | None = None
     target: str | None = None
+    repository: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +159,9 @@ def _plan(session: Session, wanted: Wanted) -> Restoring:
         raise SpecError(f"{shown(wanted.moment)} is in the future")
     cluster = _cluster(session, wanted.target)
     _must_not_serve_patroni(session, cluster)
-    chosen = _choose(look(session, cluster).taken, wanted.moment, cluster.name)
+    listed = in_each_repository(session, cluster, wanted.repository)
+    taken = sorted((one for each in listed for one in each.taken), key=lambda one: one.end)
+    chosen = _choose(taken, wanted.moment, cluster.name)
     return Restoring(
         target=cluster.name,
         snapshot=chosen.label,
@@ -271,7 +284,7 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
     members = cluster.members.values()
     raised = (f"--bump-revision={RAISE}", "--mark-compacted") if planned.raises else ()
 
-    def work(machine: str) -> None:
+    def work(repository: str, machine: str) -> None:
         member = cluster.members[machine]
         options = (
             f"--name={member.name}",
@@ -281,11 +294,16 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
             *raised,
         )
         words = ("prepare", planned.snapshot, planned.stamp, *options)
-        call(session, machine, *words, seconds=LONGEST)
+        call(session, machine, *words, seconds=LONGEST, repository=repository)
 
     try:
         with waiting_for("the snapshot to be unpacked", LONGEST):
-            _on(cluster.members, work)
+            holders = (
+                listed.repository
+                for listed in in_each_repository(session, cluster)
+                if planned.snapshot in {snapshot.label for snapshot in listed.taken}
+            )
+            _on(cluster.members, partial(work, next(holders, "")))
     except (NotReady, PlatformError) as error:
         _back(session, cluster, planned)
         raise NotReady(
@@ -318,11 +336,15 @@ def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
         ) from error
 
 
+def _services(session: Session) -> list[str]:
+    return ["etcd", *(named_for(name, SERVICE) for name in repositories_of(session))]
+
+
 def _stop_all(session: Session, cluster: EtcdCluster) -> None:
     """Stop the leader last: it would wait seconds for a successor that stops as well."""
 
     def stop(machine: str) -> None:
-        stop_servers(session, machine, "etcd", SERVICE)
+        stop_servers(session, machine, *_services(session))
 
     leader = ""
     with suppress(ClientError):
@@ -332,7 +354,7 @@ def _stop_all(session: Session, cluster: EtcdCluster) -> None:
 
 
 def _start_all(session: Session, cluster: EtcdCluster) -> None:
-    _on(cluster.members, lambda machine: start_servers(session, machine, "etcd", SERVICE))
+    _on(cluster.members, lambda machine: start_servers(session, machine, *_services(session)))
     client = cluster.client()
     places = [(member.address, member.client_port) for member in cluster.members.values()]
     wait(

@@ -105,15 +105,23 @@ def clusters(
 
 
 def search(
-    session: Session, named: str | None, passphrase: str | None, *, former: bool = True
+    session: Session,
+    named: str | None,
+    passphrase: str | None,
+    *,
+    former: bool = True,
+    repository: str | None = None,
 ) -> tuple[tuple[Found, ...], tuple[str, ...]]:
     """The clusters in a repository and in `former` ones, and why some of those cannot be read.
 
-    Without a name it is the stack file's. Raises `NotReady` if none can be read.
+    Without a name they are the stack file's, or only its first or second `repository`. Raises
+    `NotReady` if none can be read.
     """
-    wanted, known = places.wanted(session), list(places.remembered(session))
-    own = [*([wanted] if wanted else ()), *reversed(known)]
-    waiting = [named_place(named, own)] if named else [_top(one) for one in own]
+    wanted = places.all_wanted(session)
+    own = [*wanted.values(), *reversed(places.remembered(session))]
+    among = [wanted[repository]] if repository else own
+    waiting = _named_places(named, among) if named else [_top(one) for one in among]
+    asked = {place.identity for place in waiting}
     if not waiting:
         raise SpecError(
             f"the stack {session.stack.name} has no backups",
@@ -137,24 +145,44 @@ def search(
         for one in (each for folder in folders for each in reader.read(top, folder)):
             found.setdefault(one.cluster.id, one)
         ended = (_top(one) for one in reader.known if one.until is not None)
-        waiting = [*waiting, *ended] if former else []
+        waiting = [*waiting, *ended] if former and not repository else []
     problems = tuple(filter(None, unread.values()))
-    if len(problems) == len(unread) or (named and next(iter(unread.values()))):
+    if len(problems) == len(unread) or (named and all(map(unread.get, asked))):
         raise NotReady("\n".join(problems), hint="check `backup.repository` in the stack file")
     return tuple(sorted(found.values(), key=lambda one: one.cluster.last or 0)), problems
 
 
 def stored_states(session: Session) -> list[str]:
-    """The encrypted states of stacks of this name in the stack file's repository."""
-    place = places.wanted(session)
-    if place is None:
-        return []
-    with waiting_for(f"{place.address} to be listed", 300):
-        return [text for folder in _survey(session, _top(place)) for text in folder["states"]]
+    """The encrypted states of stacks of this name in the stack file's repositories.
+
+    Raises `NotReady` if there are none, and a repository cannot be read.
+    """
+    texts: list[str] = []
+    errors = []
+    for place in places.all_wanted(session).values():
+        try:
+            with waiting_for(f"{place.address} to be listed", 300):
+                folders = _survey(session, _top(place))
+        except NotReady as error:
+            errors.append(error)
+        else:
+            texts += (text for folder in folders for text in folder["states"])
+    if errors and not texts:
+        raise errors[0]
+    return texts
 
 
 def _top(place: Place) -> Place:
     return Place(place.top, place.access)
+
+
+def _named_places(text: str, own: Sequence[Place]) -> list[Place]:
+    """Two servers may have a bucket of the same name."""
+    found = []
+    for place in own:
+        with suppress(SpecError):
+            found.append(named_place(text, [place]))
+    return found or [named_place(text, own)]
 
 
 def named_place(text: str, own: Sequence[Place]) -> Place:
@@ -233,8 +261,8 @@ class _Reader:
         return system
 
     def _state(self, place: Place, told: Mapping[str, Any]) -> str:
-        used = places.in_use(self.session) or places.wanted(self.session)
-        if used and used.identity == place.identity and told["system"] in self._running:
+        used = places.all_in_use(self.session) or places.all_wanted(self.session).values()
+        if place.identity in {one.identity for one in used} and told["system"] in self._running:
             return "in use"
         empty = any(told["system"] in one.placeholders for one in self.known)
         return "placeholder" if empty else "former"

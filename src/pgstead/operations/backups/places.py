@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pgstead import redaction
+from pgstead.agent.backups.repository_names import FIRST
 from pgstead.agent.backups.storage import Storage, open_storage
 from pgstead.clusters.backups.catalog import servers
 from pgstead.clusters.servers import Servers
@@ -37,7 +38,7 @@ from pgstead.platforms.local.files import write_file
 class Place:
     """A stack's `folder` in a repository. `access` is as `modules.backups.pgbackrest` gives it.
 
-    `key` decrypts the backups. `until` is None for the place in use, else when that ended; 0 for
+    `key` decrypts the backups. `until` is None for a place in use, else when that ended; 0 for
     another stack's, which this one only restores from. `checked` are the machines that could write
     there. `systems` are the identifiers of the clusters that have archived there, and
     `placeholders` those of the empty ones that a restore started new machines with. `upgrades` has,
@@ -87,12 +88,20 @@ class Place:
 
 
 def wanted(session: Session) -> Place | None:
-    """The place that the stack file names; None without backups."""
+    """The place in the stack file's first repository; None without backups."""
+    return all_wanted(session).get(FIRST)
+
+
+def all_wanted(session: Session) -> dict[str, Place]:
+    """The places that the stack file names, by the name of their repository."""
     backups = session.backups
     if backups is None:
-        return None
+        return {}
     key = session.materials.password(BACKUP_KEY)
-    return Place(backups.place, access(backups.settings.repository), key)
+    return {
+        name: Place(each.place, access(each.settings.repository), key)
+        for name, each in backups.of_each_repository().items()
+    }
 
 
 def remembered(session: Session) -> tuple[Place, ...]:
@@ -113,8 +122,27 @@ def parse_places(text: str | None) -> tuple[Place, ...]:
 
 
 def in_use(session: Session) -> Place | None:
-    """The place that the last `up` set up."""
-    return next((one for one in remembered(session) if one.until is None), None)
+    """A place that the last `up` set up."""
+    return next(iter(all_in_use(session)), None)
+
+
+def all_in_use(session: Session) -> list[Place]:
+    """The places that the last `up` set up: one, or two."""
+    return [place for place in remembered(session) if place.until is None]
+
+
+def both_in_use(session: Session) -> dict[str, int]:
+    """The positions of a stack's two repositories among the remembered places, by name.
+
+    Empty unless the stack file names two, and `up` has set up both.
+    """
+    numbers = {
+        name: number
+        for name, own in all_wanted(session).items()
+        for number, place in enumerate(remembered(session))
+        if place.until is None and place.is_same(own)
+    }
+    return numbers if len(numbers) > 1 else {}
 
 
 def remember(session: Session, *changed: Place) -> None:
@@ -125,30 +153,35 @@ def remember(session: Session, *changed: Place) -> None:
 
 
 def note_systems(session: Session, systems: Iterable[str], *, empty: bool = False) -> None:
-    """Save that these clusters archive to the place in use; `empty` ones are placeholders."""
-    if place := in_use(session):
-        name = "placeholders" if empty else "systems"
-        both: dict[str, Any] = {name: tuple(dict.fromkeys((*getattr(place, name), *systems)))}
+    """Save that these clusters archive to the places in use; `empty` ones are placeholders."""
+    name, added = "placeholders" if empty else "systems", tuple(systems)
+    for place in all_in_use(session):
+        both: dict[str, Any] = {name: tuple(dict.fromkeys((*getattr(place, name), *added)))}
         remember(session, replace(place, **both))
 
 
 def note_upgrade(session: Session, old: str, new: str) -> None:
     """Save that the cluster with the identifier `new` goes on with the data of `old`."""
-    if place := in_use(session):
+    for place in all_in_use(session):
         remember(session, replace(place, upgrades={**place.upgrades, new: old}))
 
 
 def has_earlier(session: Session) -> bool:
     """Whether the state knows of backups besides those of the stack's present clusters."""
-    known = remembered(session)
-    return len(known) > 1 or any(len(one.systems) > len(servers(session)) for one in known)
+    return any(
+        place.until is not None or len(place.systems) > len(servers(session))
+        for place in remembered(session)
+    )
 
 
 def number_of(session: Session, place: Place) -> int | None:
-    """Its position among the remembered ones, which it joins; None for the stack file's."""
+    """Its position among the remembered ones; None for the stack file's first repository."""
     own = wanted(session)
-    if own is not None and own.is_same(place):
-        return None
+    return None if own is not None and own.is_same(place) else position_of(session, place)
+
+
+def position_of(session: Session, place: Place) -> int:
+    """Its position among the remembered ones, which it joins."""
     if not any(map(place.is_same, remembered(session))):
         remember(session, replace(place, until=0))
     return [place.is_same(one) for one in remembered(session)].index(True)

@@ -22,7 +22,7 @@ from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups.restore import come_from, postgres_of, push_passwords, request_of
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan
-from pgstead.operations.backups.restore_source import Source, point_to
+from pgstead.operations.backups.restore_source import Source, own_settings, point_to
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file
@@ -72,26 +72,32 @@ def preview(
             role.password,
         )
         write_file(connection.passfile, connection.passfile_lines())
-        with _from_source(session, planned), _opened(session, planned, address, say):
+        with (
+            _from_source(session, planned) as reads,
+            _opened(session, planned, reads, address, say),
+        ):
             return look(planned, connection.uri())
 
 
 @contextmanager
-def _from_source(session: Session, planned: Restoring) -> Iterator[None]:
-    """Have the machine read another cluster or a former repository, if the backup is there."""
+def _from_source(session: Session, planned: Restoring) -> Iterator[dict[str, str]]:
+    """Have the machine read the cluster and the repository of the backup, as `come_from` does."""
     if planned.system is None:
-        yield
+        yield own_settings(session, planned.source)
         return
     try:
-        come_from(session, planned)
-        yield
+        yield come_from(session, planned)
     finally:
         point_to(session, planned.machine, Source(), None, "")
 
 
 @contextmanager
 def _opened(
-    session: Session, planned: Restoring, address: str, say: Callable[[str], None]
+    session: Session,
+    planned: Restoring,
+    reads: dict[str, str],
+    address: str,
+    say: Callable[[str], None],
 ) -> Iterator[None]:
     machine, job = planned.machine, os.urandom(8).hex()
     reach = session.platform.reach(machine)
@@ -107,7 +113,12 @@ def _opened(
         report.update(calls.report_of(session.platform, machine, job))
         return copy.done() or "open" in report
 
-    request = {**request_of(planned), "address": address, "port": PORT, "server": {"job": job}}
+    request = {
+        **request_of(planned),
+        "address": address,
+        "port": PORT,
+        "server": {**reads, "job": job},
+    }
     with ThreadPoolExecutor(2, thread_name_prefix="preview") as pool:
         copy = pool.submit(calls.ask, session, machine, "preview", timeout=LONGEST, **request)
         copy.add_done_callback(lambda _: over.set())

@@ -12,10 +12,12 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from itertools import product
 from typing import Any
 
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.backups.storage import repository_options
-from pgstead.clusters.backups.calls import Failed, ask
+from pgstead.clusters.backups.calls import Failed, archive_last_writes, ask
 from pgstead.clusters.backups.catalog import servers
 from pgstead.clusters.servers import Servers, every_server, leading
 from pgstead.engine.plan import MACHINE, Action, Plan
@@ -23,9 +25,9 @@ from pgstead.errors import NotReady, PgsteadError, PlatformError, Refused
 from pgstead.modules.backups.pgbackrest import ACCESS_FILES, CONFIGURATION, NOTES
 from pgstead.operations.backups import places
 from pgstead.operations.backups.places import Place
-from pgstead.operations.backups.restore_plan import Wanted, flush
 from pgstead.operations.session import Session, archives
 from pgstead.parallel import together
+from pgstead.spec.backup import repository_key
 from pgstead.waiting import waiting_for
 
 
@@ -33,44 +35,48 @@ def explained(session: Session, plan: Plan) -> Plan:
     """The plan, with what becomes of the backups. Raises `Refused` for another key to them."""
     members = {f"{MACHINE}.{name}" for one in every_server(session) for name in one.machines}
     first = next((one for one in plan.pending if one.address in members), None)
-    before = _former(session) if first else None
-    if first is None or before is None:
+    before = _former(session) if first else []
+    if first is None or not before:
         return plan
-    after = places.wanted(session)
-    if after is not None and after.identity == before.identity:
-        if after.key != before.key and before.systems and session.state.recorded():
+    after = list(places.all_wanted(session).values())
+    for old, new in product(before, after):
+        changes_key = new.identity == old.identity and new.key != old.key
+        if changes_key and old.systems and session.state.recorded():
             raise Refused(
-                f"the backups in {before.address} are encrypted with another passwords.backup",
+                f"the backups in {old.address} are encrypted with another passwords.backup",
                 hint="give it its former value, or name another repository for the new one",
             ).about("passwords.backup")
-        return plan
     told = replace(first, reasons=(*first.reasons, *_sentences(session, before, after)))
     return replace(plan, changes=tuple(told if one is first else one for one in plan.changes))
 
 
-def _sentences(session: Session, before: Place, after: Place | None) -> Iterator[str]:
-    if after is None:
+def _sentences(session: Session, before: Sequence[Place], after: Sequence[Place]) -> Iterator[str]:
+    ended = [old for old in before if old.identity not in {new.identity for new in after}]
+    added = [new for new in after if new.identity not in {old.identity for old in before}]
+    if not after:
         yield "backups end: no WAL is archived, and no backup is taken any more"
-    else:
-        yield f"the repository changes: WAL goes to {after.address}, and a full backup follows"
-    yield f"the backups so far stay in {before.address}; they are not copied, and never expire"
+    for place in added:
+        how = "the repository changes: WAL" if ended else "a repository is added: WAL also"
+        yield f"{how} goes to {place.address}, and a full backup follows"
+    for place in ended:
+        yield f"the backups so far stay in {place.address}; they are not copied, and never expire"
     listed = f"`pgstead backups {session.file} --all` lists them"
-    if after is None:
+    if not after:
         yield f"{listed}; the state keeps their key"
-    else:
+    elif ended:
         yield f"{listed}, and `pgstead restore --to` uses them for a moment before the change"
 
 
-def _former(session: Session) -> Place | None:
-    """The place in use. For a stack of an earlier release, only its machines know it."""
-    if known := places.in_use(session):
+def _former(session: Session) -> list[Place]:
+    """The places in use. For a stack of an earlier release, only its machines know the one."""
+    if known := places.all_in_use(session):
         return known
     for address, recorded in session.state.recorded().items():
         if archives(recorded):
             with suppress(PlatformError):
                 if found := _configured(session, address.removeprefix(f"{MACHINE}.")):
-                    return found
-    return None
+                    return [found]
+    return []
 
 
 def _configured(session: Session, machine: str) -> Place | None:
@@ -93,33 +99,38 @@ def _configured(session: Session, machine: str) -> Place | None:
 
 
 def prepare(session: Session, plan: Plan) -> None:
-    """Before a plan is applied: try a new repository, and remember the former one.
+    """Before a plan is applied: try each new repository, and remember the former ones.
 
-    Raises `NotReady` if a member that runs cannot write to it; nothing has changed then.
+    Raises `NotReady` if a member that runs cannot write to a new one; nothing has changed then.
     """
-    before, after = _former(session), places.wanted(session)
-    if after is None:
-        if before is not None:
-            places.remember(session, replace(before, until=time.time()))
-        return
-    stays = before is not None and before.is_same(after)
-    if before is not None and stays and before.access == after.access:
+    before, wanted = _former(session), places.all_wanted(session)
+    after = [_prepared(session, plan, name, place, before) for name, place in wanted.items()]
+    ended = [old for old in before if not any(map(old.is_same, after))]
+    checked = {machine for place in after for machine in place.checked}
+    for target in servers(session) if ended and after else ():
+        if checked.intersection(target.machines):
+            _archive_the_rest(session, target, (FIRST, SECOND)[: len(before)])
+    if ended or after:
+        places.remember(session, *(replace(old, until=time.time()) for old in ended), *after)
+
+
+def _prepared(
+    session: Session, plan: Plan, name: str, place: Place, before: Sequence[Place]
+) -> Place:
+    """What to remember of the place of the repository with that name."""
+    same = next(filter(place.is_same, before), None)
+    if same is not None and same.access == place.access:
         new = [one.address for one in plan.pending if one.action is Action.CREATE]
-        checked = tuple(one for one in before.checked if f"{MACHINE}.{one}" not in new)
-        places.remember(session, replace(before, checked=checked))
-        return
-    checked = _try_first(session, plan, after, only_login=stays)
-    known = [*places.remembered(session), *filter(None, [before])]
-    after = replace(next(filter(after.is_same, known), after), access=after.access, until=None)
-    ended = []
-    if before is not None and not stays:
-        for target in (one for one in servers(session) if set(one.machines) & set(checked)):
-            _archive_the_rest(session, target)
-        ended.append(replace(before, until=time.time()))
-    places.remember(session, *ended, replace(after, checked=checked))
+        checked = tuple(one for one in same.checked if f"{MACHINE}.{one}" not in new)
+        return replace(same, checked=checked)
+    checked = _try_first(session, plan, name, place, only_login=same is not None)
+    known = next(filter(place.is_same, (*places.remembered(session), *before)), place)
+    return replace(known, access=place.access, until=None, checked=checked)
 
 
-def _try_first(session: Session, plan: Plan, place: Place, *, only_login: bool) -> tuple[str, ...]:
+def _try_first(
+    session: Session, plan: Plan, name: str, place: Place, *, only_login: bool
+) -> tuple[str, ...]:
     """The members that exist and can write there. Raises `NotReady` if one cannot.
 
     A new login to a repository that the former one cannot use either does no harm: `up` goes on
@@ -130,49 +141,57 @@ def _try_first(session: Session, plan: Plan, place: Place, *, only_login: bool) 
     for target in servers(session):
         members = [one for one in _on(session, target) if f"{MACHINE}.{one}" in there]
         problems, good = _try_out(session, members, place)
-        if problems and (not only_login or _try_out(session, members, None)[1]):
-            raise _unwritable(place, problems, "nothing was changed; correct `backup.repository`")
+        if problems and (not only_login or _try_out(session, members, name)[1]):
+            hint = f"nothing was changed; correct `{repository_key(name)}`"
+            raise _unwritable(place, problems, hint)
         checked += good
     return checked
 
 
-def _archive_the_rest(session: Session, target: Servers) -> None:
-    """So the former repository alone has every moment until now.
+def _archive_the_rest(session: Session, target: Servers, repositories: Sequence[str]) -> None:
+    """So a former repository alone has every moment until now.
 
     If it is unavailable, what waits for it goes to the new one: a restore looks in both.
     """
-    with suppress(PgsteadError):
-        ask(session, leading(target), "probe")
-        flush(session, target, Wanted(moment=time.time()))
+    for name in repositories:
+        with suppress(PgsteadError):
+            archive_last_writes(session, leading(target), name)
 
 
 def confirm(session: Session, plan: Plan) -> tuple[str, ...]:
-    """After a plan was applied: try the repository from members that never did. Gives warnings.
+    """After a plan was applied: try each repository from members that never did. Gives warnings.
 
     Raises `NotReady` if one cannot write to it, unless the others cannot either, which once could.
     """
-    place = places.in_use(session)
-    if place is None or session.stack.backup is None:
-        return ()
+    return tuple(
+        warning
+        for name, wanted in places.all_wanted(session).items()
+        for place in filter(wanted.is_same, places.all_in_use(session))
+        for warning in _confirmed(session, plan, name, place)
+    )
+
+
+def _confirmed(session: Session, plan: Plan, name: str, place: Place) -> Iterator[str]:
     away = {one.address for one in plan.left_out}
-    warnings = []
+    has_two = len(places.all_in_use(session)) > 1
     for target in servers(session):
         members = [one for one in _on(session, target) if f"{MACHINE}.{one}" not in away]
         if set(members) <= set(place.checked):
             continue
-        once_could = not set(members).isdisjoint(place.checked)
-        problems, good = _try_out(session, members, None)
+        # One of two may have been lost together with all machines, and so have never been tried.
+        once_could = not set(members).isdisjoint(place.checked) or (has_two and place.placeholders)
+        problems, good = _try_out(session, members, name)
         place = replace(place, checked=tuple(sorted({*place.checked, *good})))
         places.remember(session, place)
         if not problems:
             continue
-        hint = "the servers run, but without backups; correct that, and run `pgstead up` again"
+        without = "backups there" if has_two else "backups"
+        hint = f"the servers run, but without {without}; correct that, and run `pgstead up` again"
         error = _unwritable(place, problems, hint)
         is_outage = once_could and not good and _UNSHARED not in error.message
         if not is_outage and not session.filling.exists():
             raise error
-        warnings.append(error.message)
-    return tuple(warnings)
+        yield error.message
 
 
 def _on(session: Session, target: Servers) -> list[str]:
@@ -183,22 +202,24 @@ _UNSHARED = "the folder is not shared"
 
 
 def _try_out(
-    session: Session, machines: Sequence[str], other: Place | None
+    session: Session, machines: Sequence[str], where: Place | str
 ) -> tuple[dict[str, str], tuple[str, ...]]:
     """Why machines cannot write there, and those that can; the others do not answer.
 
-    Each writes a file, and one of them reads and deletes all. `other` is a place that they do not
-    use yet.
+    Each writes a file, and one of them reads and deletes all. It is the name of a repository that
+    they have, or a place that they do not use yet.
     """
     token, settings, problems = secrets.token_hex(4), dict[str, Mapping[str, str]](), {}
 
     def probe(machine: str, **request: Any) -> list[str] | None:
         try:
-            if other is not None and machine not in settings:
+            if isinstance(where, str):
+                settings[machine] = {"repository": where}
+            elif machine not in settings:
                 own = places.program_settings(session, machine)
-                lent = places.lent(session, machine, other, own["cluster"])
+                lent = places.lent(session, machine, where, own["cluster"])
                 settings[machine] = own | lending.enter_context(lent)
-            return list(ask(session, machine, "probe", server=settings.get(machine), **request))
+            return list(ask(session, machine, "probe", server=settings[machine], **request))
         except Failed as error:
             problems[machine] = error.message.removeprefix(f"{machine}: ")
         except PlatformError:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
@@ -41,7 +41,13 @@ from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups import places
 from pgstead.operations.backups.restore_outcome import give_up_slots, outcome, settle
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
-from pgstead.operations.backups.restore_source import Source, point_to
+from pgstead.operations.backups.restore_source import (
+    SOURCE_THEN,
+    Source,
+    own_settings,
+    point_to,
+    repositories_read,
+)
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
@@ -86,7 +92,8 @@ class Restored:
 class _Run:
     """One run of a restore, and what it has found out.
 
-    `stopped` tells that the servers may be stopped, also by an earlier run.
+    `stopped` tells that the servers may be stopped, also by an earlier run. `reads` are the
+    settings with which the machine reads the backups.
     """
 
     session: Session
@@ -95,6 +102,7 @@ class _Run:
     stopped: bool
     kept: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    reads: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def others(self) -> list[str]:
@@ -133,7 +141,8 @@ def restore(
             planned = make_plan(session, wanted, planned)
             _check_etcd(session, only_target(session, planned.target))
             if planned.system is None:  # else the machine first needs access to the backups
-                _check_room(session, only_target(session, planned.target), planned)
+                reads = own_settings(session, planned.source)
+                _check_room(session, only_target(session, planned.target), planned, reads)
             if not accept(planned):
                 return None
         return carry_out(session, planned, say=say, tell=tell, began=began)
@@ -216,8 +225,8 @@ def _steps_of_data(run: _Run) -> Iterator[Step]:
     """Bring the data to one machine. The servers stop first only if it needs their space."""
     planned = run.planned
     with _undone(run):
-        come_from(run.session, planned)
-        stop_first = _check_room(run.session, run.target, planned)
+        run.reads = come_from(run.session, planned)
+        stop_first = _check_room(run.session, run.target, planned, run.reads)
     stop = Step("stop PostgreSQL, standbys first", partial(_stop, run))
     if stop_first:
         yield stop
@@ -247,11 +256,15 @@ def request_of(planned: Restoring) -> dict[str, Any]:
     }
 
 
-def _check_room(session: Session, target: Servers, planned: Restoring) -> bool:
+def _check_room(
+    session: Session, target: Servers, planned: Restoring, reads: Mapping[str, str]
+) -> bool:
     """Raise `Refused` unless each member can hold the data. Whether they have to stop first."""
     what = "the disks to be checked"
     try:
-        found = calls.follow(session, planned.machine, "room", what=what, **request_of(planned))
+        found = calls.follow(
+            session, planned.machine, "room", what=what, server=reads, **request_of(planned)
+        )
         needs = {"sizes": found["sizes"], "homes": found["homes"]}
         others = {one: one for one in target.machines if one != planned.machine}
         together(lambda one: calls.ask(session, one, "standby-room", **needs), others)
@@ -268,7 +281,7 @@ def _stop(run: _Run) -> None:
     session, target, planned = run.session, run.target, run.planned
     if not run.stopped and not request_of(planned)["target"]:
         with _undone(run):  # it has served since, and all that it wrote is wanted
-            flush(session, target, planned)
+            flush(session, target, Wanted() if planned.origin else planned)
     last = planned.machine
     with suppress(NotReady):
         last = leading(target)
@@ -366,18 +379,30 @@ def _work(run: _Run, verb: str, what: str) -> None:
     with _undone(run):
         if verb != "restore":
             push_passwords(run.session, run.target, machine, run.planned.dropping)
-        calls.follow(run.session, machine, verb, what=what, **request_of(run.planned))
+        calls.follow(
+            run.session, machine, verb, what=what, server=run.reads, **request_of(run.planned)
+        )
 
 
-def come_from(session: Session, planned: Restoring) -> None:
-    """Have the machine look for backups of another cluster, if that is where they come from."""
+def come_from(session: Session, planned: Restoring) -> dict[str, str]:
+    """Have the machine look for backups of another cluster, if that is where they come from.
+
+    Gives the settings for its requests, which choose among a stack's two repositories.
+    """
     file, name = planned.origin or (None, planned.target)
     with open_session(Path(file)) if file else nullcontext(session) as owner:
+        settings = own_settings(owner, planned.source)
         place = places.wanted(owner) if file else None
-        if planned.place is not None:
+        if planned.place is not None and (file or not settings):
             place = places.remembered(owner)[planned.place]
+        others = repositories_read(owner, planned.source)[1:] if file else []
+        then = [places.all_wanted(owner)[other] for other in others]
         folder = places.folder_name(owner, only_target(owner, name))
     point_to(session, planned.machine, planned.source, place, folder)
+    for other in then:
+        sent = places.send(session, planned.machine, other, folder, SOURCE_THEN)
+        settings["then_conf"] = sent["conf"]
+    return settings
 
 
 def push_passwords(

@@ -18,7 +18,8 @@ from typing import Any
 
 from pgstead import spec
 from pgstead.clusters.backups.catalog import targets
-from pgstead.clusters.backups.etcd_snapshots import clusters, look
+from pgstead.clusters.backups.etcd_snapshots import clusters, in_each_repository
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.servers import Servers
 from pgstead.engine.secrets.keys import passing_key
 from pgstead.engine.state.export import put_content, read_passphrase
@@ -120,15 +121,31 @@ def of_cluster(
 ) -> Wanted:
     """What is wanted of a stack that is up, with the backups of the cluster with that id."""
     with open_session(file, command=RESTORE) as session:
-        found, _ = inventory.search(session, place, read_passphrase(passphrase_file))
+        found, _ = _search(session, place, wanted, passphrase_file)
         chosen = inventory.named_cluster(found, cluster)
         target = _target_of(session, chosen, wanted.target)
         _check_version(session, target, chosen)
+        wanted = replace(wanted, repository=_repository_of(session, chosen.place))
         if chosen.cluster.state == "in use":
             return replace(wanted, target=target.name)
         places.note_systems(session, [chosen.cluster.system])
         number = places.number_of(session, chosen.place)
         return replace(wanted, target=target.name, system=chosen.cluster.system, place=number)
+
+
+def _search(
+    session: Session, place: str | None, wanted: Wanted, passphrase_file: Path | None
+) -> tuple[tuple[Found, ...], tuple[str, ...]]:
+    if wanted.repository:
+        repositories_of(session, wanted.repository)
+    passphrase = read_passphrase(passphrase_file)
+    return inventory.search(session, place, passphrase, repository=wanted.repository)
+
+
+def _repository_of(session: Session, place: places.Place) -> str | None:
+    """Which of the stack's two repositories a place is in, if any."""
+    own = places.all_wanted(session)
+    return next((name for name in own if own[name].is_same(place) and len(own) > 1), None)
 
 
 def is_up(file: Path) -> bool:
@@ -161,13 +178,16 @@ def bring_back(
             with open_session(file, command=RESTORE) as session:
                 goal: dict[str, Any] = {"moment": wanted.moment, "point": wanted.point}
                 goal["backup"] = wanted.backup or ""
+                if repositories_of(session, wanted.repository) == (wanted.repository,):
+                    only = places.all_wanted(session)[str(wanted.repository)]
+                    goal |= {"place": places.position_of(session, only), "continues": False}
                 plans = session.filling.load() or ()
                 session.filling.write([replace(planned, **goal) for planned in plans])
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
         _check_leads(session)
-        found, unread = inventory.search(session, place, read_passphrase(passphrase_file))
+        found, unread = _search(session, place, wanted, passphrase_file)
         talk.asking.warn(unread)
         _check_empty(session, found)
         picked = _pick(session, found, wanted, chosen, place or "its repository")
@@ -186,7 +206,8 @@ def bring_back(
     with open_session(file, command=RESTORE) as session:
         _prefer_versions(session, picked)
         lost = tuple(
-            _lost(session, name, one, wanted, named=bool(chosen)) for name, one in picked.items()
+            _lost(session, name, one, wanted, named=bool(chosen), preferred=place is not None)
+            for name, one in picked.items()
         )
         session.materials.save()
         session.filling.write(lost)
@@ -307,20 +328,32 @@ def _check_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
         )
 
 
-def _lost(session: Session, name: str, found: Found, wanted: Wanted, *, named: bool) -> Restoring:
-    """What a server lost. Which backup has it is asked once there are machines to ask."""
+def _lost(
+    session: Session, name: str, found: Found, wanted: Wanted, *, named: bool, preferred: bool
+) -> Restoring:
+    """What a server lost. Which backup has it is asked once there are machines to ask.
+
+    Of the stack's two repositories, one that is `named` is read alone, a `preferred` one first.
+    """
     _check_version(session, only_target(session, name), found)
     own, place = places.wanted(session), found.place
     assert own is not None  # noqa: S101 - the stack has backups
+    is_one_of_two = _repository_of(session, place) is not None
     # pgstead's own folder on a new computer gets a copy: the servers' user may not read the other.
     copied = (
-        session.stack.backup is not None
+        not is_one_of_two
+        and session.stack.backup is not None
         and session.stack.backup.repository is None
         and (place.kind, place.key) == ("folder", own.key)
         and not Path(own.folder).exists()
     )
     # A former repository is found by itself, together with the WAL that follows in the present one.
     former = any(place.is_same(one) and one.until for one in places.remembered(session))
+    alone = named or wanted.repository is not None
+    if is_one_of_two:
+        number = places.position_of(session, place) if alone or preferred else None
+    else:
+        number = None if copied or (former and not named) else places.number_of(session, place)
     return Restoring(
         target=name,
         machine="",
@@ -333,7 +366,8 @@ def _lost(session: Session, name: str, found: Found, wanted: Wanted, *, named: b
         keep=stamp(),
         system=found.cluster.system,
         folder=place.folder if copied else None,
-        place=None if copied or (former and not named) else places.number_of(session, place),
+        place=number,
+        continues=is_one_of_two and not alone,
     )
 
 
@@ -377,7 +411,9 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
         session.filling.clear()
         talk.asking.warn(store(session))
         # A copy beside the original has a repository of its own, and nothing in it.
-        for etcd in (one for one in clusters(session) if look(session, one).taken):
+        for etcd in clusters(session):
+            if not any(snapshots.taken for snapshots in in_each_repository(session, etcd)):
+                continue
             words = f"`pgstead etcd restore {file} --server {etcd.name} --latest` brings its keys"
             talk.asking.warn((f"etcd cluster {etcd.name} is new and empty: {words}",))
     return tuple(done)

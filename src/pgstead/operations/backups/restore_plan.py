@@ -4,19 +4,32 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
+from math import inf
 from typing import Any
 
+from pgstead.agent.backups.repository_names import IN_OTHER_REPOSITORY
 from pgstead.agent.common.wal import format_lsn
 from pgstead.clusters.backups.calls import follow
 from pgstead.clusters.backups.catalog import taken_backups
-from pgstead.clusters.backups.timelines import Choice, check_label, choose, shown
+from pgstead.clusters.backups.repositories import repositories_of
+from pgstead.clusters.backups.timelines import Choice, TakenBackup, check_label, choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations.backups.restore_outcome import survey
-from pgstead.operations.backups.restore_source import Source, about, holding, reading, timelines_in
+from pgstead.operations.backups.restore_source import (
+    Source,
+    about,
+    candidates,
+    continuation,
+    only_in,
+    reading,
+    repositories_read,
+    timelines_in,
+)
 from pgstead.operations.backups.take import only_target, points
 from pgstead.operations.session import Session
 from pgstead.platforms.base import stamp
@@ -40,6 +53,8 @@ class Wanted:
     system: str | None = None
     place: int | None = None
     """Another cluster's backups to restore, as in `restore_source.Source`."""
+    repository: str | None = None
+    """`first` or `second`, to read only that one; by default the first one that can serve."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,17 +137,25 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
     if wanted.moment is not None and wanted.moment > now:
         raise SpecError(f"{shown(wanted.moment)} is in the future")
     machine = before.machine if before else source(target)
-    read = before.source if before and not wanted.system else Source(wanted.system, wanted.place)
-    around = wanted.moment or points(session).get(f"{target.name}/{wanted.point}") or now
-    read = holding(session, machine, target, read, around)
-    with reading(session, machine, target, read) as other:
-        search = _Search(session, target, machine, other, wanted)
-        choice, stop = search.goal(now)
-    if read.place is not None and choice.timeline == "latest":  # the other repository has more
+    read = Source(wanted.system, wanted.place)
+    if before and before.system and not wanted.system:
+        read = before.source
+    if wanted.repository:
+        read = only_in(session, read, wanted.repository)
+    search, choice, stop = _first_serving(_Search(session, target, machine, read, wanted), now)
+    read = search.source
+    if choice.timeline == "latest" and search.may_lack_timelines():
         own = choice.number == choice.backup.timeline
         choice = replace(choice, timeline="current" if own else str(choice.number))
     slots, unlogged = (before.slots, before.unlogged) if before else survey(session, target)
     backup = choice.backup
+    lsn = None if stop.position is None else max(stop.position, backup.position)
+    older = (
+        one
+        for one in choice.older
+        if choice.timeline != "current" or one.timeline == backup.timeline
+        if lsn is None or one.position <= lsn
+    )
     return Restoring(
         target=target.name,
         machine=machine,
@@ -149,8 +172,8 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         wal=choice.wal,
         seconds=choice.seconds,
         point_made=stop.point_made,
-        lsn=None if stop.position is None else format_lsn(max(stop.position, backup.position)),
-        older=tuple(one.label for one in choice.older),
+        lsn=None if lsn is None else format_lsn(lsn),
+        older=tuple(one.label for one in older),
         dropping=stop.dropping,
         slots=slots,
         unlogged=unlogged,
@@ -158,6 +181,28 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         place=read.place,
         continues=read.continues,
     )
+
+
+def _first_serving(search: _Search, now: float) -> tuple[_Search, Choice, _Stop]:
+    """The search in the first repository that leads to what is wanted, and what it has found."""
+    session, machine, target, wanted = search.session, search.machine, search.target, search.wanted
+    around = wanted.moment or points(session).get(f"{target.name}/{wanted.point}") or now
+    sources, errors = candidates(session, machine, target, search.source, around)
+    for candidate in sources:
+        try:
+            with reading(session, machine, target, candidate) as other:
+                search = replace(search, source=candidate, other=other)
+                choice, stop = search.goal(now)
+        except (NotReady, Refused, SpecError) as error:
+            errors["".join(repositories_read(session, candidate)[:1]) or "former"] = error
+            continue
+        unused = (f"the {name} repository cannot serve: {errors[name].message}" for name in errors)
+        return search, choice, replace(stop, notes=(*unused, *stop.notes))
+    *_, last = errors.values()
+    if len({error.message for error in errors.values()}) == 1:
+        raise last
+    reasons = "".join(f"\n  {name}: {errors[name].message}" for name in sorted(errors))
+    raise type(last)(f"neither repository can serve:{reasons}", hint=last.hint)
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,13 +217,24 @@ class _Stop:
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """Finds what is wanted in a repository; `other` are the settings for another cluster's."""
+    """Finds what is wanted in a repository; `other` are the settings that read the `source`."""
 
     session: Session
     target: Servers
     machine: str
-    other: Mapping[str, str]
+    source: Source
     wanted: Wanted
+    other: Mapping[str, str] = field(default_factory=dict)
+
+    def may_lack_timelines(self) -> bool:
+        """Whether another repository may have later timelines, which recovery is not to follow.
+
+        The end of a running cluster's archive is always followed: a failover may come between.
+        """
+        read = repositories_read(self.session, self.source)
+        if not read:
+            return self.source.place is not None
+        return len(read) == 1 and (self.wanted.moment, self.wanted.point) != (None, None)
 
     def goal(self, now: float) -> tuple[Choice, _Stop]:
         """Raises `SpecError` and `Refused` where it cannot be reached."""
@@ -189,7 +245,15 @@ class _Search:
         if self.wanted.backup is not None:
             check_label(self.wanted.backup, taken)
         timelines = timelines_in(self.session, self.machine, self.other)
-        chosen = partial(choose, taken, timelines, label=self.wanted.backup)
+        spare = self._spare_backups()
+
+        def chosen(moment: float, limit: float = inf) -> Choice:
+            choice = choose(taken, timelines, moment, self.wanted.backup, limit)
+            with suppress(Refused):
+                then = choose(spare, timelines, moment, limit=limit)
+                choice = replace(choice, older=(*choice.older, then.backup, *then.older))
+            return choice
+
         if self.wanted.point is not None:
             made, position = self._point(self.wanted.point)
             if position is None:
@@ -207,6 +271,13 @@ class _Search:
         notes = (early,) if found["early"] else ()
         stop = _Stop(found["position"], None, tuple(found["dropping"]), notes)
         return chosen(moment, limit=found["limit"]), stop
+
+    def _spare_backups(self) -> list[TakenBackup]:
+        """Those of the other repository, for the case that all in this one are damaged."""
+        if self.wanted.backup or len(repositories_read(self.session, self.source)) <= 1:
+            return []
+        taken = taken_backups(self.session, self.machine, continuation(self.other))
+        return [replace(one, label=f"{one.label}{IN_OTHER_REPOSITORY}") for one in taken]
 
     def _moment(self, moment: float, newest: Choice) -> Mapping[str, Any]:
         """Only a later commit shows that the archive has all commits until the moment."""
@@ -257,7 +328,7 @@ class _Search:
     def _flush(self) -> bool:
         """Have the last writes archived; whether a server did that."""
         return not self.session.filling.exists() and _flushed(
-            self.session, self.target, self.wanted
+            self.session, self.target, self.wanted, self.source
         )
 
 
@@ -275,22 +346,29 @@ def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> Non
     Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
     lack rows without a word.
     """
-    _flushed(session, target, planned)
+    _flushed(session, target, planned, planned.source if isinstance(planned, Restoring) else None)
 
 
-def _flushed(session: Session, target: Servers, planned: Restoring | Wanted) -> bool:
+def _flushed(
+    session: Session, target: Servers, planned: Restoring | Wanted, read: Source | None
+) -> bool:
+    """One repository is enough, of those that are `read` if they are the stack's own."""
     try:
         machine = leading(target)
     except NotReady:  # nobody writes
         return False
-    try:
-        return bool(follow(session, machine, "flush", what="the last WAL to be archived"))
-    except NotReady as error:
-        if planned.moment is None and planned.point is None:
-            raise NotReady(
-                f"the last writes cannot be archived, so nothing was stopped: {error.message}",
-                hint="`pgstead backups` shows what waits; run the command again once it is done",
-            ) from error
+    reasons = []
+    for name in (read and repositories_read(session, read)) or repositories_of(session):
+        try:
+            what, server = "the last WAL to be archived", {"repository": name}
+            return bool(follow(session, machine, "flush", what=what, server=server))
+        except NotReady as error:
+            reasons.append(error.message)
+    if planned.moment is None and planned.point is None:
+        raise NotReady(
+            f"the last writes cannot be archived, so nothing was stopped: {'; '.join(reasons)}",
+            hint="`pgstead backups` shows what waits; run the command again once it is done",
+        )
     return False
 
 

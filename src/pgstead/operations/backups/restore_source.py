@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from math import inf
 
+from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.clusters.backups.calls import ask
 from pgstead.clusters.backups.catalog import archived_timelines, taken_backups
-from pgstead.clusters.backups.timelines import Timeline
+from pgstead.clusters.backups.repositories import repositories_of
+from pgstead.clusters.backups.timelines import TakenBackup, Timeline
 from pgstead.clusters.servers import Servers
-from pgstead.errors import NotReady
+from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.machine import File, path
-from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES
+from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES, configuration_of
 from pgstead.operations.backups import places
 from pgstead.operations.session import Session
+from pgstead.parallel import together
 
 SOURCE = "source"
 """The note that names the cluster whose WAL a recovery fetches; `source.conf` says where it is."""
@@ -22,18 +26,47 @@ SOURCE = "source"
 CONTINUES = f"{SOURCE}.continues"
 """The note that WAL which is missing there may be in the stack's own repository."""
 
+SOURCE_THEN = f"{SOURCE}-then"
+"""How a copy beside its original reaches the other one of the original's two repositories."""
+
 
 @dataclass(frozen=True, slots=True)
 class Source:
     """A cluster's `system` identifier, and the number of its `place` among those of the state.
 
     Without them it is the running cluster, and the repository in use. If it `continues`, that
-    repository has the WAL that follows.
+    repository has the WAL that follows. A `place` may also be one of the stack's two repositories:
+    then it `continues` in the other one, or else is read alone.
     """
 
     system: str | None = None
     place: int | None = None
     continues: bool = False
+
+
+def repositories_read(session: Session, source: Source) -> list[str]:
+    """Which of a stack's two repositories it reads, that with the backups first; maybe none."""
+    numbers = places.both_in_use(session)
+    own = numbers.get(FIRST) if source.place is None else source.place
+    names = sorted(numbers, key=lambda name: numbers[name] != own)
+    return names[: 2 if source.continues else 1] if own in numbers.values() else []
+
+
+def own_settings(session: Session, source: Source) -> dict[str, str]:
+    """What makes the backup program read these repositories."""
+    names = repositories_read(session, source)
+    then = {"then_conf": path(configuration_of(names[1]))} if names[1:] else {}
+    return {"repository": names[0], **then} if names else {}
+
+
+def only_in(session: Session, source: Source, repository: str) -> Source:
+    """The same cluster in the `first` or `second` repository alone."""
+    repositories_of(session, repository)
+    if numbers := places.both_in_use(session):
+        return Source(source.system, numbers[repository])
+    if repository != FIRST:
+        raise SpecError(f"the {repository} repository is not set up yet", hint="run `pgstead up`")
+    return source
 
 
 @contextmanager
@@ -42,44 +75,88 @@ def reading(
 ) -> Iterator[dict[str, str]]:
     """The settings with which the machine's backup program reads these backups."""
     stanza = {"stanza_of": source.system} if source.system else {}
-    if source.place is None:
-        yield stanza
+    if source.place is None or repositories_read(session, source):
+        yield stanza | own_settings(session, source)
         return
     place = places.remembered(session)[source.place]
     with places.lent(session, machine, place, places.folder_name(session, target)) as settings:
         yield settings | stanza | ({"then_conf": path(CONFIGURATION)} if source.continues else {})
 
 
+def candidates(
+    session: Session, machine: str, target: Servers, source: Source, moment: float
+) -> tuple[list[Source], dict[str, PgsteadError]]:
+    """The sources to try in turn for a moment, and why a repository of two cannot be read."""
+    names = repositories_read(session, source)
+    if not names:
+        return [holding(session, machine, target, source, moment)], {}
+    if source.place is not None and not source.continues:
+        return [source], {}
+    errors: dict[str, PgsteadError] = {}
+    stanza = {"stanza_of": source.system} if source.system else {}
+
+    def taken_in(name: str) -> tuple[TakenBackup, ...]:
+        try:
+            return taken_backups(session, machine, {"repository": name, **stanza})
+        except (NotReady, Refused) as error:
+            errors[name] = error
+            return ()
+
+    names = repositories_read(session, replace(source, continues=True))
+    taken = together(taken_in, {name: name for name in names})
+    is_held = any(backup.end <= moment for each in taken.values() for backup in each)
+    if not is_held and (former := _former_holding(session, machine, target, source, moment)):
+        return [former], errors
+    numbers: dict[str, int | None] = {**places.both_in_use(session), FIRST: None}
+    joins = all(taken.values())
+    return [Source(source.system, numbers[n], joins) for n in names if n not in errors], errors
+
+
 def holding(
     session: Session, machine: str, target: Servers, source: Source, moment: float
 ) -> Source:
     """That source; or a former repository, if only that has a backup from before the moment."""
-
-    def has_one(one: Source) -> bool:
-        with reading(session, machine, target, one) as settings:
-            return any(each.end <= moment for each in taken_backups(session, machine, settings))
-
     source = Source(source.system) if source.continues else source
+    has_former = any(place.until for place in places.remembered(session))
+    if source.place is not None or not has_former:
+        return source
+    if _has_backup(session, machine, target, source, moment):
+        return source
+    return _former_holding(session, machine, target, source, moment) or source
+
+
+def _has_backup(
+    session: Session, machine: str, target: Servers, source: Source, moment: float
+) -> bool:
+    with reading(session, machine, target, source) as settings:
+        return any(each.end <= moment for each in taken_backups(session, machine, settings))
+
+
+def _former_holding(
+    session: Session, machine: str, target: Servers, source: Source, moment: float
+) -> Source | None:
+    """The last of the former repositories that has a backup from before the moment."""
     known = places.remembered(session)
     ended = sorted((one.until, number) for number, one in enumerate(known) if one.until)
-    if source.place is not None or not ended or has_one(source):
-        return source
     for _, number in reversed(ended):
         former = Source(source.system or ask(session, machine, "stanza"), number, continues=True)
         try:
-            if has_one(former):
+            if _has_backup(session, machine, target, former, moment):
                 return former
         except NotReady as error:
             words = f"earlier backups are in {known[number].address}, which cannot be read"
             raise NotReady(f"{words}: {error.message}", hint="nothing was stopped") from None
-    return source
+    return None
 
 
 def about(session: Session, source: Source) -> tuple[str, ...]:
     """What the user should know of it, in sentences."""
     if source.place is None:
         return ()
-    return (f"the backup is in {places.remembered(session)[source.place].address}",)
+    address = places.remembered(session)[source.place].address
+    if len(repositories_read(session, source)) == 1:
+        return (f"only {address} is read: what the other repository alone has is not restored",)
+    return (f"the backup is in {address}",)
 
 
 def timelines_in(
@@ -89,16 +166,23 @@ def timelines_in(
     found = archived_timelines(session, machine, settings)
     if "then_conf" not in settings:
         return found
-    return joined(found, archived_timelines(session, machine, {"stanza_of": settings["stanza_of"]}))
+    return joined(found, archived_timelines(session, machine, continuation(settings)))
+
+
+def continuation(settings: Mapping[str, str]) -> dict[str, str]:
+    """The settings that read the repository of `then_conf`."""
+    stanza = {"stanza_of": settings["stanza_of"]} if "stanza_of" in settings else {}
+    return {"repository": SECOND if settings.get("repository") == FIRST else FIRST, **stanza}
 
 
 def joined(earlier: Sequence[Timeline], later: Sequence[Timeline]) -> tuple[Timeline, ...]:
-    """Two archives of one cluster as one. The earlier one knows when its timelines began."""
+    """Two archives of one cluster as one. A timeline began when either one got its history."""
     found = {one.number: one for one in earlier}
     for one in later:
         known = found.get(one.number, replace(one, archived=()))
         rows = sorted((*known.archived, *one.archived), key=lambda row: row.begin)
-        found[one.number] = replace(known, archived=tuple(rows))
+        first = min(known, one, key=lambda line: line.since or inf)
+        found[one.number] = replace(first, archived=tuple(rows))
     return tuple(found[number] for number in sorted(found))
 
 
@@ -108,7 +192,8 @@ def point_to(
     """Have a recovery on that machine read the folder `name` of that place, or its own."""
     reach = session.platform.reach(machine)
     reach.run(("rm", "-f", *(path(f"{NOTES}/{one}") for one in (SOURCE, CONTINUES))))
-    places.withdraw(session, machine, SOURCE)
+    for note in (SOURCE, SOURCE_THEN):
+        places.withdraw(session, machine, note)
     if source.system is None:
         return
     if place is not None:

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clients.postgres import connect
 from pgstead.clusters.backups import etcd_snapshots
 from pgstead.clusters.backups.calls import follow
 from pgstead.clusters.backups.catalog import (
     Backups,
     everything,
+    in_each_repository,
     look,
     targets,
 )
 from pgstead.clusters.backups.etcd_snapshots import Snapshots
+from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
-from pgstead.errors import SpecError
+from pgstead.errors import NotReady, SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.site_refusals import refuse_following
@@ -49,8 +52,11 @@ def backup(
     full: bool,
     say: Callable[[str], None],
     tell: Tell = nobody,
+    repository: str | None = None,
 ) -> tuple[Backups | Snapshots, ...]:
     """Take a backup now, of all or of that target; only what changed, unless `full`.
+
+    Each repository gets one, unless a `repository` is named: `first` or `second`.
 
     Raises `SpecError` where there are none, `NotReady` with pgBackRest's words where it fails, and
     `Interrupted` on Ctrl-C: what has begun on a server goes on there.
@@ -63,59 +69,97 @@ def backup(
         hint=f"`pgstead backups {file}` shows it once it is done",
         tell=tell,
         some=everything,
+        repository=repository,
     )
 
 
 def _on_each(
     file: Path,
     name: str | None,
-    work: Callable[[Session, T], R],
+    work: Callable[[Session, T, str], R],
     *,
     message: str,
     hint: str,
     tell: Tell,
     some: Callable[[Session, str | None], tuple[T, ...]],
+    repository: str | None,
 ) -> tuple[R, ...]:
     """Do the work on `some`, or the one of that name; `message` and `hint` are for Ctrl-C."""
     with open_session(file) as session:
         session.must_exist()
-        chosen = some(session, name)
+        chosen, repositories = some(session, name), repositories_of(session, repository)
         if any(isinstance(one, Servers) for one in chosen):
             refuse_following(session, "it takes and checks no backups")
         return stoppable(
-            lambda: tuple(work(session, one) for one in chosen),
+            lambda: tuple(
+                done
+                for one in chosen
+                for done in _in_each(partial(work, session, one), repositories)
+            ),
             message=message,
             hint=hint,
             tell=tell,
         )
 
 
+def _in_each(work: Callable[[str], R], repositories: Sequence[str]) -> list[R]:
+    """The work in each repository. If it fails in one, the other gets its turn all the same."""
+    done, failures = {}, {}
+    for name in repositories:
+        try:
+            done[name] = work(name)
+        except NotReady as error:
+            if not name:
+                raise
+            failures[name] = error
+    if failures:
+        lines = [f"in the {name} repository: {error.message}" for name, error in failures.items()]
+        lines += (f"in the {name} repository, it succeeded" for name in done)
+        raise NotReady("\n".join(lines), hint=next(iter(failures.values())).hint)
+    return list(done.values())
+
+
 def _taken(
-    session: Session, target: Servers | EtcdCluster, *, full: bool, say: Callable[[str], None]
+    session: Session,
+    target: Servers | EtcdCluster,
+    repository: str,
+    *,
+    full: bool,
+    say: Callable[[str], None],
 ) -> Backups | Snapshots:
     if isinstance(target, EtcdCluster):
-        return etcd_snapshots.take(session, target, say=say)
+        return etcd_snapshots.take(session, target, say=say, repository=repository)
     machine = leading(target)
     kind = "full" if full else "incr"
-    say(f"{target.name}: taking a backup on {machine}")
-    follow(session, machine, "backup", what=f"the backup of {target.name}", goes_on=True, kind=kind)
-    return look(session, target)
+    title, server = backups_title(target.name, repository), {"repository": repository}
+    say(f"{title}: taking a backup on {machine}")
+    what = f"the backup of {title}"
+    follow(session, machine, "backup", what=what, goes_on=True, server=server, kind=kind)
+    return look(session, target, repository)
 
 
 def backups(file: Path) -> tuple[Backups | Snapshots, ...]:
-    """The backups of every target. Raises `SpecError` where the stack has none."""
+    """The backups of every target, in each repository. Raises `SpecError` if there are none."""
     with open_session(file) as session:
         session.must_exist()
         return tuple(
-            etcd_snapshots.look(session, one)
-            if isinstance(one, EtcdCluster)
-            else look(session, one)
-            for one in everything(session)
+            found
+            for target in everything(session)
+            for found in (
+                etcd_snapshots.in_each_repository(session, target)
+                if isinstance(target, EtcdCluster)
+                else in_each_repository(session, target, thorough=True)
+            )
         )
 
 
 def verify(
-    file: Path, name: str | None, *, say: Callable[[str], None], tell: Tell = nobody
+    file: Path,
+    name: str | None,
+    *,
+    say: Callable[[str], None],
+    tell: Tell = nobody,
+    repository: str | None = None,
 ) -> tuple[Backups, ...]:
     """Restore the newest backup beside the leader's data, check every page and index, remove it.
 
@@ -129,14 +173,18 @@ def verify(
         hint=f"`pgstead backup verify {file}` begins it again",
         tell=tell,
         some=targets,
+        repository=repository,
     )
 
 
-def _tried(session: Session, target: Servers, *, say: Callable[[str], None]) -> Backups:
+def _tried(
+    session: Session, target: Servers, repository: str, *, say: Callable[[str], None]
+) -> Backups:
     machine = leading(target)
-    say(f"{target.name}: restoring the newest backup beside the data of {machine}")
-    follow(session, machine, "verify", what=f"the copy of {target.name} to be checked")
-    return look(session, target)
+    title, server = backups_title(target.name, repository), {"repository": repository}
+    say(f"{title}: restoring the newest backup beside the data of {machine}")
+    follow(session, machine, "verify", what=f"the copy of {title} to be checked", server=server)
+    return look(session, target, repository)
 
 
 def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]:
