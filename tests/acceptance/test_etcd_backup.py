@@ -178,6 +178,25 @@ def test_other_settings_of_backups_restart_no_etcd(stack: Stack) -> None:
     assert pids(stack) == before
 
 
+def test_a_second_repository_has_snapshots_that_restore_alone(stack: Stack) -> None:
+    far, near = stack.root / "backups/far", stack.root / "backups/keys"
+    second = {"second": {"repository": {"folder": str(far)}}}
+    stack.write(**document(backup=second, passwords=passwords(stack)))
+    stack.up()
+    put(app(stack), "/app/kept", "in both")
+    assert [each["repository"] for each in stack.json("backup")] == ["first", "second"]
+    app(stack).delete_prefix("/app/")
+    near.chmod(0)
+    try:
+        restore(stack, "--latest")
+    finally:
+        near.chmod(0o700)
+    assert values(app(stack))["/app/kept"] == "in both"
+    stack.write(**document(passwords=passwords(stack)))
+    stack.up()
+    assert stack.plan() == {}
+
+
 def test_all_data_lost_comes_back_and_the_members_are_as_any_others(stack: Stack) -> None:
     put(app(stack), "/app/kept", "of all")
     client = members(stack).etcd

@@ -38,6 +38,7 @@ LONGEST_FIRST = (
     "acceptance/repairs",
     "acceptance/test_restore_program",
     "acceptance/repositories",
+    "acceptance/test_second_backup_repository",
     "acceptance/quickstart",
     "acceptance/changes",
     "contract/test_platforms",

@@ -97,15 +97,18 @@ def stacks() -> Iterator[Stack]:
     key = pair.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
     public = pair.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     sftp = {"host": "a.example", "user": "a", "path": "/srv/a", "private_key": key}
-    for repository in (
-        {"folder": "/srv/backups"},
-        {"s3": {"bucket": "shop", "endpoint": "https://a.example", "key": "a", "secret": "b"}},
-        {"sftp": {**sftp, "host_keys": f"a.example {public}"}},
+    folder = {"folder": "/srv/backups"}
+    s3 = {"s3": {"bucket": "shop", "endpoint": "https://a.example", "key": "a", "secret": "b"}}
+    for backup in (
+        {"repository": folder},
+        {"repository": s3},
+        {"repository": {"sftp": {**sftp, "host_keys": f"a.example {public}"}}},
+        {"repository": folder, "second": {"repository": s3}},
     ):
         tree = {
             "name": "shop",
             "platform": {"kind": "memory"},
-            "backup": {"repository": repository},
+            "backup": backup,
             "cluster": {
                 "postgres": {"version": 15, "locale": "de_DE.UTF-8", "upgrade": {"fallback": "1d"}},
                 "load_balancer": {"pooler": {}, "metrics": {}},

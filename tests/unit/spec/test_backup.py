@@ -104,3 +104,34 @@ def test_host_keys_are_taken_from_a_scan_or_from_their_files() -> None:
 def test_an_sftp_server_that_cannot_work_is_refused(key: str, value: str, words: str) -> None:
     with pytest.raises(SpecError, match=rf"backup\.repository\.sftp\.{key}: .*{words}"):
         with_sftp(**{key: value})
+
+
+def with_second(**second: Any) -> Stack:
+    tree = repository("shop")
+    tree["backup"] |= {"incremental": "6h", "second": second}
+    return from_tree(tree, folder=Path("/nowhere"), environ={})
+
+
+def test_a_second_repository_has_the_schedule_of_the_first_unless_it_has_its_own() -> None:
+    backup = with_second(repository={"folder": "/far"}, keep="90d", verify=False).backup
+    assert backup is not None
+    first, second = backup.of_each_repository().values()
+    assert (first.keep, first.verify, first.s3 is None) == ("14d", "7d", False)
+    assert (second.keep, second.verify, second.s3 is None) == ("90d", False, True)
+    assert second.incremental == "6h"
+
+
+@pytest.mark.parametrize(
+    ("second", "words"),
+    [
+        ({"keep": "30d"}, "backup.second.repository: "),
+        (repository("shop", key="other", prefix="/pgstead/")["backup"], "must be another place"),
+        ({"repository": {"folder": "/far"}, "keep": "2d"}, "second.keep: must not be shorter"),
+        ({"repository": {"folder": "/far"}, "full": "30d"}, "second.full: must not be longer"),
+    ],
+)
+def test_a_second_repository_that_cannot_work_is_refused(
+    second: dict[str, Any], words: str
+) -> None:
+    with pytest.raises(SpecError, match=words):
+        with_second(**second)
