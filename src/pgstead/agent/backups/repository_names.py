@@ -18,4 +18,4 @@ def backups_title(target: str, repository: str) -> str:
 
 def backups_subject(target: str, repository: str) -> str:
     """How the subjects of their problems begin. Adding a second repository changes none."""
-    return f"{target} backups {SECOND}" if repository == SECOND else f"{target} backups"
+    return f"{target} backups-{SECOND}" if repository == SECOND else f"{target} backups"
