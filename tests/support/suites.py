@@ -25,6 +25,7 @@ QUICK = "(not real or quick) and not exhaustive"
 LONGEST_FIRST = (
     "acceptance/hosts",
     "acceptance/test_hosts_backup",
+    "acceptance/test_hosts_second_backup_repository",
     "acceptance/clients",
     "openstack",
     "acceptance/faults",
