@@ -23,6 +23,9 @@ USUAL = {
     "vm.dirty_background_bytes": "0",
     "vm.dirty_background_ratio": "10",
     "SwapTotal": "0",
+    "Hugepagesize": "2048",
+    "HugePages_Total": "0",
+    "shared_memory": "",
     "CommitLimit": str(8 * 1024**2),
     "transparent_hugepage": "always [madvise] never",
     "clocksource": "tsc",
@@ -112,3 +115,17 @@ def test_advice_is_given_once_and_does_not_fail_the_command(
     listed = json.loads(CliRunner().invoke(app, ["--for", "local", "--format", "json"]).stdout)
     assert [(one["ok"], one["advice"]) for one in listed] == [(True, True)] * 2
     assert doctor(purpose=Purpose.LOCAL) == 0
+
+
+def test_huge_pages_are_advised_for_large_shared_memory() -> None:
+    def hints(memory: int, **changed: str) -> list[str]:
+        findings = kernel_findings("db1", USUAL | changed, memory * GIB)
+        return [finding.hint or "" for finding in findings if finding.name == "db1: huge pages"]
+
+    small, large = "7f0000000000-7f0010000000 ", "7e0000000000-7e0400000000 "
+    assert hints(16) == hints(64, shared_memory=small) == hints(64, container="yes") == []
+    assert "vm.nr_hugepages=8688 " in hints(64)[0]
+    assert "vm.nr_hugepages=8403 " in hints(64, shared_memory=small + large)[0]
+    assert "vm.nr_hugepages=16 " in hints(64, shared_memory=large, Hugepagesize="1048576")[0]
+    assert hints(64, shared_memory=large, HugePages_Total="8191")
+    assert hints(64, shared_memory=large, HugePages_Total="8192") == []

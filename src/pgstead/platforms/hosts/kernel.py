@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 from collections.abc import Iterator, Mapping
 
 from pgstead.agent.common.units import format_size
@@ -11,6 +13,12 @@ _MIB, _GIB = 1024**2, 1024**3
 _SWAPPINESS = 10
 _UNWRITTEN = 4 * _GIB
 """So much data keeps a disk busy for many seconds."""
+
+_LARGE_SHARED_MEMORY = 8 * _GIB
+"""With pages of 4 kB, a session that has read all of it needs 16 MB of page tables."""
+
+_BESIDE_BUFFERS = 1.05
+"""All of PostgreSQL's shared memory, as a multiple of a large shared_buffers."""
 
 _LAST_SYSTEM_USER = 999
 _SLOW_CLOCKS = ("hpet", "acpi_pm")
@@ -28,7 +36,7 @@ def kernel_findings(
         return []
     found = [*_out_of_memory(settings, memory), *_stalls(settings, memory)]
     if postgres:
-        found += _for_postgres(settings, memory)
+        found += (*_for_postgres(settings, memory), *_huge_pages(settings, memory))
     return [
         Finding(f"{host}: {name}", True, value, hint=hint, advice=True)
         for name, value, hint in found
@@ -108,6 +116,28 @@ def _for_postgres(settings: Mapping[str, str], memory: int) -> Iterator[_Advice]
             " Set `track_io_timing: off` in its parameters"
         )
         yield "clock source", settings["clocksource"], hint
+
+
+def _huge_pages(settings: Mapping[str, str], memory: int) -> Iterator[_Advice]:
+    """For the servers that run; without any, for the shared_buffers that `tuning` would set."""
+    page, reserved = _number(settings, "Hugepagesize") * 1024, _number(settings, "HugePages_Total")
+    ranges = re.findall("([0-9a-f]+)-([0-9a-f]+)", settings.get("shared_memory", ""))
+    running = [int(end, 16) - int(start, 16) for start, end in ranges]
+    # A container may have much less memory than it shows.
+    sizes = running or ([] if settings.get("container") else [int(memory / 4 * _BESIDE_BUFFERS)])
+    if not page or sum(sizes) < _LARGE_SHARED_MEMORY:
+        return
+    needed = sum(math.ceil(size / page) for size in sizes)
+    if reserved >= needed:
+        return
+    why = f"each session takes up to {format_size(max(sizes) // 512)} for its page tables." + (
+        " PostgreSQL uses the pages from its next start"
+        if running
+        else " This number is for a shared_buffers of a quarter of the memory"
+    )
+    found = f"{reserved} reserved, {needed} needed for {format_size(sum(sizes))} of shared memory"
+    # The margin is for settings that grow a little, such as max_connections.
+    yield "huge pages", found, _sysctl(settings, why, "vm.nr_hugepages", needed + needed // 100)
 
 
 def _number(settings: Mapping[str, str], name: str) -> int:
