@@ -264,7 +264,8 @@ class Size:
 class Capacity:
     """What a machine has now: memory, and room on the data's disk if that is known, in MiB.
 
-    `other_servers` are PostgreSQL servers of other stacks that share it.
+    `other_servers` are PostgreSQL servers of other stacks that share it. `wal_disk` is the size of
+    the disk of pg_wal, if that is not the data's.
     """
 
     memory: int
@@ -272,6 +273,7 @@ class Capacity:
     disk: int | None = None
     rotating: bool = False
     other_servers: int = 0
+    wal_disk: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

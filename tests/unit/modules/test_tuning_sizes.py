@@ -123,3 +123,12 @@ def test_a_machine_that_was_not_asked_keeps_its_share_and_one_that_left_has_none
         "away": HOST,
         "grown": grown,
     }
+
+
+def test_the_wal_follows_its_own_disk() -> None:
+    share = share_of(Capacity(24 * GB, 8, 1000 * GB, wal_disk=20 * GB))
+    names = ("max_wal_size", "max_slot_wal_keep_size", "temp_file_limit")
+    assert [of(share)[name] for name in names] == ["2GB", "5GB", "248GB"]
+    assert smallest([share, HOST]).wal_room == 20 * GB
+    assert smallest([replace(share, wal_disk=900 * GB), HOST]).wal_room == HOST.disk
+    assert remeasured({"a": share}, {"a": replace(share, wal_disk=21 * GB)}) == {"a": share}

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pgstead import agent
 from pgstead.errors import PlatformError, SpecError, Unreachable
 from pgstead.machine import Capacity, Machine
+from pgstead.modules.tuning import servers
 from pgstead.operations import plan, tuning
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
@@ -141,6 +146,78 @@ def test_a_machine_that_does_not_say_its_size_is_named(file: Path, sizes: Sizes)
     with open_session(file) as session:
         plan.make(session)
         assert "PostgreSQL's settings are not sized to postgres-2: it has no df" in session.warnings
+
+
+def test_timescaledb_gets_workers_unless_it_was_tuned_without(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timescale = "version: 17, extensions: [timescaledb]"
+    file.write_text(CLUSTER % timescale)
+    assert settings(file)["max_worker_processes"] == "24"
+    file.write_text(CLUSTER % f"{timescale}, parameters: {{timescaledb.max_background_workers: 4}}")
+    assert settings(file)["max_worker_processes"] == "12"
+    file.write_text(CLUSTER % timescale)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(servers, "_allows_for_timescale", lambda *_: False)
+        up(file, ASKING)
+    assert changes(file) == {}
+    file.write_text(CLUSTER % "version: 17")
+    up(file, ASKING)
+    file.write_text(CLUSTER % timescale)
+    up(file, ASKING)
+    assert (settings(file)["max_worker_processes"], changes(file)) == ("24", {})
+
+
+def measured(folder: Path, limits: dict[str, str]) -> Capacity:
+    """What the script says with these files of control groups, for a service in a nested slice."""
+    systemctl = '[ "$4" != ControlGroup ] || echo /a.slice/a-b.slice/db.service'
+    for name, text in {**limits, "systemctl": f"#!/bin/sh\n{systemctl}"}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(f"{text}\n")
+    (folder / "systemctl").chmod(0o755)
+    argv = agent.command("hosts/capacity.sh", str(folder), str(folder), "stack", "db", str(folder))
+    environment = {"PATH": f"{folder}:{os.environ['PATH']}"}
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=True)
+    capacity = _read(done.stdout)
+    assert capacity is not None
+    return capacity
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize(
+    "limits",
+    [
+        {"memory.max": str(300 << 20), "cpu.max": "100000 100000"},
+        {
+            "a.slice/memory.max": str(300 << 20),
+            "a.slice/cpu.max": "max 100000",
+            "a.slice/a-b.slice/memory.max": "max",
+            "a.slice/a-b.slice/cpu.max": "50000 100000",
+        },
+        {
+            "memory/memory.stat": "hierarchical_memory_limit 9223372036854771712",
+            "memory/a.slice/memory.stat": f"cache 0\nhierarchical_memory_limit {300 << 20}",
+            "cpu/cpu.cfs_quota_us": "-1",
+            "cpu/cpu.cfs_period_us": "100000",
+            "cpu/a.slice/cpu.cfs_quota_us": "100000",
+            "cpu/a.slice/cpu.cfs_period_us": "100000",
+        },
+    ],
+    ids=["container", "slices", "v1"],
+)
+def test_the_limits_of_control_groups_are_seen(tmp_path: Path, limits: dict[str, str]) -> None:
+    capacity = measured(tmp_path, limits)
+    assert (capacity.memory, capacity.cores) == (300, 1)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_linked_wal_folder_has_its_own_disk(tmp_path: Path) -> None:
+    (tmp_path / "pg_wal").mkdir()
+    assert measured(tmp_path, {}).wal_disk is None
+    (tmp_path / "pg_wal").rmdir()
+    (tmp_path / "pg_wal").symlink_to("/dev/shm")
+    disk = os.statvfs("/dev/shm")
+    assert measured(tmp_path, {}).wal_disk == disk.f_blocks * disk.f_frsize >> 20
 
 
 def test_a_hosts_limits_count_where_they_are_lower() -> None:

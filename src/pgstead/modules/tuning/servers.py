@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 
 from pgstead.modules.base import Context, Materials
 from pgstead.modules.parts.certificates import Issuing
-from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS
+from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS, wanted_extensions
 from pgstead.modules.parts.postgresql import Data, installed_major, kept_major
 from pgstead.modules.patroni_server.machine import DATA as MEMBERS_DATA
 from pgstead.modules.patroni_server.variables import Parameter, PatroniServer
@@ -28,6 +28,8 @@ from pgstead.spec.tuning import IF_NEW, Allowance, megabytes
 __all__ = ["Tuned", "keep_shares", "kept_shares", "with_tuning"]
 
 Server = PatroniServer | PostgresServer
+
+_TIMESCALE = "timescaledb"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +90,9 @@ def kept_shares(materials: Materials, owner: str) -> dict[str, Share]:
 def keep_shares(materials: Materials, owner: str, shares: Mapping[str, Share]) -> None:
     """Size the settings to these from now on."""
     fields = {machine: asdict(one) for machine, one in shares.items()}
+    for share in fields.values():
+        if share["wal_disk"] is None:  # earlier releases cannot read a share with this field
+            del share["wal_disk"]
     materials.remember(_name(owner), json.dumps(fields, sort_keys=True))
 
 
@@ -128,12 +133,13 @@ def _is_tuned(tuned: Tuned, servers: Sequence[Server], context: Context) -> bool
 
 
 def _sized(tuned: Tuned, server: Server, context: Context) -> Tuned:
+    timescale = _allows_for_timescale(tuned, server, context.materials)
     measured = kept_shares(context.materials, tuned.owner)
     keep_shares(context.materials, tuned.owner, measured)
     shares = {machine: _allowed(one, tuned.wanted) for machine, one in measured.items()}
     share = smallest(shares.values()) if shares else _allowed(MODEST, tuned.wanted)
     major, given = _major(server, context), dict(_given(server))
-    settings = sized(share, int(major) if major else None, given)
+    settings = sized(share, int(major) if major else None, given, timescale=timescale)
     if context.facts.lacks_extension(STATEMENTS, major):
         settings = tuple(one for one in settings if one.name != LIBRARIES)
     own = {
@@ -144,14 +150,31 @@ def _sized(tuned: Tuned, server: Server, context: Context) -> Tuned:
     return replace(tuned, share=share, settings=settings, own=own)
 
 
+def _allows_for_timescale(tuned: Tuned, server: Server, materials: Materials) -> bool:
+    """Whether the server runs TimescaleDB, and gets workers for it.
+
+    One that an earlier release has tuned with it keeps its workers, since more take a restart.
+    """
+    postgres = server.postgres if isinstance(server, PatroniServer) else server
+    is_listed = _TIMESCALE in wanted_extensions(postgres.extensions, postgres.databases)
+    is_loaded = is_listed or _TIMESCALE in str(dict(_given(server)).get(LIBRARIES, ""))
+    mark = f"{_name(tuned.owner)}/extension-workers"
+    if is_loaded and materials.recall(_name(tuned.owner)) and not materials.recall(mark):
+        return False
+    materials.remember(mark, "counted")
+    return is_loaded
+
+
 def _allowed(share: Share, wanted: str | Allowance | None) -> Share:
     if not isinstance(wanted, Allowance):
         return share
+    disk = megabytes(wanted.disk) if wanted.disk else None
     return Share(
         megabytes(wanted.memory) if wanted.memory else share.memory,
         wanted.cores or share.cores,
-        megabytes(wanted.disk) if wanted.disk else share.disk,
+        disk or share.disk,
         wanted.storage == "hdd" if wanted.storage else share.rotating,
+        share.wal_disk and min(share.wal_disk, disk or share.wal_disk),
     )
 
 

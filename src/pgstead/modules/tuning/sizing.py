@@ -38,17 +38,29 @@ TOLERANCE = 1.15
 """Sizes that differ by less count as unchanged: a new kernel must not cause a restart."""
 
 FIRST_WITH_LZ4 = 15
+TIMESCALE_WORKERS = 16
+"""The default of timescaledb.max_background_workers."""
+
 NOTHING: Mapping[str, object] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """What one PostgreSQL server may use of its machine; `disk` is None if nobody knows."""
+    """What one PostgreSQL server may use of its machine; `disk` is None if nobody knows.
+
+    `wal_disk` is None unless pg_wal has a disk of its own.
+    """
 
     memory: int
     cores: int
     disk: int | None
     rotating: bool = False
+    wal_disk: int | None = None
+
+    @property
+    def wal_room(self) -> int | None:
+        """The size of the disk that holds the WAL."""
+        return self.wal_disk or self.disk
 
     def __str__(self) -> str:
         """In words."""
@@ -59,7 +71,8 @@ class Share:
             else f"an {kind} of unknown size"
         )
         memory = format_size(self.memory << 20)
-        return f"{memory} of memory, {counted(self.cores, 'core')} and {disk}"
+        wal = f", with {format_size(self.wal_disk << 20)} for WAL" if self.wal_disk else ""
+        return f"{memory} of memory, {counted(self.cores, 'core')} and {disk}{wal}"
 
 
 MODEST = Share(memory=512, cores=2, disk=40 * GB)
@@ -82,17 +95,21 @@ def share_of(machine: Capacity, *, servers: int = 1, etcd: int = 0, balancers: i
     others = SYSTEM + etcd * ETCD + balancers * BALANCER
     memory = max(machine.memory - others, machine.memory // 2)
     disk = machine.disk and machine.disk // servers
-    return Share(memory // servers, max(1, machine.cores // servers), disk, machine.rotating)
+    wal_disk = machine.wal_disk and machine.wal_disk // servers
+    cores = max(1, machine.cores // servers)
+    return Share(memory // servers, cores, disk, machine.rotating, wal_disk)
 
 
 def smallest(shares: Iterable[Share]) -> Share:
     """What all of them have."""
     every = list(shares)
+    wal_room = min((share.wal_room for share in every if share.wal_room), default=None)
     return Share(
         min(one.memory for one in every),
         min(one.cores for one in every),
         min((one.disk for one in every if one.disk), default=None),
         any(one.rotating for one in every),
+        wal_room if any(share.wal_disk for share in every) else None,
     )
 
 
@@ -118,7 +135,8 @@ def _settled(share: Share, others: Sequence[Share]) -> Share:
 
     memory = near(share.memory, (one.memory for one in others))
     disk = share.disk and near(share.disk, (one.disk for one in others))
-    return replace(share, memory=memory, disk=disk)
+    wal_disk = share.wal_disk and near(share.wal_disk, (other.wal_disk for other in others))
+    return replace(share, memory=memory, disk=disk, wal_disk=wal_disk)
 
 
 def memory_of_its_own(share: Share, memory: int, given: Mapping[str, object]) -> dict[str, str]:
@@ -132,17 +150,22 @@ def memory_of_its_own(share: Share, memory: int, given: Mapping[str, object]) ->
 
 
 def sized(
-    share: Share, major: int | None = None, given: Mapping[str, object] = NOTHING
+    share: Share,
+    major: int | None = None,
+    given: Mapping[str, object] = NOTHING,
+    *,
+    timescale: bool = False,
 ) -> tuple[Sized, ...]:
     """The settings for a server of that version; `given` are the stack file's, in lower case.
 
-    Values that depend on another follow the one that is given.
+    Values that depend on another follow the one that is given. With `timescale`, there is room for
+    TimescaleDB's workers.
     """
     found = (
         *_memory(share, given),
         *_wal(share, major, given),
         *_planner(share),
-        *_parallel(share, given),
+        *_parallel(share, given, timescale=timescale),
         *_autovacuum(share),
         *_limits(share, given),
         *_recording(),
@@ -180,8 +203,8 @@ def _memory(share: Share, given: Mapping[str, object]) -> Iterator[Sized]:
 def _wal(share: Share, major: int | None, given: Mapping[str, object]) -> Iterator[Sized]:
     most = _most_wal(share)
     why = (
-        "a tenth of the disk, at most twice the memory and 16GB: after each checkpoint, whole pages"
-        " are logged again; more WAL takes longer to recover"
+        "a tenth of the WAL's disk, at most twice the memory and 16GB: after each checkpoint, whole"
+        " pages are logged again; more WAL takes longer to recover"
     )
     yield Sized("max_wal_size", _size(most), why)
     least = max(32, _megabytes(given, "max_wal_size", "MB", most) // 8)
@@ -194,7 +217,7 @@ def _wal(share: Share, major: int | None, given: Mapping[str, object]) -> Iterat
 
 
 def _most_wal(share: Share) -> int:
-    return _within(128, min(2 * share.memory, (share.disk or 20 * GB) // 10), 16 * GB)
+    return _within(128, min(2 * share.memory, (share.wal_room or 20 * GB) // 10), 16 * GB)
 
 
 def _planner(share: Share) -> Iterator[Sized]:
@@ -207,9 +230,13 @@ def _planner(share: Share) -> Iterator[Sized]:
     yield Sized("jit", "off", "compiling a query often takes longer than running it")
 
 
-def _parallel(share: Share, given: Mapping[str, object]) -> Iterator[Sized]:
+def _parallel(share: Share, given: Mapping[str, object], *, timescale: bool) -> Iterator[Sized]:
     workers = max(8, share.cores + 4)
     why = "one for each core, and four for subscriptions and extensions; at least 8"
+    if timescale:
+        jobs = _number(given, "timescaledb.max_background_workers", TIMESCALE_WORKERS)
+        workers += jobs
+        why += f", and {jobs} more for TimescaleDB's jobs"
     yield Sized("max_worker_processes", str(workers), why)
     busy = min(share.cores, _number(given, "max_worker_processes", workers))
     yield Sized("max_parallel_workers", str(busy), "one for each core")
@@ -242,8 +269,11 @@ def _limits(share: Share, given: Mapping[str, object]) -> Iterator[Sized]:
     why = "a quarter of the disk for each process: the query fails, not the server"
     yield Sized("temp_file_limit", _size(quarter), why)
     usual = _megabytes(given, "max_wal_size", "MB", _most_wal(share))
-    why = "a quarter of the disk, at least twice max_wal_size: the slot is lost, not the server"
-    yield Sized("max_slot_wal_keep_size", _size(max(quarter, min(2 * usual, 1024 * GB))), why)
+    kept = min(max((share.wal_disk or share.disk) // 4, 2 * usual), 1024 * GB)
+    why = (
+        "a quarter of the WAL's disk, at least twice max_wal_size: the slot is lost, not the server"
+    )
+    yield Sized("max_slot_wal_keep_size", _size(kept), why)
 
 
 def _recording() -> Iterator[Sized]:

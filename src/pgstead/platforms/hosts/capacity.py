@@ -8,6 +8,7 @@ from pgstead.machine import Capacity, Machine
 from pgstead.platforms.hosts.deployment import Deployment
 
 SECONDS = 30.0
+CGROUPS = "/sys/fs/cgroup"
 
 
 def capacity_of(deployment: Deployment, machine: Machine) -> Capacity:
@@ -16,7 +17,10 @@ def capacity_of(deployment: Deployment, machine: Machine) -> Capacity:
     if deployment.is_there(machine):
         deployment.require_disks(deployment.record(machine.name).place)
     data = next(one.path for one in machine.software.directories if one.data)
-    words = (deployment.places(machine).of(data), deployment.settings.folder, deployment.stack)
+    places = deployment.places(machine)
+    services = {service.name for service in machine.software.services}
+    unit = places.service("patroni" if "patroni" in services else "postgres")
+    words = (places.of(data), deployment.settings.folder, deployment.stack, unit, CGROUPS)
     way = deployment.on_host(deployment.login(host))
     done = way.run(agent.command("hosts/capacity.sh", *words), timeout=SECONDS)
     found = _read(done.stdout) if done.code == 0 else None
@@ -39,4 +43,5 @@ def _read(text: str) -> Capacity | None:
         disk=said.get("disk", 0) >> 10 or None,
         rotating=bool(said.get("rotating")),
         other_servers=said.get("others", 0),
+        wal_disk=said.get("wal", 0) >> 10 or None,
     )
