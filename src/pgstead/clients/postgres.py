@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, LiteralString
+from typing import TYPE_CHECKING, Any, Literal, LiteralString, NamedTuple
 from urllib.parse import quote
 
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
@@ -15,17 +16,23 @@ from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
 from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients import scram
+from pgstead.clients.postgres_progress import StatementProgress
 from pgstead.connection import host_port
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import GRANT_GROUPS
 from pgstead.pem_files import pem_file
-from pgstead.waiting import wait
+from pgstead.waiting import wait, waiting_for
 
 if TYPE_CHECKING:
     import psycopg
 
 CONNECT_SECONDS = 3
+BUSY_CONNECT_SECONDS = 15
 STATEMENT_SECONDS = 30
+"""For a statement; for one that runs `patiently`, only for each of its locks."""
+FIRST_TO_CHECK_CLIENTS = 140000
+FIRST_WITH_GRANTORS = 160000
+"""Since then, a membership exists once for each role that has granted it."""
 INVALID_AUTHORIZATION = ("28P01", "28000")
 DUPLICATE = ("42710", "42P04")
 STARTING = ("is starting up", "not yet accepting connections", "in recovery mode")
@@ -224,6 +231,13 @@ class Slot:
     active: bool
 
 
+class _Membership(NamedTuple):
+    """Who has granted it, and what all these grants allow together, as options of GRANT."""
+
+    grantors: list[str]
+    options: str
+
+
 class PostgresClient:
     """One connection, each statement committed by itself unless in a `transaction`."""
 
@@ -396,9 +410,13 @@ class PostgresClient:
     def create_extension(self, name: str) -> None:
         """Create an extension in this database, with those that it needs."""
         try:
-            self._execute("create extension if not exists {} cascade", name)
+            with self.patiently(f"CREATE EXTENSION {name}"):
+                self._execute("create extension if not exists {} cascade", name)
         except ClientError as error:
-            if self.rows("select pg_catalog.current_schema()")[0][0] is not None:
+            if (
+                self._connection.closed
+                or self.rows("select pg_catalog.current_schema()")[0][0] is not None
+            ):
                 raise
             raise ClientError(
                 error.message,
@@ -408,7 +426,8 @@ class PostgresClient:
 
     def update_extension(self, name: str) -> None:
         """Bring an extension to the newest version that is installed."""
-        self._execute("alter extension {} update", name)
+        with self.patiently(f"the update of extension {name}"):
+            self._execute("alter extension {} update", name)
 
     def access_lines(self) -> list[AccessLine]:
         """The lines of pg_hba.conf that are in effect, in their order."""
@@ -501,6 +520,42 @@ class PostgresClient:
         if isinstance(self._connection, BoundedConnection):
             self._connection.is_unhurried = True
 
+    @contextmanager
+    def patiently(self, what: str) -> Iterator[None]:
+        """Run statements whose work grows with the data, for as long as they get on.
+
+        `what` fits after "waiting for". Nothing is cancelled once it has its locks: if pgstead
+        gives up or is interrupted, the server completes the statement by itself.
+        """
+        from pgstead.clients.postgres_connection import BoundedConnection  # noqa: PLC0415
+
+        def rows_of_second_session(sql: LiteralString, pid: int) -> list[tuple[Any, ...]]:
+            with connect(self._login, seconds=BUSY_CONNECT_SECONDS) as second:
+                return second.rows(sql, pid)
+
+        connection = self._connection
+        assert isinstance(connection, BoundedConnection)  # noqa: S101 - as `connect` makes it
+        settings = {"statement_timeout": "0", "lock_timeout": f"{STATEMENT_SECONDS}s"}
+        if self.version >= FIRST_TO_CHECK_CLIENTS:
+            settings["client_connection_check_interval"] = "0"
+        self.rows("; ".join(f"set {name} to '{value}'" for name, value in settings.items()))
+        with waiting_for(what, math.inf) as shown:
+            progress = StatementProgress(connection.info.backend_pid, rows_of_second_session, shown)
+            connection.has_moved = progress.has_moved
+            try:
+                yield
+            except ClientError as error:
+                if not progress.obstacle:
+                    raise
+                raise type(error)(
+                    f"{error.message} (waiting for {what}: {progress.obstacle})",
+                    hint="run the same command again to continue",
+                ) from None
+            finally:
+                connection.has_moved = None
+                with suppress(ClientError):  # a broken connection has no settings
+                    self.rows("; ".join(f"reset {name}" for name in settings))
+
     def reindex(self, schema: str, index: str) -> None:
         """Rebuild an index while it is used."""
         self._execute("reindex index concurrently {}.{}", schema, index)
@@ -557,12 +612,49 @@ class PostgresClient:
         self._execute("grant {} to {}", group, name)
 
     def revoke_role(self, group: str, name: str) -> None:
-        """Take the rights of another role from a role."""
-        self._execute("revoke {} from {}", group, name)
+        """Take the rights of another role from a role, whoever granted them.
+
+        Others to whom it has passed them on keep them, as they do before PostgreSQL 16.
+        """
+        if self.version < FIRST_WITH_GRANTORS:
+            self._execute("revoke {} from {}", group, name)
+            return
+        with self.transaction():
+            before = self._memberships(group)
+            for grantor in before[name].grantors if name in before else ():
+                self._execute("revoke {} from {} granted by {} cascade", group, name, grantor)
+            after = self._memberships(group)
+            if name in after:
+                raise ClientError(f"{self._login}: role {name} is still a member of {group}")
+            for member, (_, options) in before.items():
+                if member != name and (member not in after or after[member].options != options):
+                    self._execute(f"grant {{}} to {{}} with {options}", group, member)
+
+    def _memberships(self, group: str) -> dict[str, _Membership]:
+        """Those in a role, by member; for PostgreSQL 16 and newer."""
+        rows = self.rows(
+            "select pg_get_userbyid(member)::text, array_agg(pg_get_userbyid(grantor)::text),"
+            " concat('admin ', bool_or(admin_option)::text, ', inherit ',"
+            " bool_or(inherit_option)::text, ', set ', bool_or(set_option)::text)"
+            " from pg_auth_members where pg_get_userbyid(roleid) = %s group by 1",
+            group,
+        )
+        return {member: _Membership(*more) for member, *more in rows}
 
     def drop_role(self, name: str) -> None:
-        """Remove a role, unless it owns something or has rights somewhere."""
-        self._execute("drop role if exists {}", name)
+        """Remove a role, unless it owns something or has rights somewhere.
+
+        The memberships that it has granted stay.
+        """
+        with self.transaction():
+            passed_on = self.rows(
+                "select distinct pg_get_userbyid(roleid)::text from pg_auth_members"
+                " where pg_get_userbyid(grantor) = %s",
+                name,
+            )
+            for (group,) in passed_on if self.version >= FIRST_WITH_GRANTORS else ():
+                self.revoke_role(group, name)
+            self._execute("drop role if exists {}", name)
 
     def set_password(self, name: str, password: str) -> None:
         """Set a role's password; only a verifier of it leaves this process."""
@@ -598,12 +690,13 @@ class PostgresClient:
             # Only the empty template may have another locale.
             template = psycopg.sql.SQL("template template0")
             statement = psycopg.sql.SQL(" ").join([statement, template, *words])
-        with suppress(_Duplicate):
+        with suppress(_Duplicate), self.patiently(f"CREATE DATABASE {name}"):
             self._run(statement)
 
     def drop_database(self, name: str) -> None:
         """Remove a database with all its data, unless somebody is connected to it."""
-        self._execute("drop database if exists {}", name)
+        with self.patiently(f"DROP DATABASE {name}"):
+            self._execute("drop database if exists {}", name)
 
     def alter_database_owner(self, name: str, owner: str) -> None:
         """Change a database's owner."""

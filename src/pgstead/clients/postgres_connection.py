@@ -6,16 +6,19 @@ neither. This module imports psycopg, so import it only where a connection is ma
 
 from __future__ import annotations
 
-import math
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 import psycopg
+import psycopg.waiting
 
 from pgstead import deadline
 
 SILENT_SECONDS = 45.0
 """Longer than the sessions' `statement_timeout`, so that a server that can gives its own error."""
+
+LOOK_SECONDS = 3.0
+"""Between two questions whether a long statement gets on."""
 
 
 class _Silent(Exception):
@@ -28,32 +31,51 @@ class BoundedConnection(psycopg.Connection[Any]):
     is_unhurried = False
     """Whether its statements have no time limit, so that silence means nothing."""
 
+    has_moved: Callable[[], bool] | None = None
+    """Whether a long statement has got on since the last call; that counts as an answer."""
+
     def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
         """Every exchange with the server passes through here, also a commit and a rollback."""
         try:
-            limit = math.inf if self.is_unhurried else SILENT_SECONDS
-            return super().wait(_watched(gen, limit), *arguments, **options)
+            if self.has_moved is not None:
+                return self._wait_without_cancel(_watched(gen, self))
+            return super().wait(_watched(gen, self), *arguments, **options)
         except _Silent:
             # No cancel: it could hang too, and would end a commit's wait for its standby.
             self.close()
+            lacking = "answer within" if self.has_moved is None else "progress for"
             raise psycopg.OperationalError(
-                f"no answer within {SILENT_SECONDS:g} s; the statement may still take effect"
+                f"no {lacking} {SILENT_SECONDS:g} s; the statement may still take effect"
             ) from None
         except deadline.Expired:
             self.close()
             raise
 
+    def _wait_without_cancel(self, exchange: Generator[Any, Any, Any]) -> Any:
+        """At Ctrl-C psycopg would cancel, and a cancelled DROP DATABASE leaves an invalid one."""
+        try:
+            return psycopg.waiting.wait(exchange, self.pgconn.socket, interval=0.1)
+        finally:
+            if self.pgconn.transaction_status == psycopg.pq.TransactionStatus.ACTIVE:
+                self.close()
 
-def _watched(exchange: Generator[Any, Any, Any], limit: float) -> Generator[Any, Any, Any]:
+
+def _watched(
+    exchange: Generator[Any, Any, Any], connection: BoundedConnection
+) -> Generator[Any, Any, Any]:
     """The same exchange. psycopg resumes it ten times a second, with 0 if nothing has happened."""
-    heard = deadline.now()
+    heard = asked = deadline.now()
     try:
         wanted = next(exchange)
         while True:
             ready = yield wanted
             if ready:
                 heard = deadline.now()
-            elif deadline.now() - heard > limit:
+            elif connection.has_moved and deadline.now() - asked > LOOK_SECONDS:
+                if connection.has_moved():
+                    heard = deadline.now()
+                asked = deadline.now()
+            if deadline.now() - heard > SILENT_SECONDS and not connection.is_unhurried:
                 raise _Silent
             deadline.check()
             wanted = exchange.send(ready)
