@@ -217,6 +217,7 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
         clock.now += 0.125
         visited.append(name)
         answer = {**server, "last": None, "sequences": [], "indexes": ["i"] * (name == "d03")}
+        answer["exposed"] = []
 
         def ask(sql: str) -> str:
             said = {"indexes": answer["indexes"]} if "indisvalid" in sql else answer

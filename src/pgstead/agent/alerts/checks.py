@@ -346,12 +346,22 @@ def _check_contents(database: str, contents: Row) -> Iterator[Problem]:
             f"indexes of {database}",
         )
     if ending := sorted(contents["sequences"], key=lambda one: -one["share"]):
-        names = [f"{harmless(one['name'])} ({min(one['share'], 1) * 100:.0f} %)" for one in ending]
+        names = [
+            f"{harmless(sequence['name'])} ({min(sequence['share'], 1) * 100:.0f} %)"
+            + (f" in column {harmless(sequence['column'])}" if sequence.get("column") else "")
+            for sequence in ending
+        ]
         yield (Problem if ending[0]["share"] >= NEARLY_ALL else Notice)(
             f"database {database} has {counted(len(names), 'sequence')} near the last value, after"
             f" which inserts fail: {some(names, 3)}; change the sequence and its column to"
             " bigint, or move its MAXVALUE or MINVALUE",
             f"sequences of {database}",
+        )
+    if exposed := [harmless(name) for name in contents.get("exposed", ())]:
+        yield Problem(
+            f"roles with `grants` in database {database} can bypass row-level security through"
+            f" {some(exposed, 3)}; `pgstead up` closes that",
+            f"row-level security of {database}",
         )
 
 

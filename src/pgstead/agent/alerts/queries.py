@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any
 
+from pgstead.agent.postgres.row_security import BYPASSES
 from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
 
@@ -149,31 +150,61 @@ SEQUENCE_NOTICE = 0.75
 """The share of its values from which a sequence is told of."""
 
 # Reading a sequence locks it until the transaction ends, and all sessions share the room for locks:
-# so a few hundred at a time. A sequence also ends where the column that owns it does.
+# so a few hundred at a time. A sequence also ends where the narrowest column with its values does:
+# one that owns it, has it as its default, or references such a column. A domain has its base type's
+# output function, and pg_get_expr locks no table if it is given none.
 _SEQUENCES_QUERY = """
-WITH locked AS MATERIALIZED (
+WITH RECURSIVE locked AS MATERIALIZED (
   SELECT relation FROM pg_locks WHERE locktype = 'relation'
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+), sequences AS MATERIALIZED (
+  SELECT * FROM pg_sequence WHERE seqrelid > {after} AND NOT seqcycle ORDER BY seqrelid LIMIT 300
+), keys AS MATERIALIZED (
+  SELECT conrelid, confrelid, unnest(conkey) AS key, unnest(confkey) AS referenced
+  FROM pg_constraint WHERE contype = 'f'
+), filled (seqrelid, attrelid, attnum) AS (
+  SELECT seqrelid, refobjid, refobjsubid FROM sequences JOIN pg_depend ON objid = seqrelid
+  WHERE classid = 'pg_class'::regclass AND deptype IN ('a', 'i') AND refobjsubid > 0
+  UNION SELECT seqrelid, adrelid, adnum FROM sequences JOIN pg_depend ON refobjid = seqrelid
+    JOIN pg_attrdef ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid
+  WHERE refclassid = 'pg_class'::regclass AND CASE WHEN adbin::text !~ ':varno '
+    THEN pg_get_expr(adbin, 0) ~ '^[(]?nextval[(].*::regclass[)]([)]::[^ ]+)?$' END
+  UNION SELECT seqrelid, conrelid, key FROM filled
+    JOIN keys ON (confrelid, referenced) = (attrelid, attnum)
+), narrowest AS (
+  SELECT DISTINCT ON (seqrelid) seqrelid, attrelid, attname,
+    CASE attlen WHEN 2 THEN 32767 ELSE 2147483647 END AS widest
+  FROM filled JOIN pg_attribute USING (attrelid, attnum) JOIN pg_type ON pg_type.oid = atttypid
+  WHERE typoutput::oid IN ('int2out'::regproc, 'int4out'::regproc)
+  ORDER BY seqrelid, attlen, attrelid, attnum
 ), batch AS MATERIALIZED (
-  SELECT seqrelid, seqstart::numeric AS first, CASE WHEN seqincrement > 0
-    THEN least(seqmax, widest) ELSE greatest(seqmin, -widest) END::numeric AS last
-  FROM (SELECT * FROM pg_sequence WHERE seqrelid > {after} AND NOT seqcycle
-    ORDER BY seqrelid LIMIT 300) sequences
-  LEFT JOIN LATERAL (
-    SELECT CASE atttypid WHEN 'int2'::regtype THEN 32767 WHEN 'int4'::regtype THEN 2147483647 END
-    FROM pg_depend JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
-    WHERE classid = 'pg_class'::regclass AND objid = seqrelid AND deptype IN ('a', 'i') LIMIT 1
-  ) owner (widest) ON true
+  SELECT seqrelid, attrelid, attname,
+    CASE WHEN seqstart * sign(seqincrement::numeric) >= widest THEN 0 ELSE seqstart END::numeric
+      AS first,
+    CASE WHEN seqincrement > 0
+      THEN least(seqmax, widest) ELSE greatest(seqmin, -widest) END::numeric AS last,
+    CASE WHEN seqincrement > 0 THEN widest <= seqmax ELSE -widest >= seqmin END AS ends_with_column
+  FROM sequences LEFT JOIN narrowest USING (seqrelid)
 ), shares AS MATERIALIZED (
-  SELECT seqrelid, CASE WHEN abs(last - first) BETWEEN 1 AND 1e12
+  SELECT *, CASE WHEN abs(last - first) BETWEEN 1 AND 1e12
     AND seqrelid NOT IN (SELECT relation FROM locked)
     AND (SELECT relpersistence <> 't' FROM pg_class WHERE oid = seqrelid)
     THEN (pg_sequence_last_value(seqrelid) - first) / (last - first) END AS share
   FROM batch
 )
 SELECT (SELECT max(seqrelid::int8) FROM batch) AS last, ARRAY(SELECT one FROM (
-  SELECT seqrelid::regclass::text AS name, share FROM shares WHERE share >= {share}) one)
-  AS sequences"""
+  SELECT seqrelid::regclass::text AS name, share,
+    CASE WHEN ends_with_column THEN format('%s.%I', attrelid::regclass, attname) END AS "column"
+  FROM shares WHERE share >= {share}) one) AS sequences"""
+
+# Default privileges give the groups of `grants` each new relation. Those groups have CONNECT.
+_EXPOSED_QUERY = f"""
+WITH RECURSIVE {BYPASSES}
+SELECT ARRAY(SELECT oid::regclass::text FROM bypasses JOIN pg_class USING (oid) WHERE EXISTS (
+  SELECT FROM aclexplode(nullif(relacl, '{{}}')) WHERE grantee IN (
+    SELECT grantee FROM pg_database, aclexplode(nullif(datacl, '{{}}'))
+    WHERE datname = current_database() AND starts_with(pg_get_userbyid(grantee), 'pgstead:')))
+  ORDER BY 1) AS exposed"""
 
 _DATABASES_SECONDS = 2.0
 """After so long, a look begins with no further database."""
@@ -250,4 +281,6 @@ def _contents_of(ask: SqlAsker) -> dict[str, Any]:
         sequences += batch["sequences"]
         after = batch["last"]
     uncopied = _document(ask, _UNCOPIED_QUERY)
-    return {**_document(ask, _INDEXES_QUERY), **uncopied, "sequences": sequences}
+    exposed = _document(ask, _EXPOSED_QUERY)["exposed"]
+    indexes = _document(ask, _INDEXES_QUERY)
+    return {**indexes, **uncopied, "sequences": sequences, "exposed": exposed}
