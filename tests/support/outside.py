@@ -33,6 +33,8 @@ class Outside:
     folder: Path
     port: int
     password: str = field(default_factory=lambda: secrets.token_hex(8))
+    programs: Path | None = None
+    """The folder of another version's programs."""
 
     @property
     def url(self) -> str:
@@ -62,16 +64,19 @@ class Outside:
 
     def program(self, name: str, *words: str) -> None:
         user = service_account(None).user
-        command = [Binaries({}, cache_folder(), user).folder("postgresql") / name, *words]
+        programs = self.programs or Binaries({}, cache_folder(), user).folder("postgresql")
+        command = [programs / name, *words]
         subprocess.run(command, cwd=self.folder, user=user, check=True, stdout=subprocess.DEVNULL)
 
 
 @contextmanager
-def outside_server(folder: Path, **parameters: object) -> Iterator[Outside]:
+def outside_server(
+    folder: Path, programs: Path | None = None, /, **parameters: object
+) -> Iterator[Outside]:
     """A server that runs in that empty folder, with TLS from an authority of its own."""
     with socket.socket() as free:
         free.bind((HOST, 0))
-        server = Outside(folder, free.getsockname()[1])
+        server = Outside(folder, free.getsockname()[1], programs=programs)
     request = CertificateRequest("outside", "theirs", "outside", "theirs", addresses=(HOST,))
     pair = issue(request, make_authority("theirs", "theirs"), now=datetime.now(UTC))
     settings = {
@@ -117,10 +122,10 @@ def outside_server(folder: Path, **parameters: object) -> Iterator[Outside]:
 
 
 @contextmanager
-def debian_style(**parameters: object) -> Iterator[Outside]:
+def debian_style(programs: Path | None = None, /, **parameters: object) -> Iterator[Outside]:
     """Such a server in a temporary folder."""
     with (
         TemporaryDirectory(prefix="pgstead-") as folder,
-        outside_server(Path(folder), **parameters) as server,
+        outside_server(Path(folder), programs, **parameters) as server,
     ):
         yield server

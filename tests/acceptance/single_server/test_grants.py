@@ -115,6 +115,7 @@ def test_roles_get_what_the_grants_say(stack: Stack) -> None:
     the_plan_says_who_loses_access(server)
     todays_tables_are_covered(server)
     future_tables_are_covered(server)
+    a_policy_holds_for_partitions(server)
     drift_is_repaired_and_what_others_granted_stays(server)
     grants_are_narrowed_and_roles_leave(server)
     the_database_opens_again(server)
@@ -179,6 +180,17 @@ def future_tables_are_covered(server: Server) -> None:
     assert "by hand" not in said
     server.up()
     server.ask("auditor", "table later.one")
+
+
+def a_policy_holds_for_partitions(server: Server) -> None:
+    server.ask("shop", "alter table events enable row level security")
+    said = server.plan()
+    assert "too wide on table public.events_1; what is created by" in said
+    assert "leave out what would bypass row-level security: public.events_1" in said
+    assert "by hand" not in said
+    server.up()
+    server.refuses("worker", "delete from events_1")
+    server.ask("shop", "alter table events disable row level security")
 
 
 def drift_is_repaired_and_what_others_granted_stays(server: Server) -> None:

@@ -142,9 +142,15 @@ def test_nobody_gets_to_write_an_extensions_tables() -> None:
     assert statements(Catalog(objects), WRITE) == ["grant SELECT on table jobs to G"]
 
 
+def test_a_group_loses_what_another_grantor_gave_it() -> None:
+    entries = [Entry(READ.name, "SELECT"), Entry(READ.name, "DELETE", "bob")]
+    assert statements(Catalog([Objects("table", "a", ["a.t"], entries=entries)]), READ) == [
+        'set local role "bob"; revoke DELETE on table a.t from G cascade; set local role none'
+    ]
+
+
 def test_what_others_granted_is_named_and_is_no_drift() -> None:
-    entries = [Entry(READ.name, "SELECT"), Entry(READ.name, "DELETE", by_owner=False)]
-    entries += [Entry("bob", "SELECT"), Entry("owner", "SELECT")]
+    entries = [Entry(READ.name, "SELECT"), Entry("bob", "SELECT"), Entry("owner", "SELECT")]
     objects = [
         Objects("table", "a", ["a.t"], entries=entries),
         Objects(
@@ -157,7 +163,6 @@ def test_what_others_granted_is_named_and_is_no_drift() -> None:
     catalog = Catalog(objects, [Default("owner", None, "table", "bob", "SELECT")])
     assert repairs(catalog, [READ]) == []
     assert of_others(catalog, {"owner"}) == {
-        READ.name: "DELETE on table a.t",
         "bob": 'SELECT on table a.t; what is created by "owner"',
     }
 

@@ -20,7 +20,7 @@ from typing import Any
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.postgres import privileges
-from pgstead.clusters.postgres.privileges import PUBLIC, Catalog, Entry, Group, some_of
+from pgstead.clusters.postgres.privileges import PUBLIC, Catalog, Entry, Group, as_grantor, some_of
 from pgstead.engine.resource import Attribute, Unknown, Value
 from pgstead.errors import ClientError
 from pgstead.machine import OnChange
@@ -50,7 +50,7 @@ from pg_roles as r where starts_with(rolname, %s)
 
 _ON_DATABASE = """
 select case grantee when 0 then 'public' else pg_get_userbyid(grantee)::text end,
-  privilege_type, grantor = datdba
+  privilege_type, case when grantor <> datdba then pg_get_userbyid(grantor)::text end
 from pg_database, aclexplode(nullif(coalesce(datacl, acldefault('d', datdba)), '{}'))
 where datname = current_database() and grantee <> datdba
 """
@@ -233,9 +233,8 @@ class _Held:
 
     def open_to_all(self, catalog: Catalog) -> list[str]:
         """What all roles have: CONNECT, and before PostgreSQL 15 CREATE in the schema public."""
-        public = (one for one in catalog.objects if (one.kind, one.schema) == ("schema", "public"))
-        held = {"CONNECT": self.on_database, "CREATE": [e for one in public for e in one.entries]}
-        return [name for name, entries in held.items() if Entry(PUBLIC, name) in entries]
+        held = {"CONNECT": self.on_database, "CREATE": _on_public_schema(catalog)}
+        return [name for name, entries in held.items() if _grantors(entries, PUBLIC, name)]
 
     def reopened(self) -> set[str]:
         """What all roles had before the database was closed."""
@@ -257,6 +256,15 @@ class _Held:
 
     def connects(self, role: str) -> bool:
         return Entry(role, "CONNECT") in self.on_database
+
+
+def _on_public_schema(catalog: Catalog) -> list[Entry]:
+    schemas = (objects for objects in catalog.objects if objects.kind == "schema")
+    return [entry for schema in schemas if schema.schema == "public" for entry in schema.entries]
+
+
+def _grantors(entries: Iterable[Entry], role: str, privilege: str) -> list[str | None]:
+    return [entry.grantor for entry in entries if entry[:2] == (role, privilege)]
 
 
 def seen(
@@ -303,21 +311,20 @@ def _look(held: _Held, found: Seen) -> None:
     words = {"CONNECT": "all roles may connect", "CREATE": "all roles may create in schema public"}
     found.add(_closed_key(name), ", and ".join(map(words.__getitem__, opened)) or CLOSED)
     new = [one for one in held.wanted if one.name in held.groups and catalog.is_new_to(one)]
-    wrong = list(_differences(held, catalog, opened, new))
-    if new and not wrong:
+    older = [group for group in held.wanted if group.name in held.groups and group not in new]
+    repairs = privileges.repairs(catalog, [*older, *held.copied(catalog)])
+    of_groups = list(_differences(held, opened))
+    if (new or repairs) and not of_groups and not any(repair.by_hand for repair in repairs):
         found.outgrown.append(_privileges_key(name)[0])
+    wrong = [*privileges.in_words(repairs), *of_groups]
     wrong += sorted({f"none yet in the new schema {one.schema}" for one in new})
     found.add(_privileges_key(name), "; ".join(wrong) or COMPLETE)
     found.notes += _notes(held, catalog, opened)
 
 
-def _differences(
-    held: _Held, catalog: Catalog, opened: Collection[str], new: Collection[Group]
-) -> Iterator[str]:
+def _differences(held: _Held, opened: Collection[str]) -> Iterator[str]:
     """What is wrong with the groups that exist. Those to come and to go show as grants."""
     there = [group for group in held.wanted if group.name in held.groups]
-    known = [group for group in there if group not in new]
-    yield from privileges.in_words(privileges.repairs(catalog, [*known, *held.copied(catalog)]))
     direct = set() if "CONNECT" in opened else held.not_inheriting()
     lacking = [role for role in (*(g.name for g in there), *direct) if not held.connects(role)]
     if lacking:
@@ -341,6 +348,8 @@ def _notes(held: _Held, catalog: Catalog, opened: Collection[str]) -> Iterator[s
             f"database {name} has no schema {schema} yet: run `pgstead up` once it is there,"
             " to grant it"
         )
+    if held.wanted:
+        yield from _of_row_security(name, catalog)
     grantees = {one.role for one in held.database.grants or ()}
     for role in sorted(held.not_inheriting() & grantees):
         yield f"role {role} has NOINHERIT, so it needs SET ROLE to use its grant in database {name}"
@@ -355,6 +364,21 @@ def _notes(held: _Held, catalog: Catalog, opened: Collection[str]) -> Iterator[s
         yield f"{who} what others granted in database {name}: {'; '.join(others[role])}"
     if len(others) > _LISTED:
         yield f"{len(others) - _LISTED} more roles keep what others granted in database {name}"
+
+
+def _of_row_security(database: str, catalog: Catalog) -> Iterator[str]:
+    bypasses = [name for some in catalog.objects if some.origin == "bypass" for name in some.names]
+    if bypasses:
+        yield (
+            f"the grants of database {database} leave out what would bypass row-level security:"
+            f" {some_of(bypasses)}"
+        )
+    if catalog.protected_parents:
+        yield (
+            f"new tables and views in database {database} get their grants only from the next"
+            f" `pgstead up`: a new partition or child of {some_of(catalog.protected_parents)}"
+            " would otherwise bypass row-level security"
+        )
 
 
 def _losing(held: _Held) -> list[str]:
@@ -446,11 +470,12 @@ def _close(held: _Held, catalog: Catalog) -> set[str]:
     _create(held, held.mark, reopen=sorted(held.reopened() if held.marks else opened))
     if "CONNECT" in opened:
         server.grant_connect(held.name, owner)
-        _revoke_connect(server, held.name, [PUBLIC])
+        _shut_out(held, PUBLIC)
     if "CREATE" in opened:
         heir = "pg_database_owner" if server.version >= _FIRST_WITH_DATABASE_OWNER else owner
         server.rows(f"grant create on schema public to {quote_ident(heir)}")
-        server.rows("revoke create on schema public from public")
+        for grantor in _grantors(_on_public_schema(catalog), PUBLIC, "CREATE"):
+            server.rows(as_grantor(grantor, "revoke create on schema public from public"))
     direct = held.not_inheriting()
     new = {role for role in direct if not held.connects(role)}
     for role in new:
@@ -467,18 +492,25 @@ def _reopen(held: _Held, catalog: Catalog) -> None:
     _revoke_connect(held.server, held.name, held.let_in())
 
 
-def _revoke_connect(server: PostgresClient, database: str, roles: Iterable[str]) -> None:
+def _revoke_connect(
+    server: PostgresClient, database: str, roles: Iterable[str], grantor: str | None = None
+) -> None:
     for role in roles:
-        server.rows(
-            f"revoke connect on database {quote_ident(database)} from {quote_ident(role)} cascade"
-        )
+        on = f"database {quote_ident(database)}"
+        server.rows(as_grantor(grantor, f"revoke connect on {on} from {quote_ident(role)} cascade"))
+
+
+def _shut_out(held: _Held, role: str) -> None:
+    """Take CONNECT from a role, whoever granted it."""
+    for grantor in _grantors(held.on_database, role, "CONNECT"):
+        _revoke_connect(held.server, held.name, [role], grantor)
 
 
 def _remove(held: _Held, name: str, *, shared: bool) -> None:
     """Remove a group from the database, and from the server unless something else needs it."""
     server = held.server
-    with server.transaction():
-        _revoke_connect(server, held.name, [name])
+    with server.patiently(f"the removal of role {name}"), server.transaction():
+        _shut_out(held, name)
         if server.version < _FIRST_TO_TRACK_INITIAL_PRIVILEGES:
             server.rows(_FORGET_INITIAL, name)
         if shared:

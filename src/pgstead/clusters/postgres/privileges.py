@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -12,10 +13,11 @@ from typing import NamedTuple
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
+from pgstead.agent.postgres.row_security import BYPASSES
 from pgstead.clients.postgres import PostgresClient
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import GRANT_GROUPS, OWN_SCHEMAS
-from pgstead.waiting import wait
+from pgstead.waiting import Wait, pause, waiting_for
 
 PUBLIC = "public"
 """As a grantee, all roles. No role can have this name."""
@@ -33,10 +35,10 @@ BATCH = 100
 """Objects in one transaction: each takes a lock, and a change of it waits for the commit."""
 
 BUSY_SECONDS = 30.0
-"""For other transactions to let go of a table."""
+"""For other transactions to let go of a table, once nothing else is left to do."""
 
 _SCHEMAS = """
-with members as (select classid, objid from pg_depend where deptype = 'e'),
+with recursive members as (select classid, objid from pg_depend where deptype = 'e'),
 dumped as (select unnest(extconfig) as oid from pg_extension),
 schemas as (
   select oid, nspname, nspowner, nspacl,
@@ -49,7 +51,7 @@ schemas as (
 # later on, such as TimescaleDB's chunks, gets its privileges from that extension. Its views that
 # can only be read are left out too: an update recreates them, with the default privileges, and to
 # revoke those would end the rollback of a major upgrade.
-_OBJECTS = f"""{_SCHEMAS},
+_OBJECTS = f"""{_SCHEMAS}, {BYPASSES},
 objects (kind, schema, name, origin, lockable, owner, acl) as (
   select 'schema', nspname, quote_ident(nspname),
     case when not of_extension then 'user'
@@ -61,7 +63,8 @@ objects (kind, schema, name, origin, lockable, owner, acl) as (
   select case relkind when 'S' then 'sequence' else 'table' end, nspname,
     format('%%I.%%I', nspname, relname),
     case when c.oid in (select oid from dumped) then 'dumped'
-      when member then 'extension' else 'user' end,
+      when member then 'extension'
+      when c.oid in (select oid from bypasses) then 'bypass' else 'user' end,
     relkind in ('r', 'p'), relowner, relacl
   from pg_class as c join schemas on schemas.oid = relnamespace, lateral (
     select c.oid in (select objid from members where classid = 'pg_class'::regclass)
@@ -77,8 +80,8 @@ objects (kind, schema, name, origin, lockable, owner, acl) as (
 select kind, schema::text, array_agg(name), origin, lockable, (
   select json_agg(json_build_array(
     case grantee when 0 then 'public' else pg_get_userbyid(grantee) end,
-    privilege_type, grantor = owner))
-  from aclexplode(nullif(acl, '{{}}')) where grantee <> owner)
+    privilege_type, case when grantor <> owner then pg_get_userbyid(grantor) end))
+  from aclexplode(nullif(acl, '{{}}')) where grantee <> owner), pg_get_userbyid(owner)::text
 from objects group by kind, schema, origin, lockable, owner, acl
 """  # noqa: S608 - constants only
 
@@ -91,11 +94,23 @@ from pg_default_acl left join pg_namespace on pg_namespace.oid = defaclnamespace
 where defaclobjtype in ('r', 'S', 'n') and grantee <> defaclrole
 """
 
-# For pg_has_role, a superuser is a member of every role.
+# Only a role's members can load a dump with its default privileges. So superusers, and roles whose
+# sessions act as another, count only once they own a table: no dump of the database's owner can be
+# loaded as it is then anyway. For pg_has_role, a superuser is a member of every role.
 _CREATORS = f"""{_SCHEMAS},
+here as (select oid, datdba, datacl from pg_database where datname = current_database()),
 places (owner, acl) as (
-  select nspowner, nspacl from schemas
-  union all select datdba, datacl from pg_database where datname = current_database()),
+  select nspowner, nspacl from schemas union all select datdba, datacl from here),
+owners (role) as (
+  select datdba from here
+  union select relowner from pg_class as c join schemas on schemas.oid = relnamespace
+  where relkind in ('r', 'p') and not of_extension
+    and c.oid not in (select objid from members where classid = 'pg_class'::regclass)),
+acting (role, setting) as (
+  select distinct on (setrole) setrole, setting
+  from pg_db_role_setting, unnest(setconfig) as setting, here
+  where setdatabase in (0, here.oid) and starts_with(setting, 'role=')
+  order by setrole, setdatabase desc),
 allowed (role) as (
   select owner from places
   union select grantee from places, aclexplode(nullif(acl, '{{}}'))
@@ -103,7 +118,15 @@ allowed (role) as (
 select rolname::text from pg_roles
 where rolname !~ '^pg_' and not starts_with(rolname, %s)
   and exists (select from allowed where pg_has_role(pg_roles.oid, role, 'member'))
+  and (oid in (select role from owners) or not rolsuper and not exists (
+    select from acting where role = oid and setting not in ('role=none', 'role=' || rolname)))
 """  # noqa: S608 - constants only
+
+_PROTECTED_PARENTS = """
+select oid::regclass::text from pg_class
+where relrowsecurity and relpersistence <> 't'
+  and (relkind = 'p' or oid in (select inhparent from pg_inherits))
+"""
 
 
 class Group(NamedTuple):
@@ -118,18 +141,18 @@ class Group(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A privilege that a role has. A superuser grants and revokes in the owner's name."""
+    """A privilege that a role has. `grantor` is None for the owner, and so for a superuser."""
 
     grantee: str
     privilege: str
-    by_owner: bool = True
+    grantor: str | None = None
 
 
 class Objects(NamedTuple):
     """Objects of a `kind` that have the same privileges; their `names` are quoted.
 
-    Their `origin` is `user`, `extension`, or `dumped`: an extension's, with data that pg_dump
-    reads.
+    Their `origin` is `user`, `extension`, `dumped` (an extension's, with data that pg_dump reads),
+    or `bypass` (a user's that shows another table's rows without its row-level security).
     """
 
     kind: str
@@ -138,6 +161,7 @@ class Objects(NamedTuple):
     origin: str = "user"
     lockable: bool = False
     entries: Sequence[Entry] = ()
+    owner: str = ""
 
 
 class Default(NamedTuple):
@@ -152,11 +176,16 @@ class Default(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """What a database holds; `creators` are the roles that may create something in it."""
+    """What a database holds; `creators` are the roles that may create something in it.
+
+    `protected_parents` are tables with row-level security that have partitions or children. Default
+    privileges would open each new one of those, so no future table is covered while there is one.
+    """
 
     objects: Sequence[Objects]
     defaults: Collection[Default] = ()
     creators: Collection[str] = ()
+    protected_parents: Collection[str] = ()
 
     @property
     def schemas(self) -> set[str]:
@@ -177,6 +206,8 @@ class Repair:
     """Privileges that a group lacks, or should not have, on the objects with these quoted names.
 
     For `future` objects, in one `schema` or in any, the names are those of their creators.
+    `grantor` gave what is revoked, unless the owner did. It is `by_hand` unless ordinary use of the
+    database explains it.
     """
 
     lacks: bool
@@ -187,6 +218,8 @@ class Repair:
     lockable: bool = False
     future: bool = False
     schema: str | None = None
+    grantor: str | None = None
+    by_hand: bool = False
 
     @property
     def statement(self) -> str:
@@ -201,21 +234,33 @@ class Repair:
         # concurrently updated". With this lock they wait; reads and writes do not.
         tables = ", ".join(f"only {name}" for name in self.names)
         lock = f"lock table {tables} in access share mode; " if self.lockable else ""
-        return f"{lock}{verb} {privileges} on {self.kind} {names} {whom}"
+        return lock + as_grantor(self.grantor, f"{verb} {privileges} on {self.kind} {names} {whom}")
+
+
+def as_grantor(grantor: str | None, statement: str) -> str:
+    """A REVOKE, for a transaction. It removes only what the current role has granted."""
+    if grantor is None:
+        return statement
+    return f"set local role {quote_ident(grantor)}; {statement}; set local role none"
 
 
 def read(server: PostgresClient, leaving: Collection[str] = ()) -> Catalog:
     """The database that `server` is connected to; without the defaults of `leaving` roles."""
     own = list(OWN_SCHEMAS)
-    with server.transaction():
+    with server.patiently("the list of privileges"), server.transaction():
         server.rows("set local jit to off")  # compiling would take longer than the query
         objects = [
-            Objects(kind, schema, sorted(names), origin, lockable, [Entry(*e) for e in acl or ()])
-            for kind, schema, names, origin, lockable, acl in server.rows(_OBJECTS, own)
+            Objects(kind, schema, sorted(names), origin, lockable, _entries(acl), owner)
+            for kind, schema, names, origin, lockable, acl, owner in server.rows(_OBJECTS, own)
         ]
         creators = {name for (name,) in server.rows(_CREATORS, own, GRANT_GROUPS)}
+        parents = [name for (name,) in server.rows(_PROTECTED_PARENTS)]
     staying = [one for one in defaults(server) if one.creator not in leaving]
-    return Catalog(objects, staying, creators - set(leaving))
+    return Catalog(objects, staying, creators - set(leaving), parents)
+
+
+def _entries(acl: Iterable[Sequence[str]] | None) -> list[Entry]:
+    return [Entry(*fields) for fields in acl or ()]
 
 
 def defaults(server: PostgresClient) -> list[Default]:
@@ -228,10 +273,16 @@ def repairs(catalog: Catalog, groups: Collection[Group]) -> list[Repair]:
     names = {group.name for group in groups}
     held = {one for one in catalog.defaults if one.grantee in names}
     wanted = {one for group in groups for one in _wanted_defaults(catalog, group)}
+    covered = {(default.creator, default.kind, default.grantee) for default in held}
     return [
         *of_defaults(wanted - held, lacks=True),
         *of_defaults(held - wanted, lacks=False),
-        *(one for group in groups for some in catalog.objects for one in _of_objects(some, group)),
+        *(
+            repair
+            for group in groups
+            for objects in catalog.objects
+            for repair in _of_objects(objects, group, covered)
+        ),
     ]
 
 
@@ -239,6 +290,8 @@ def _wanted_defaults(catalog: Catalog, group: Group) -> Iterator[Default]:
     if group.level is None or group.schema not in (None, *catalog.schemas):
         return
     for kind, privileges in PRIVILEGES[group.level].items():
+        if kind == "table" and catalog.protected_parents:
+            continue
         if kind != "schema" or group.schema is None:
             for creator in catalog.creators:
                 yield from (Default(creator, group.schema, kind, group.name, p) for p in privileges)
@@ -254,18 +307,28 @@ def of_defaults(found: Iterable[Default], *, lacks: bool) -> Iterator[Repair]:
         yield Repair(lacks, (privilege,), group, kind, sorted(creators), future=True, schema=schema)
 
 
-def _of_objects(some: Objects, group: Group) -> Iterator[Repair]:
-    if some.kind == "column":
+def _of_objects(
+    objects: Objects, group: Group, covered: Collection[tuple[str, str, str]]
+) -> Iterator[Repair]:
+    """`covered` are the creators, kinds and groups for which there are default privileges."""
+    kind, origin = objects.kind, objects.origin
+    if kind == "column":
         return
     wanted: set[str] = set()
-    if group.level and group.schema in (None, some.schema) and some.origin != "extension":
+    if group.level and group.schema in (None, objects.schema) and origin in ("user", "dumped"):
         # An extension may run what its tables say, as a superuser: nobody gets to write them.
-        wanted = PRIVILEGES[group.level if some.origin == "user" else "read"][some.kind]
-    held = {one.privilege for one in some.entries if one.grantee == group.name and one.by_owner}
-    for lacks, privileges in ((True, wanted - held), (False, held - wanted)):
-        if privileges:
-            which = tuple(sorted(privileges))
-            yield Repair(lacks, which, group.name, some.kind, some.names, some.lockable)
+        wanted = PRIVILEGES[group.level if origin == "user" else "read"][kind]
+    held: dict[str | None, set[str]] = {None: set()}
+    for entry in objects.entries:
+        if entry.grantee == group.name:
+            held.setdefault(entry.grantor, set()).add(entry.privilege)
+    repair = Repair(False, (), group.name, kind, objects.names, objects.lockable)
+    if missing := tuple(sorted(wanted - held[None])):
+        was_given = (objects.owner, kind, group.name) in covered
+        yield replace(repair, lacks=True, privileges=missing, by_hand=was_given)
+    for grantor, privileges in held.items():
+        if extra := tuple(sorted(privileges - wanted)):
+            yield replace(repair, privileges=extra, grantor=grantor, by_hand=origin != "bypass")
 
 
 def in_words(found: Collection[Repair]) -> Iterator[str]:
@@ -290,8 +353,8 @@ def of_others(catalog: Catalog, expected: Collection[str]) -> dict[str, str]:
             places.setdefault(grantee, {}).setdefault(kind, set()).update(names)
 
     for alike in catalog.objects:
-        for grantee, privilege, by_owner in alike.entries if alike.origin == "user" else ():
-            ours = grantee.startswith(GRANT_GROUPS) and by_owner and alike.kind != "column"
+        for grantee, privilege, _ in alike.entries if alike.origin in ("user", "bypass") else ():
+            ours = grantee.startswith(GRANT_GROUPS) and alike.kind != "column"
             if not ours and (alike.kind, alike.schema, grantee) != ("schema", "public", PUBLIC):
                 add(grantee, privilege, alike.kind, alike.names)
     for one in catalog.defaults:
@@ -317,33 +380,58 @@ def some_of(names: Collection[str], most: int = 3) -> str:
 
 
 def repair(server: PostgresClient, groups: Collection[Group], leaving: Collection[str]) -> None:
-    """Give the groups exactly their privileges, while applications go on.
+    """Give the groups exactly their privileges, while applications go on; the catalog confirms it.
 
-    Raises `NotReady` if other transactions hold a table for too long.
+    Raises `NotReady` if it no longer gets on, as when other transactions hold a table.
     """
+    fewest, end = math.inf, math.inf
     failed: dict[str, str] = {}
-    end = time.monotonic() + BUSY_SECONDS
+    with waiting_for("the privileges to be changed", math.inf) as shown:
+        while needed := repairs(read(server, leaving), groups):
+            count = sum(len(repair.names) for repair in needed)
+            if count < fewest:
+                fewest, end = count, time.monotonic() + BUSY_SECONDS
+            elif time.monotonic() > end:
+                raise _stuck(needed, failed)
+            else:
+                pause(0.5)
+            failed = _apply(server, needed, shown)
 
-    def attempt() -> bool:
-        failed.clear()
-        for whole in repairs(read(server, leaving), groups):
-            for start in range(0, len(whole.names), BATCH):
-                batch = replace(whole, names=whole.names[start : start + BATCH])
-                if error := _tried(server, batch):
-                    for name in batch.names:
-                        alone = replace(batch, names=[name])
-                        if said := error if time.monotonic() > end else _tried(server, alone):
-                            failed[name] = said
-        return not failed
 
-    try:
-        wait(attempt, deadline=BUSY_SECONDS, what="tables that are in use", interval=(0.2, 1.0))
-    except NotReady:
-        raise NotReady(
-            f"cannot change the privileges of {some_of(failed)}: {next(iter(failed.values()))}",
-            hint="if a migration or another open transaction holds them, run `pgstead up` again"
-            " once it has ended",
-        ) from None
+def _apply(server: PostgresClient, needed: Sequence[Repair], shown: Wait) -> dict[str, str]:
+    """Try each repair once; gives the errors by the name of the object."""
+    failed: dict[str, str] = {}
+    done, total = 0, sum(len(repair.names) for repair in needed)
+    last_success = time.monotonic()
+    for whole in needed:
+        for start in range(0, len(whole.names), BATCH):
+            shown.reason = f"{done} of {total} are done"
+            pause(0)
+            names = whole.names[start : start + BATCH]
+            batch_error = _tried(server, replace(whole, names=names))
+            for name in names:
+                error = batch_error
+                if error and time.monotonic() < last_success + BUSY_SECONDS:
+                    error = _tried(server, replace(whole, names=[name]))
+                if error:
+                    failed[name] = error
+                else:
+                    done, last_success = done + 1, time.monotonic()
+    if failed:
+        shown.reason = f"{some_of(failed)}: {next(iter(failed.values()))}"
+    return failed
+
+
+def _stuck(needed: Sequence[Repair], failed: Mapping[str, str]) -> NotReady:
+    names = {name for repair in needed for name in repair.names}
+    reason = next(iter(failed.values()), "the server accepts the change, and they stay as they are")
+    hint = (
+        "if a migration or another open transaction holds them, run `pgstead up` again"
+        " once it has ended"
+    )
+    if grantors := {repair.grantor for repair in needed if repair.grantor}:
+        hint += f"; otherwise run REVOKE GRANT OPTION FOR ... FROM {some_of(grantors)} CASCADE"
+    return NotReady(f"cannot change the privileges of {some_of(names)}: {reason}", hint=hint)
 
 
 def _tried(server: PostgresClient, one: Repair) -> str:

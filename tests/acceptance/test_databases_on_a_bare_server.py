@@ -1,0 +1,309 @@
+"""Grants, memberships, long statements and checks, on a PostgreSQL without a stack."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import psutil
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from pgstead import agent, waiting
+from pgstead.agent.alerts.queries import ServerReader, SqlAsker
+from pgstead.clients import postgres, postgres_connection
+from pgstead.clients.postgres import Login, PostgresClient
+from pgstead.clusters.postgres import content, grants, privileges
+from pgstead.errors import ClientError, Interrupted, NotReady
+from pgstead.membership import Database, Grant, PostgresAccess, Role
+from pgstead.waiting import under_way, wait
+from support.outside import HOST, Outside, debian_style
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
+
+NEWER = Path(sys.prefix) / "postgresql-17/bin"
+LOGINS = ("shop", "tenant", "lead", "intern", "guest")
+SHOP = Database("shop", "shop", grants=(Grant("tenant", "write"),))
+
+
+@dataclass
+class Server:
+    outside: Outside
+
+    def client(self, database: str = "postgres") -> AbstractContextManager[PostgresClient]:
+        ca = self.outside.authority.read_text()
+        login = Login(HOST, self.outside.port, "admin", self.outside.password, ca, database)
+        return postgres.connect(login, seconds=30)
+
+    def dsn(self, role: str) -> str:
+        folder = str(self.outside.folder)
+        return make_conninfo(host=folder, port=self.outside.port, user=role, dbname="shop")
+
+    def ask(self, role: str, statement: str) -> list[Any]:
+        with psycopg.connect(self.dsn(role), autocommit=True) as session:
+            cursor = session.execute(statement.encode())
+            return [row[0] for row in cursor] if cursor.description else []
+
+    def refuses(self, role: str, *statements: str) -> None:
+        for statement in statements:
+            with pytest.raises(psycopg.Error, match="permission denied"):
+                self.ask(role, statement)
+
+    def grant(self, database: Database = SHOP) -> None:
+        access = PostgresAccess((Role("admin", ""),), (database,))
+        with self.client() as client:
+            grants.converge(client, access, self.client)
+            seen = grants.seen(client, access, self.client, {})
+        assert seen.values == {key: want.value for key, want in grants.attributes(access).items()}
+
+    def contents(self) -> dict[str, Any]:
+        """What the checks find in the database."""
+
+        @contextmanager
+        def opener(database: str) -> Iterator[SqlAsker]:
+            with self.client(database) as client:
+                yield client.last_value
+
+        reader = ServerReader()
+        return wait(lambda: reader.facts(opener)["contents"]["shop"], deadline=60, what="a visit")
+
+    def checkpointer(self) -> psutil.Process:
+        query = "select pid from pg_stat_activity where backend_type = 'checkpointer'"
+        return psutil.Process(self.outside.sql(query)[0][0])
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(None, marks=pytest.mark.exhaustive), NEWER],
+    ids=["debian", "17"],
+)
+def outside(request: pytest.FixtureRequest) -> Iterator[Outside]:
+    if request.param and not request.param.is_dir():
+        pytest.skip("needs PostgreSQL 17")
+    with debian_style(request.param, client_connection_check_interval="50ms") as running:
+        yield running
+
+
+@pytest.fixture
+def server(outside: Outside) -> Iterator[Server]:
+    outside.sql(*(f"create role {name} login" for name in LOGINS))
+    outside.sql("create database shop owner shop")
+    yield Server(outside)
+    outside.sql("drop database if exists shop with (force)")
+    roles = "select string_agg(oid::regrole::text, ', ') from pg_roles"
+    ((names,),) = outside.sql(f"{roles} where rolname !~ '^pg_' and not rolsuper")
+    outside.sql("drop role if exists intern, guest", f"drop role if exists {names}")
+
+
+def test_no_grant_leads_past_row_level_security(server: Server) -> None:
+    server.grant()
+    server.ask(
+        "shop",
+        """
+        create table notes (who name, year int) partition by list (year);
+        create table notes_1 partition of notes for values in (1) partition by list (who);
+        create table notes_1_all partition of notes_1 default;
+        insert into notes values ('tenant', 1), ('other', 1);
+        alter table notes enable row level security;
+        create policy own on notes using (who = current_user);
+        create table parent (); create table secret () inherits (parent);
+        create table child () inherits (secret); create table sibling () inherits (parent);
+        alter table secret enable row level security;
+        create view as_owner as table notes; create view nested as table as_owner;
+        create view as_caller with (security_invoker = on) as table notes;
+        create view around_caller as table as_caller;
+        create materialized view stored as table as_caller;
+        """,
+    )
+    closed = ["as_owner", "child", "nested", "notes_1", "notes_1_all", "parent", "stored"]
+    assert server.contents()["exposed"] == [f"public.{name}" for name in closed]
+    server.grant()
+    assert server.contents()["exposed"] == []
+    server.ask("shop", "create schema later; create table plain (id serial)")
+    server.ask("shop", "create table later.notes_2 partition of notes for values in (2)")
+    server.refuses("tenant", "table later.notes_2")
+    server.grant()
+    server.refuses("tenant", *(f"table {name}" for name in (*closed, "later.notes_2")))
+    for name in ("notes", "as_caller", "around_caller"):
+        assert server.ask("tenant", f"select who from {name}") == ["tenant"]
+    server.ask("tenant", "insert into notes values ('tenant', 2); insert into plain default values")
+    server.ask("tenant", "table sibling")
+    server.ask("shop", "grant select on stored to tenant")
+    server.grant()
+    server.ask("tenant", "table stored")
+
+
+def test_the_owner_loads_its_own_dump(server: Server) -> None:
+    server.ask("postgres", "grant shop to lead; alter role lead set role = shop")
+    server.grant()
+    server.ask(
+        "postgres",
+        'alter default privileges grant select on tables to "pgstead:shop:write"',
+    )
+    server.grant()
+    server.ask("lead", "create table orders (id serial); create schema billing")
+    ((programs,),) = server.outside.sql("select setting from pg_config where name = 'BINDIR'")
+    dump = subprocess.check_output([f"{programs}/pg_dump", "-Fc", server.dsn("shop")])
+    load = ["--clean", "--if-exists", "--single-transaction", "-d", server.dsn("shop")]
+    subprocess.run([f"{programs}/pg_restore", *load], input=dump, check=True)
+    server.ask("tenant", "insert into orders default values")
+    server.ask("postgres", "create extension pg_trgm")
+    without_extensions = [f"{programs}/pg_dump", "-Fc", "--extension=plpgsql", server.dsn("shop")]
+    dump = subprocess.check_output(without_extensions)
+    server.ask("shop", "delete from orders")
+    subprocess.run([f"{programs}/pg_restore", *load], input=dump, check=True)
+    assert server.ask("tenant", "table orders") == [1]
+    server.ask("postgres", "create table first ()")
+    server.grant()
+    server.ask("postgres", "create table second ()")
+    server.ask("tenant", "table first; table second")
+
+
+def test_a_membership_ends_whoever_granted_it(server: Server) -> None:
+    def members_after(role: Role) -> list[str]:
+        with server.client() as client:
+            content.converge(client, PostgresAccess((role,), ()))
+        members = "select distinct member::regrole::text from pg_auth_members"
+        return server.ask("postgres", f"{members} where roleid = 'shop'::regrole order by 1")
+
+    server.ask("postgres", "grant shop to lead with admin option; grant shop to tenant")
+    server.ask("lead", "grant shop to intern with admin option; grant shop to tenant")
+    server.ask("intern", "grant shop to guest; grant shop to tenant")
+    assert members_after(Role("tenant", "word", member_of=())) == ["guest", "intern", "lead"]
+    assert members_after(Role("intern", "word", member_of=())) == ["guest", "lead"]
+    server.ask("lead", "grant shop to intern")
+    assert members_after(Role("lead", "", drop=True)) == ["guest", "intern"]
+    server.ask("guest", "create table inherited ()")
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        server.ask("guest", "grant shop to tenant")
+
+
+def test_privileges_of_another_grantor_are_revoked(server: Server) -> None:
+    reading = replace(SHOP, grants=(Grant("tenant", "read"),))
+    server.grant(reading)
+    server.ask(
+        "postgres",
+        """
+        set role shop; create table orders (); grant all on orders to lead with grant option;
+        grant connect on database shop to lead with grant option;
+        grant create on schema public to lead with grant option;
+        reset role; grant "pgstead:shop:read" to lead with admin option;
+        set role lead; grant delete on orders to "pgstead:shop:read";
+        grant connect on database shop to public, "pgstead:shop:read";
+        grant create on schema public to public; grant "pgstead:shop:read" to guest;
+        """,
+    )
+    server.ask("guest", "delete from orders; create table own (); drop table own")
+    server.grant(reading)
+    server.refuses("guest", "select 1")
+    server.refuses("tenant", "delete from orders", "create table own ()")
+    server.ask("lead", 'grant select on orders to "pgstead:shop:read"')
+    server.grant(replace(SHOP, grants=None))
+    assert server.ask("postgres", "select rolname from pg_roles where rolname ~ '^pgstead:'") == []
+
+
+def test_grants_end_at_a_table_that_stays_locked(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(privileges, "BUSY_SECONDS", 0.5)
+    server.ask("shop", "create table busy ()")
+    with psycopg.connect(server.dsn("shop")) as migration:
+        migration.execute("lock table busy")
+        with pytest.raises(NotReady, match=r"privileges of public\.busy: .*lock timeout"):
+            server.grant()
+
+
+def test_a_sequence_ends_with_the_narrowest_column_of_its_values(server: Server) -> None:
+    server.ask(
+        "shop",
+        """
+        create sequence shared; create table a (id int default nextval('shared'));
+        create sequence cast_down; create table b (id int default nextval('cast_down')::int);
+        create table c (id bigserial primary key); create domain number as int;
+        create table d (id bigint primary key references c); create table e (d number references d);
+        create sequence late start 3000000000; create table f (id int default nextval('late'));
+        create sequence cut; create table g (id int default nextval('cut') % 100);
+        create table wide (id bigserial primary key, n int, m int generated always as (n) stored);
+        create table h (n int, wide bigint references wide); create table own (id serial);
+        select setval(oid, 2100000000) from pg_class where relkind = 'S';
+        """,
+    )
+    with psycopg.connect(server.dsn("shop")) as migration:
+        migration.execute("lock table a, e")
+        sequences = server.contents()["sequences"]
+    assert {round(sequence["share"], 2) for sequence in sequences} == {0.98}
+    columns = ("a.id", "b.id", "e.d", "f.id", "own.id")
+    assert sorted(sequence["column"] for sequence in sequences) == [f"public.{c}" for c in columns]
+
+
+@pytest.fixture
+def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(postgres, "STATEMENT_SECONDS", 1)
+    monkeypatch.setattr(postgres_connection, "LOOK_SECONDS", 0.1)
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_a_statement_that_works_outlasts_all_limits(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = "do $$ begin while clock_timestamp() < now() + '3 s' loop end loop; end $$"
+    with server.client() as client:
+        with client.patiently("the work"), monkeypatch.context() as patch:
+            patch.setattr(postgres_connection, "SILENT_SECONDS", 2.0)
+            client.rows(work)
+            (shown,) = (shown for shown in under_way() if shown.what == "the work")
+            assert shown.reason
+        assert client.rows("show statement_timeout") == [("1s",)]
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_a_lock_ends_the_wait_and_the_database_stays(server: Server) -> None:
+    with psycopg.connect(server.dsn("shop")) as application, server.client() as client:
+        application.execute("comment on database shop is 'locked'")
+        with pytest.raises(ClientError, match="lock timeout"):
+            client.drop_database("shop")
+    server.ask("shop", "select 1")
+
+
+@pytest.mark.usefixtures("short_limits")
+@pytest.mark.parametrize("ending", [ClientError, Interrupted])
+def test_a_drop_that_pgstead_gives_up_is_completed(
+    server: Server, monkeypatch: pytest.MonkeyPatch, ending: type[Exception]
+) -> None:
+    checkpointer = server.checkpointer()
+    with ExitStack() as stack:
+        client = stack.enter_context(server.client())
+        pool = stack.enter_context(ThreadPoolExecutor(1))
+        checkpointer.suspend()
+        stack.callback(checkpointer.resume)
+        stack.callback(waiting.interruption.clear)
+        dropping = pool.submit(client.drop_database, "shop")
+        wait(
+            lambda: any(shown.reason == "a checkpoint is stuck" for shown in under_way()),
+            deadline=60,
+            what="the drop to hang",
+        )
+        if ending is Interrupted:
+            waiting.interruption.set()
+        else:
+            monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 1.5)
+        assert isinstance(dropping.exception(120), ending)
+        monkeypatch.undo()
+    gone = "select count(*) = 0 from pg_database where datname = 'shop'"
+    wait(lambda: server.outside.sql(gone)[0][0], deadline=60, what="the end of the drop")
+
+
+def test_doctor_sees_the_shared_memory(server: Server) -> None:
+    said = subprocess.run(agent.command("hosts/kernel.sh"), capture_output=True, check=False).stdout
+    (line,) = re.findall("^shared_memory=.*", said.decode(), re.MULTILINE)
+    sizes = [int(end, 16) - int(start, 16) for start, end in re.findall(r"(\w+)-(\w+)", line)]
+    (megabytes,) = server.ask("postgres", "show shared_memory_size")
+    assert megabytes in [f"{-(-size // 2**20)}MB" for size in sizes]
