@@ -211,6 +211,21 @@ install_prometheus() {
     rm -rf "$archive"
 }
 
+# Alertmanager is only unpacked too. Debian's build reads its templates from one fixed folder.
+install_alertmanager() {
+    local archive name=prometheus-alertmanager templates=/usr/share/prometheus/alertmanager
+    local -a become=()
+    [[ ! -x $venv/bin/$name || ! -f $templates/default.tmpl ]] && ! has_program $name || return 0
+    command -v apt-get >/dev/null && archive=$(mktemp -d) || return 0
+    say "unpacking Alertmanager"
+    (cd "$archive" && apt-get -qq download $name </dev/null && dpkg -x "$name"_*.deb . &&
+        read -r -a become < <(elevate) &&
+        "${become[@]}" install -D -m 644 -t $templates .$templates/*.tmpl &&
+        mv usr/bin/{$name,amtool} "$venv/bin/") >&2 ||
+        say "it could not be unpacked, which needs root: tests with Alertmanager are skipped"
+    rm -rf "$archive"
+}
+
 # node's driver for PostgreSQL: Debian 12's version and a new one, which verify servers differently.
 install_node_pg() {
     local version
@@ -241,6 +256,7 @@ main() {
     [[ $1 == dev ]] || return 0
     install_packages virtual || say "tests with virtual machines are skipped where they lack something"
     install_bindings
+    install_alertmanager
     { install_s3 && install_newer_postgresql; } &
     { install_prometheus && install_node_pg; } &
     install_openstack

@@ -21,7 +21,7 @@ class Feature:
 
 FEATURES = {
     "agent": Feature("the agent beside PostgreSQL, and its tasks", "agents?(?![a-z/])"),
-    "alerts": Feature("alerts by command or webhook", "alert"),
+    "alerts": Feature("alerts by command, webhook or Alertmanager", "alert"),
     "backups": Feature(
         "backups, restores, and snapshots of etcd",
         "backup|restor(?:e|ing)|pgbackrest|archiv",

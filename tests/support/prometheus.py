@@ -1,4 +1,4 @@
-"""Prometheus's programs, which `make dev` unpacks from Debian's package."""
+"""The programs of Prometheus and Alertmanager, which `make dev` unpacks from Debian's packages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 
 def program(name: str) -> Path:
-    """`promtool` or `prometheus`; the test is skipped if there is none."""
+    """One of Prometheus's or Alertmanager's; the test is skipped if there is none."""
     unpacked = Path(sys.prefix, "bin", name)
     found = unpacked if unpacked.exists() else shutil.which(name)
     if found is None:

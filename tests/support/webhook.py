@@ -11,13 +11,17 @@ from typing import Any
 
 
 class Hook(ThreadingHTTPServer):
-    """`status` is what it answers. `posted` are the messages, and `called` the paths of GETs."""
+    """`status` is what it answers. `posted` are the messages, and `called` the paths of GETs.
+
+    `logins` are the headers `Authorization`. With a `location`, it redirects.
+    """
 
     def __init__(self, address: str) -> None:
         super().__init__((address, 0), _Handler)
-        self.posted: list[dict[str, str]] = []
+        self.posted: list[dict[str, Any]] = []
         self.called: list[str] = []
-        self.status = 200
+        self.logins: list[str | None] = []
+        self.status, self.refusal, self.location = 200, "", ""
         self.url = f"http://{address}:{self.server_port}"
 
 
@@ -34,9 +38,13 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer()
 
     def _answer(self) -> None:
+        self.server.logins.append(self.headers["Authorization"])
         self.send_response(self.server.status)
+        if self.server.location:
+            self.send_header("Location", self.server.location)
         self.end_headers()
-        self.wfile.write(b"ok" if self.server.status == 200 else f"{self.path} is closed".encode())
+        refusal = self.server.refusal or f"{self.path} is closed"
+        self.wfile.write(b"ok" if self.server.status == 200 else refusal.encode())
 
     def log_message(self, *_: Any) -> None:
         pass

@@ -16,6 +16,8 @@ from pgstead.agent.daemon.keys import (
     ALERT_TEST,
     ALERT_TEST_KEY,
     ALERTS_TASK,
+    COMMAND_EVENTS,
+    COMMAND_EVENTS_KEY,
     MAINTENANCE_KEY,
 )
 from pgstead.alerts import service
@@ -61,16 +63,22 @@ class MachineSender:
     @contextmanager
     def asked(self, request: str) -> Iterator[None]:
         """Leave that request for a test while the context lasts."""
-        reach, place = (
-            self.platform.reach(self.name),
-            f"{self.file.rpartition('/')[0]}/{ALERT_TEST}",
-        )
-        reach.push(File(place, request, mode=0o600, owner="postgres"))
+        place = self._leave(ALERT_TEST, request)
         try:
             yield
         finally:
             with suppress(PgsteadError):
-                reach.run(("rm", "-f", path(place)))
+                self.platform.reach(self.name).run(("rm", "-f", path(place)))
+
+    def note_events(self, events: str) -> None:
+        """Leave what a command has done, as JSON. Raises `PgsteadError`."""
+        self._leave(COMMAND_EVENTS, events)
+
+    def _leave(self, name: str, content: str) -> str:
+        """Write a file beside the notes, and give its path."""
+        place = f"{self.file.rpartition('/')[0]}/{name}"
+        self.platform.reach(self.name).push(File(place, content, mode=0o600, owner="postgres"))
+        return place
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +136,10 @@ class ClusterSender:
         finally:
             with suppress(ClientError):
                 self.etcd.call("/v3/lease/revoke", {"ID": lease})
+
+    def note_events(self, events: str) -> None:
+        """Leave what a command has done, as JSON. Raises `ClientError`."""
+        self.etcd.put(self.scope.prefix + COMMAND_EVENTS_KEY, events)
 
     def note_maintenance(self, machines: Sequence[str]) -> None:
         """These machines cause no alert from now on; none ends that. Raises `ClientError`."""

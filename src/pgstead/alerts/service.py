@@ -27,7 +27,7 @@ from pgstead.membership import (
     StandaloneServer,
     Watcher,
 )
-from pgstead.modules.agent.alerts import recipient_of
+from pgstead.modules.agent.alerts import recipient_settings
 from pgstead.modules.backups.pgbackrest import SERVICE as BACKUPS
 from pgstead.redaction import remember
 from pgstead.sentinel.service import StackLocation, settings_file
@@ -103,7 +103,7 @@ def machine(stack: Stack, about: Watched, location: StackLocation, python: str) 
         )
     content = {
         "location": asdict(location),
-        "recipient": asdict(recipient_of(stack)),
+        "recipient": recipient_settings(stack),
         "notes": path(NOTES),
         **_to_json(about),
     }
@@ -143,7 +143,8 @@ def read(config: Path) -> Config:
     members = [one.membership for one in known.machines]
     servers = [one for one in members if isinstance(one, PatroniMember | StandaloneServer)]
     passwords = [role.password for one in servers for role in one.access.roles]
-    remember((*passwords, recipient.webhook or "", recipient.heartbeat or ""))
+    urls = (recipient.webhook or "", recipient.heartbeat or "", *recipient.alertmanagers)
+    remember((*passwords, *urls))
     return Config(location, recipient, notes, known)
 
 

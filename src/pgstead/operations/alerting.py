@@ -14,7 +14,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -24,7 +24,7 @@ from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.alerts.notifier import Teller, Turn, log_line
 from pgstead.agent.alerts.problems import CHECKS, NO_SERVER, Filling, Notice, about, lost_words
 from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
-from pgstead.agent.daemon.keys import ALERT_TEST
+from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.patroni import lost_slots
@@ -110,10 +110,14 @@ def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agent
     leads = bool(groups.patroni or groups.standalone) and not down
     problems += conditions.latest() if teller.recipient.listens else ()
     if agents is not None and agents.send(view, teller):
-        teller.tell(agents.left_over(view, problems))
+        told = {subject for subject, known in teller.notes.known.items() if known.told}
+        teller.tell(agents.left_over(view, problems, told))
         return
     teller.beat(leads=leads)
-    teller.tell(problems)
+    events = {}
+    with suppress(OSError, ValueError):
+        events = json.loads(Path(teller.file).with_name(COMMAND_EVENTS).read_bytes())
+    teller.tell(problems, events)
     with suppress(FileNotFoundError):
         request = Path(teller.file).with_name(ALERT_TEST).read_text(encoding="utf-8")
         teller.test(request, service.NAME, leads=leads)
@@ -127,20 +131,27 @@ class Agents:
     sending: bool = False
 
     def send(self, view: StackView, teller: Teller) -> bool:
-        """Whether they have taken over; the `teller` then forgets what is theirs from now on."""
+        """Whether they have taken over; the `teller` then forgets what is theirs from now on.
+
+        It keeps what it has told of, since only it knows that a receiver waits for the end.
+        """
         if not self.sending:
             found = senders(view.platform, self.groups)
             self.sending = bool(found) and all(one.notes() for one in found)
             if self.sending:
                 log("the agents send the alerts; this process adds only what they cannot see")
                 known = teller.notes.known.items()
-                own = {key: one for key, one in known if not self._is_theirs(view, key)}
+                own = {key: one for key, one in known if one.told or not self._is_theirs(view, key)}
                 teller.notes = replace(teller.notes, known=own)
         return self.sending
 
-    def left_over(self, view: StackView, problems: Sequence[str]) -> list[str]:
-        """The problems that no agent can see, and that all of a cluster's machines are lost."""
-        found = [one for one in problems if not self._is_theirs(view, about(one))]
+    def left_over(
+        self, view: StackView, problems: Sequence[str], told: Container[str] = ()
+    ) -> list[str]:
+        """Problems that no agent can see or that this process has `told` of, and lost clusters."""
+        found = [
+            one for one in problems if about(one) in told or not self._is_theirs(view, about(one))
+        ]
         down = set(map(about, problems))
         clusters = [tuple(one.members) for one in self.groups.patroni.values()]
         for machines in (*clusters, *((one,) for one in self.groups.standalone)):

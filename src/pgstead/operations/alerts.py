@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import secrets
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pgstead.agent.alerts.delivery import Recipient
-from pgstead.agent.alerts.news import Alert, AlertKind
-from pgstead.agent.alerts.notifier import TEST_WORDS, Notes, request_for_test
+from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient, resolve_listed
+from pgstead.agent.alerts.news import trial_alert
+from pgstead.agent.alerts.notifier import Notes, request_for_test
+from pgstead.agent.common.wait import ask_all
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
 from pgstead.clusters import agents
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.groups import group
-from pgstead.errors import ClientError, NotReady, SpecError
+from pgstead.clusters.groups import PatroniScope, group
+from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.modules.agent.alerts import recipient_of
 from pgstead.operations.session import open_session
 from pgstead.redaction import redact
@@ -49,7 +52,7 @@ def tested(session: Session) -> list[str]:
         return [line for one in found for line in _tested_by(session, one, there)]
     if not there.listens:
         raise NotReady(f"no agent of {stack} calls the heartbeat URL; only a sentinel would")
-    said = send(there, stack, Alert(AlertKind.TEST, f"{stack}: {TEST_WORDS}"))
+    said = send(there, stack, trial_alert(stack, time.time()))
     return [
         _accepted(f"{there} has accepted a test message from this computer", said),
         f"no agent sends this stack's alerts: they are sent only while {_sentinel(session)} runs",
@@ -120,7 +123,7 @@ def recipient(session: Session) -> Recipient:
     if session.stack.alerts is None:
         raise SpecError(
             f"the stack {session.stack.name} has no alerts",
-            hint=f"add `alerts` with a command or a webhook to {session.file}",
+            hint=f"add `alerts` with a command, a webhook or an Alertmanager to {session.file}",
         )
     return recipient_of(session.stack)
 
@@ -139,6 +142,38 @@ def note_maintenance(session: Session, machines: Sequence[str]) -> None:
         if isinstance(one, ClusterSender):
             with suppress(ClientError):
                 one.note_maintenance(machines)
+
+
+def note_accepted_loss(session: Session, command: str, scope: PatroniScope, loss: str) -> None:
+    """Have an alert sent that a command gives up commits of that cluster.
+
+    The promotion matters more, so it goes on if the sender cannot be reached.
+    """
+    if session.stack.alerts is None:
+        return
+    text = f"acknowledged commits may be lost, which --accept-loss has allowed: {loss}"
+    event = {"at": time.time(), "kind": "done", "task": "failover", "text": text}
+    for sender in _senders(session):
+        if session.platform.kind == "local" or sender.machines == tuple(scope.members):
+            with suppress(PgsteadError):
+                sender.note_events(json.dumps({f"pgstead {command}": [event]}))
+
+
+def resolve_destroyed(session: Session) -> tuple[str, ...]:
+    """Resolve the alerts that a stack has in Alertmanager, as no sender is left; gives warnings."""
+    if session.stack.alerts is None or not session.stack.alerts.alertmanager:
+        return ()
+    stack = session.stack.name
+    answers = ask_all(
+        lambda server: resolve_listed(server, stack, lambda _: True),
+        recipient(session).servers,
+        2 * DELIVERY_SECONDS,
+    )
+    return tuple(
+        redact(f'alerts may still fire; silence those with stack="{stack}": {answer}')
+        for answer in answers
+        if isinstance(answer, Exception)
+    )
 
 
 def condition(session: Session) -> tuple[str, tuple[str, ...]]:
@@ -160,6 +195,11 @@ def condition(session: Session) -> tuple[str, tuple[str, ...]]:
             f"alerts cannot be sent since {shown(one.failing)}: {one.failure}"
             for one in found
             if one.failure
+        ),
+        *(
+            f"not every server gets the alerts: {one.missed}"
+            for one in found
+            if one.missed and not one.failure
         ),
         *(f"the heartbeat is not accepted: {one.heartbeat}" for one in found if one.heartbeat),
     )

@@ -17,7 +17,7 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
-from pgstead.operations import other_site, platforms, source
+from pgstead.operations import alerts, other_site, platforms, source
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
@@ -73,6 +73,7 @@ def destroy(
             "destroy",
             lambda journal: _remove(session, made, asking, journal, data),
         )
+        asking.warn(alerts.resolve_destroyed(session))
         asking.warn(other_site.release(session, asking, apply_plan))
         asking.warn(source.release(session, delete_data=delete_data))
         if delete_data:

@@ -18,6 +18,7 @@ from pgstead.clusters.agents import etcd_of
 from pgstead.clusters.groups import api, group
 from pgstead.clusters.patroni.succession import Succession, give_leader_key, read_succession
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
+from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.session import open_session
 from pgstead.operations.switchover import patroni_members
 from pgstead.waiting import wait
@@ -110,6 +111,9 @@ def failover(
             ):
                 hint = f"{_UNCHANGED}; run it again"
                 raise NotReady("the cluster has changed meanwhile", hint=hint)
+            if plan.at_risk:
+                loss = "; ".join((f"{plan.candidate} is to lead", *plan.at_risk))
+                note_accepted_loss(session, "failover", scope, loss)
             before, report = None, now.reports.get(plan.candidate)
             while report not in (None, before):
                 with suppress(NotReady):

@@ -18,6 +18,7 @@ from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.operations import rejoin, source
+from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import open_session
@@ -179,6 +180,9 @@ class Promotion:
             yield Step(f"promote {here.name}", here.lead)
         elif way is Way.FORCE:
             yield from promotion.force(here, name, pair.source_runs, skip=skip)
+        if way is Way.FORCE:
+            loss = f"{here.name} leads without {name}, and lacks what had not arrived from there"
+            note_accepted_loss(pair.session, COMMAND, here.scope, loss)
         yield Step(f"wait until {here.name} takes writes", self._wait_writes)
         if way is Way.REJOIN:
             yield from rejoin.steps(pair, new_copy=self.wanted.new_copy)

@@ -818,7 +818,7 @@ def _problems(
         yield Problem(f"the stack is stopped; start it with `pgstead start {view.file}`", WHOLE)
         return
     if trouble:
-        yield f"{trouble}; `pgstead up {view.file}` repairs this"
+        yield Problem(f"{trouble}; `pgstead up {view.file}` repairs this", "platform")
     missing = {one.machine: one.reason for one in members if one.state == NO_DISK}
     yield from (Problem(words, first) for first, words in disk_problems(missing).items())
     stranded = _without_quorum(view.machines, members)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from typing import Annotated
-from urllib.parse import urlsplit
 
-from pydantic import AfterValidator, Field, SecretStr, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
 
-from pgstead.spec.models import Line, Model, Problems, Secret
+from pgstead.agent.common.urls import ESCAPES, Url, parse_url
+from pgstead.spec.models import Line, Model, Problems, Secret, one_or_many
 
 
 def _command(value: str) -> str:
@@ -16,16 +16,33 @@ def _command(value: str) -> str:
     return value
 
 
-def _address(value: SecretStr) -> SecretStr:
-    text = value.get_secret_value()
+def _http_url(value: SecretStr, example: str) -> Url:
+    text, wanted = value.get_secret_value(), f"must be an address such as {example}"
+    refusal = ValueError(f"{wanted}; {ESCAPES}" if "@" in text else wanted)
     try:
-        parts = urlsplit(text)
-        usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+        url = parse_url(text)
     except ValueError:
-        usable = False
-    if not usable or not text.isascii() or not text.isprintable() or " " in text:
-        raise ValueError("must be an address such as https://hooks.example.org/x")
+        raise refusal from None
+    if url.scheme not in ("http", "https") or not url.host or not text.isascii() or " " in text:
+        raise refusal
+    return url
+
+
+def _address(value: SecretStr) -> SecretStr:
+    _http_url(value, "https://hooks.example.org/x")
     return value
+
+
+def _alertmanager(value: SecretStr) -> SecretStr:
+    """Messages name its host and port, so these must not be the start of a password."""
+    url, text = _http_url(value, "http://alertmanager.example.org:9093"), value.get_secret_value()
+    if "?" in text or "#" in text or "@" in url.path:
+        raise ValueError(f"must end with its port or its path; {ESCAPES}")
+    return value
+
+
+def _one_or_many_urls(value: object) -> object:
+    return (value,) if isinstance(value, SecretStr) else one_or_many(value)
 
 
 class Alerts(Model):
@@ -39,7 +56,16 @@ class Alerts(Model):
     webhook: Annotated[Secret, AfterValidator(_address)] | None = Field(
         None,
         description="An address that gets the text by POST, as Slack, Mattermost and others take "
-        "it. Best as ${env:NAME} or ${file:PATH}.",
+        "it. USER:PASSWORD@ before its host is sent as Basic authentication. Best as ${env:NAME} "
+        "or ${file:PATH}.",
+    )
+    alertmanager: Annotated[
+        tuple[Annotated[Secret, AfterValidator(_alertmanager)], ...],
+        BeforeValidator(_one_or_many_urls),
+    ] = Field(
+        (),
+        description="The address of Prometheus's Alertmanager, or that of each server of its "
+        "cluster, e.g. http://alertmanager.example.org:9093. It may have USER:PASSWORD@ too.",
     )
     heartbeat: Annotated[Secret, AfterValidator(_address)] | None = Field(
         None,
@@ -49,8 +75,10 @@ class Alerts(Model):
 
     @model_validator(mode="after")
     def _one(self) -> Alerts:
-        if self.command is not None and self.webhook is not None:
-            raise Problems([((), "must have one of command and webhook, not both")])
-        if self.command is None and self.webhook is None and self.heartbeat is None:
-            raise Problems([((), "must have one of command and webhook, or a heartbeat")])
+        receivers = [self.command is not None, self.webhook is not None, bool(self.alertmanager)]
+        wanted = "must have one of command, webhook and alertmanager"
+        if sum(receivers) > 1:
+            raise Problems([((), f"{wanted}, not several")])
+        if not any(receivers) and self.heartbeat is None:
+            raise Problems([((), f"{wanted}, or a heartbeat")])
         return self

@@ -25,8 +25,10 @@ from pgstead.clusters.groups import group
 from pgstead.modules.agent.alerts import alerts_settings, checks_settings
 from pgstead.modules.agent.software import SETTINGS
 from pgstead.operations.alerting import beside
+from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.session import Session, open_session
 from pgstead.waiting import wait
+from support.alertmanager import alertmanager
 from support.stack import Stack, stack_in
 from support.webhook import Hook, webhook
 
@@ -148,10 +150,18 @@ def an_agent_sees_the_cluster_and_is_asked_through_etcd(
             with sender.asked(request_for_test("a", alerts.teller.recipient)):
                 alerts.look()
                 alerts.look()
+            note_accepted_loss(session, "failover", scope, "postgres-2 is to lead")
+            with monkeypatch.context() as on_hosts:
+                on_hosts.setattr("pgstead.operations.alerts._senders", lambda _: [sender])
+                note_accepted_loss(session, "failover", scope, "postgres-2 is to lead")
+            alerts.look()
         notes = sender.notes()
+    loss = f"{cluster.name}: pgstead failover: acknowledged commits may be lost"
+    wait(lambda: f"event\n{loss}" in told(cluster.folder / "desk"), deadline=60, what="the loss")
     assert notes is not None
     assert (notes.known, notes.test["said"]) == ({}, "200 ok")
-    assert [one["alert"] for one in hook.posted] == ["test"]
+    assert [one["alert"] for one in hook.posted] == ["test", "event"]
+    assert hook.posted[1]["text"].startswith(loss)
 
 
 def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repairs(
@@ -256,8 +266,13 @@ def another_recipient_changes_nothing_but_the_watcher(cluster: Stack, hook: Hook
     assert "other-token" not in plan
     said = cluster.run("alerts", "test", str(cluster.file), code=1).stderr
     assert "the machine alerts has other `alerts` than" in said
-    cluster.up()
-    assert cluster.plan() == {}
+    with alertmanager(cluster.folder / "alertmanager") as receiver:
+        cluster.write(servers, alerts={"alertmanager": receiver.url})
+        cluster.up()
+        assert cluster.plan() == {}
+        said = cluster.run("alerts", "test", str(cluster.file)).stdout
+        assert said.startswith(f"Alertmanager at {receiver.server} has accepted a test message")
+        receiver.notified("firing", f"{cluster.name}:test:")
     cluster.write(servers)
     cluster.up()
     assert cluster.status()["alerts"] == ""

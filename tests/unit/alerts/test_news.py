@@ -8,9 +8,10 @@ from pgstead.agent.alerts.news import (
     Remembered,
     after_telling,
     due_alerts,
+    problem_key,
     remembered,
 )
-from pgstead.agent.alerts.problems import A_DAY, Problem
+from pgstead.agent.alerts.problems import A_DAY, IS_PAUSED, NO_STANDBY, Problem
 
 DOWN = Problem("postgres-2: does not answer", "postgres-2")
 LEADERLESS = Problem("Patroni has no leader", LEADERLESS)
@@ -83,6 +84,26 @@ def test_other_figures_are_no_other_problem() -> None:
     assert lines(memory, 1300) == []
     assert lines(memory, 1100 + A_DAY) == [f"shop: still: {later} (since 1970-01-01 00:16:40 UTC)"]
     assert lines(after([(1300, [])], memory), 1400)[0].startswith(f"shop: over: {first} (from")
+
+
+def test_a_key_stays_while_the_words_change() -> None:
+    memory, keys = after([(1000, [FULL]), (1100, [FULL])]), []
+    reworded = Problem("postgres-2: the disk at /srv is nearly full", FULL.about)
+    for now, problems in ((1100, [FULL]), (A_DAY * 2, [reworded]), (A_DAY * 3, [])):
+        memory = after([(now, problems)], memory)
+        (message,) = due_alerts("shop", memory, now + ALERT_DELAY)
+        keys += [(message.kind, incident.key) for incident in message.incidents]
+        memory = after_telling(memory, message, now)
+    assert keys == [(kind, "shop:postgres-2:disk:/srv") for kind in ("problem", "reminder", "over")]
+
+
+def test_keys_are_short_words_that_tell_problems_apart() -> None:
+    assert problem_key("shop", "shop", "leader") == problem_key("shop", "", "leader")
+    assert problem_key("shop", "orders", "leader") == "shop/orders:leader"
+    assert problem_key("shop", "", IS_PAUSED) == "shop:paused"
+    assert problem_key("shop", "", NO_STANDBY) == "shop:synchronous-standby"
+    keys = {problem_key("shop", "", name) for name in ("a b", "a:b", "ä" * 99, "ä" * 99 + "b")}
+    assert (len(keys), max(map(len, keys))) == (4, 200)
 
 
 def test_what_cannot_be_seen_is_not_over() -> None:

@@ -80,6 +80,15 @@ def test_a_broken_recipient_is_tried_again_less_and_less_often(world: World) -> 
     assert Notes.parse(world.file.read_text()).failure == ""
 
 
+def test_the_failure_of_an_alertmanager_is_forgotten_with_it(world: World) -> None:
+    teller, world.broken = world.teller(), True
+    teller.recipient = Recipient(alertmanagers=["http://alerts.example.org"])
+    look(world, teller, 10)
+    assert teller.notes.failure.endswith("no route")
+    look(world, world.teller(), 5)
+    assert Notes.parse(world.file.read_text()) == Notes(tried=1000)
+
+
 def test_what_nobody_could_be_told_of_is_told_when_it_is_over(world: World) -> None:
     teller = world.teller()
     world.broken = True

@@ -9,6 +9,7 @@ from pgstead.alerts import service
 from pgstead.errors import SpecError, StateError
 from pgstead.machine import Machine
 from pgstead.membership import AlertSender, EtcdMember, PatroniMember
+from pgstead.modules.agent.alerts import recipient_of
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.sentinel.service import StackLocation
@@ -22,7 +23,7 @@ CLUSTER = "cluster: {postgres: {members: 2, synchronous: {strict: true}, paramet
 
 def shop(content: str = CLUSTER % "", alerts: str = "{command: cat}") -> Stack:
     text = f"name: shop\nalerts: {alerts}\nbackup: {{keep: 30d}}\n{content}\n"
-    return loads(text, folder=FILE.parent, environ={})
+    return loads(text, folder=FILE.parent, environ={"URL": "https://me:secret@b"})
 
 
 def machine(stack: Stack) -> Machine:
@@ -60,6 +61,20 @@ def test_it_knows_only_the_password_of_the_superuser_and_ignores_changed_setting
     assert machine(shop(CLUSTER % "work_mem: 8MB")).software.files == (file,)
 
 
+@pytest.mark.parametrize(
+    ("given", "urls"),
+    [
+        ("'http://a:9093'", ("http://a:9093",)),
+        ("'${env:URL}'", ("https://me:secret@b",)),
+        ("['http://a:9093', '${env:URL}']", ("http://a:9093", "https://me:secret@b")),
+    ],
+)
+def test_alertmanager_is_one_server_or_several(given: str, urls: tuple[str, ...]) -> None:
+    stack = shop(alerts=f"{{alertmanager: {given}}}")
+    assert recipient_of(stack).alertmanagers == urls
+    assert "secret" not in f"{stack.alerts!r} {recipient_of(stack)!r} {recipient_of(stack)}"
+
+
 def test_a_file_that_cannot_be_read_says_what_to_do(tmp_path: Path) -> None:
     config = tmp_path / "alerts.json"
     config.write_text("{}")
@@ -79,8 +94,14 @@ def test_its_name_is_taken() -> None:
 @pytest.mark.parametrize(
     ("alerts", "words"),
     [
-        ("{}", "alerts: must have one of command and webhook"),
-        ("{command: a, webhook: 'https://b'}", "alerts: must have one of command and webhook"),
+        ("{}", "alerts: must have one of command, webhook and alertmanager, or a heartbeat"),
+        ("{alertmanager: []}", "alerts: must have one of command, webhook and alertmanager"),
+        ("{command: a, alertmanager: 'https://b'}", "and alertmanager, not several"),
+        ("{alertmanager: ['http://a', 'secret:9093']}", "must be an address such as http://"),
+        ("{alertmanager: 'http://me:12/secret@a'}", "must end with its port or its path; in a"),
+        ("{alertmanager: 'http://a?token=secret'}", "must end with its port or its path"),
+        ("{webhook: 'https://me:secret/x@hooks/'}", "write @ as %40, / as %2F"),
+        ("{command: a, webhook: 'https://b'}", "and alertmanager, not several"),
         ("{command: ' '}", "alerts.command: must not be empty"),
         ("{webhook: hooks.example.org/secret}", "alerts.webhook: must be an address such as"),
         ("{webhook: 'ftp://hooks/secret'}", "alerts.webhook: must be an address such as"),

@@ -52,6 +52,7 @@ class World:
     seen_etcd: dict[int, int] = field(default_factory=dict)
     sent: list[tuple[int, Alert]] = field(default_factory=list)
     tries: int = 0
+    recipient: Mapping[str, Any] = field(default_factory=lambda: RECIPIENT)
     beats: list[int] = field(default_factory=list)
 
     def sees(self, one: int, other: int) -> bool:
@@ -105,7 +106,7 @@ class World:
         folder.mkdir(exist_ok=True)
         member = SimpleNamespace(host=host, cluster="shop", etcd=SimpleNamespace(endpoints=["a"]))
         agent: Any = SimpleNamespace(member=member, folder=str(folder), log=lambda _: None)
-        settings = {"stack": "shop", "recipient": RECIPIENT, "lost_slots": "lost"}
+        settings = {"stack": "shop", "recipient": self.recipient, "lost_slots": "lost"}
         etcd: Any = SimpleNamespace(read=read, write=write)
         own = {"machine": f"db-{host}", "machines": MACHINES}
         alerts = task.ClusterAlerts(agent, settings | own, etcd)
@@ -329,6 +330,50 @@ def test_failovers_and_repairs_are_told_once(world: World) -> None:
     world.off, world.no_agent = set(), {2}
     world.run(30)
     assert world.news() == ["event"]
+
+
+def test_a_loss_that_a_command_accepted_is_told_once(world: World) -> None:
+    event = {"at": world.now, "kind": "done", "task": "failover", "text": "commits may be lost"}
+    world.put(keys.COMMAND_EVENTS_KEY, {"pgstead failover": [event]})
+    world.put(keys.HOLD_KEY, "`pgstead failover`")
+    world.run(10)
+    assert world.sent[0][1].text.startswith("shop: pgstead failover: commits may be lost (at ")
+    world.no_agent = {1}
+    world.run(30)
+    assert world.news() == ["event"]
+
+
+def firing(world: World, seconds: int) -> set[tuple[int, str, bool]]:
+    """Who tells Alertmanager of which key in so many seconds, and whether it fires."""
+    world.sent.clear()
+    world.run(seconds)
+    return {
+        (host, incident.key, not incident.ended)
+        for host, message in world.sent
+        for incident in message.incidents
+    }
+
+
+def test_whoever_sends_keeps_alertmanager_up_to_date_with_the_same_keys(world: World) -> None:
+    world.recipient, world.agents = {"alertmanagers": ["http://alerts.example.org"]}, {}
+    world.found["db-3"] = {"problems": {"db-3 disk /": "db-3: the disk at / is full"}}
+    disk = "shop:db-3:disk:/"
+    world.run(700)
+    assert firing(world, 60) == {(1, disk, True)}
+    world.no_agent = {1}
+    assert firing(world, 30) == {(2, disk, True)}
+    world.no_agent, world.found["db-3"] = set(), {"problems": {}}
+    assert (2, disk, False) in firing(world, 70)
+    world.no_webhook = {2}
+    assert firing(world, 120) == {(3, disk, False)}
+    world.no_webhook, world.cut = set(), {3}
+    world.run(100)
+    assert {told for told in firing(world, 60) if told[0] == 3} == {(3, "shop:alone", True)}
+    assert {sent.known_keys for host, sent in world.sent if host == 3} == {None}
+    world.cut = set()
+    world.run(1200)
+    assert firing(world, 60) == set()
+    assert [sent.known_keys for _, sent in world.sent] == [frozenset()]
 
 
 def test_another_host_tries_what_is_not_accepted_and_no_more_often(world: World) -> None:

@@ -102,6 +102,7 @@ class Cluster:
     readings: list[Succession | ClientError] = field(default_factory=list)
     given: list[tuple[str, int, bool]] = field(default_factory=list)
     key_is_unchanged: bool = True
+    alerts: list[str] = field(default_factory=list)
 
     def read(self, *_: object) -> Succession:
         reading = self.readings.pop(0) if self.readings[1:] else self.readings[0]
@@ -125,9 +126,20 @@ def cluster(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     made, members = Cluster(), [SimpleNamespace(name=name, scope="shop") for name in "abc"]
     monkeypatch.setattr(failover, "patroni_members", lambda _: members)
     monkeypatch.setattr(failover, "read_succession", made.read)
+    monkeypatch.setattr(failover, "note_accepted_loss", lambda *given: made.alerts.append(given[3]))
     monkeypatch.setattr(failover, "give_leader_key", made.give)
     monkeypatch.setattr(failover, "api", lambda _: SimpleNamespace(leads=lambda: True))
     return made
+
+
+def test_an_alert_is_sent_only_if_commits_are_given_up(cluster: Cluster) -> None:
+    cluster.readings = [PROVED]
+    assert cluster.run("--yes", "--accept-loss").exit_code == 0
+    cluster.readings = [ALONE]
+    assert (cluster.run("--yes").exit_code, cluster.alerts) == (1, [])
+    assert cluster.run("--yes", "--accept-loss").exit_code == 0
+    (alert,) = cluster.alerts
+    assert alert.startswith(f"b is to lead; {MAY_HAVE}")
 
 
 def test_a_possible_loss_is_shown_and_needs_its_option(cluster: Cluster) -> None:

@@ -133,6 +133,7 @@ def test_a_sentinel_adds_only_what_no_agent_can_see(view: View) -> None:
     problems = [Problem("words", one) for one in (*theirs, *own)]
     agents = Agents(group(machines))
     assert [about(one) for one in agents.left_over(view, problems)] == own
+    assert [about(one) for one in agents.left_over(view, problems, {"db"})] == ["db", *own]
 
     def unreachable(_: str) -> None:
         raise PlatformError("no route")

@@ -1,4 +1,4 @@
-"""Hands a message to the user's command or webhook, and calls the heartbeat's URL."""
+"""Hands a message to the user's command, webhook or Alertmanager, and calls the heartbeat's URL."""
 
 from __future__ import annotations
 
@@ -8,15 +8,25 @@ import os
 import pwd
 import ssl
 import tempfile
+import time
 import urllib.request
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.error import HTTPError, URLError
-from urllib.parse import urlsplit
+from urllib.parse import unquote
 
-from pgstead.agent.alerts.news import Alert
+from pgstead.agent.alerts.alertmanager import (
+    ALERTS_PATH,
+    Posted,
+    is_abandoned,
+    postable_alerts,
+    problems_query,
+    resolved_alerts,
+)
+from pgstead.agent.alerts.news import Alert, Incident
 from pgstead.agent.common.process import TIMED_OUT, run_program, time_limited
+from pgstead.agent.common.urls import parse_url, url_secrets
 from pgstead.agent.common.wait import in_time
 
 DELIVERY_SECONDS = 30
@@ -29,12 +39,15 @@ _TIMED_OUT = (TIMED_OUT, 137, -9)
 """How timeout(1) ends if the time was over, and if the command also had to be killed."""
 
 _SHORTEST_TOKEN = 6
-"""A shorter part of a URL is not hidden in answers: it would blank out ordinary words."""
+"""A shorter part of a URL's path is not hidden in answers: it would blank out ordinary words."""
+
+_READ_ANSWER, _READ_LIST = 4096, 2**23
+"""Bytes that are read of an answer, and of Alertmanager's list of alerts."""
 
 
 @dataclass(frozen=True)
 class Recipient:
-    """Where messages go: a command for `sh`, or the address of a webhook; maybe neither.
+    """Where messages go: a command for `sh`, a webhook, or the servers of an Alertmanager cluster.
 
     The command is run as `user`, with only these variables in its `environment`; by default as this
     process. `proxy` is for URLs that cannot be reached directly.
@@ -46,13 +59,22 @@ class Recipient:
     environment: Mapping[str, str] | None = None
     heartbeat: str | None = field(default=None, repr=False)
     proxy: str | None = field(default=None, repr=False)
+    alertmanagers: Sequence[str] = field(default=(), repr=False)
 
     @property
     def listens(self) -> bool:
         """Whether it takes messages, and not only a heartbeat."""
-        return bool(self.command or self.webhook)
+        return bool(self.command or self.webhook or self.alertmanagers)
+
+    @property
+    def servers(self) -> list[Recipient]:
+        """Each Alertmanager on its own. All get every message, and one of them is enough."""
+        return [replace(self, alertmanagers=[url]) for url in self.alertmanagers] or [self]
 
     def __str__(self) -> str:
+        if self.alertmanagers:
+            servers = (parse_url(url).server for url in self.alertmanagers)
+            return f"Alertmanager at {' and '.join(servers)}"
         return "the webhook" if self.command is None else "the command"
 
 
@@ -64,9 +86,42 @@ def deliver(recipient: Recipient, stack: str, message: Alert) -> str:
     """Send a message, and give what the recipient said. Raises `Undelivered`."""
     if recipient.command is not None:
         return _run_recipient(recipient, recipient.command, stack, message)
+    if recipient.alertmanagers:
+        for server in recipient.servers:
+            _send_alerts(server, stack, message)
+        return ""
+    problems = [{"key": problem.key, "text": problem.text} for problem in _problems_of(message)]
     # Slack, Mattermost and others show `text`.
-    body = json.dumps({"text": message.text, "stack": stack, "alert": message.kind.value})
-    return _call_url("the webhook", recipient.webhook or "", body.encode(), recipient.proxy)
+    body = {"text": message.text, "stack": stack, "alert": message.kind.value, "problems": problems}
+    return _call_url("the webhook", recipient.webhook or "", body, recipient.proxy)
+
+
+def _problems_of(message: Alert) -> Sequence[Incident]:
+    """An event or a test opens nothing that a later message would resolve."""
+    return message.incidents if message.subjects else ()
+
+
+def _send_alerts(server: Recipient, stack: str, message: Alert) -> None:
+    now = time.time()
+    _ask_alertmanager(server, list(postable_alerts(stack, message, now)))
+    if message.known_keys is not None:
+        resolve_listed(server, stack, lambda alert: is_abandoned(alert, message, now))
+
+
+def resolve_listed(server: Recipient, stack: str, is_over: Callable[[Posted], bool]) -> None:
+    """Resolve those of a stack's problems that one Alertmanager has. Raises `Undelivered`."""
+    answer = _ask_alertmanager(server, None, f"?{problems_query(stack)}")
+    try:
+        resolved = resolved_alerts(filter(is_over, json.loads(answer)), time.time())
+    except (ValueError, KeyError, TypeError, AttributeError):
+        raise Undelivered(f"{server} did not answer with a list of alerts") from None
+    if resolved:
+        _ask_alertmanager(server, resolved)
+
+
+def _ask_alertmanager(server: Recipient, body: object, query: str = "") -> str:
+    url = server.alertmanagers[0].rstrip("/").removesuffix(ALERTS_PATH)
+    return _request(str(server), url, body, server.proxy, ALERTS_PATH + query)[1]
 
 
 def call_heartbeat(recipient: Recipient) -> str:
@@ -95,6 +150,7 @@ def _run_recipient(recipient: Recipient, command: str, stack: str, message: Aler
         "HOME": home,
         "PGSTEAD_STACK": stack,
         "PGSTEAD_ALERT": message.kind.value,
+        "PGSTEAD_KEYS": " ".join(problem.key for problem in _problems_of(message)),
         "PGSTEAD_COMMAND": command,
     }
     argv = time_limited(["/bin/sh", "-c", 'eval "$PGSTEAD_COMMAND"'], DELIVERY_SECONDS)
@@ -104,7 +160,7 @@ def _run_recipient(recipient: Recipient, command: str, stack: str, message: Aler
             options = {"cwd": "/", "stdout": output, "stderr": output, **other}
             limit, text = DELIVERY_SECONDS + 10, f"{message.text}\n"
             code = run_program(argv, {**inherited, **own}, limit, text, **options).returncode
-            output.seek(max(0, output.seek(0, os.SEEK_END) - 4096))
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _READ_ANSWER))
             said = _one_line(" ".join(output.read().decode(errors="replace").splitlines()[-3:]))
     except OSError as error:
         raise Undelivered(f"the command cannot be started: {error}") from None
@@ -119,57 +175,81 @@ def _scratch_file() -> Any:
     return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)  # noqa: S108
 
 
-def _one_line(said: str, url: str = "") -> str:
-    """Without the URL, of which a server may repeat a part."""
-    parts = urlsplit(url)
-    for secret in (url, parts.path, parts.query, parts.password or "", *parts.path.split("/")):
-        said = said.replace(secret, "***") if len(secret) >= _SHORTEST_TOKEN else said
+def _one_line(said: str, url: str = "", proxy: str | None = None) -> str:
+    """Without the secrets of the URLs, of which a server may repeat a part."""
+    secrets = url_secrets(url) + url_secrets(proxy or "")
+    if url:
+        parts = parse_url(url)
+        tokens = [url, parts.without_login, parts.path, parts.query, *parts.path.split("/")]
+        tokens += (parameter.partition("=")[2] for parameter in parts.query.split("&"))
+        tokens += [unquote(token) for token in tokens]
+        secrets += (token for token in tokens if len(token) >= _SHORTEST_TOKEN)
+    for secret in sorted(secrets, key=len, reverse=True):
+        said = said.replace(secret, "***")
     return " ".join(said.split())[:_SHOWN_ANSWER]
 
 
 class _NoRedirect(urllib.request.HTTPRedirectHandler):
-    """Takes a redirection for an error: the message would not be sent again to the new address."""
+    """Takes a redirection for an error: the message would be lost, and the login passed on."""
 
     def redirect_request(self, *_: Any) -> None:
         return None
 
 
-def _call_url(name: str, url: str, body: bytes | None, proxy: str | None) -> str:
-    """POST the body, or GET without one."""
-    headers = {"User-Agent": "pgstead", **({"Content-Type": "application/json"} if body else {})}
+def _call_url(name: str, url: str, body: object, proxy: str | None) -> str:
+    """Gives the answer as it may be shown."""
+    status, text = _request(name, url, body, proxy)
+    return f"{status} {_one_line(text, url, proxy)}".strip()
 
-    def ask(through: str | None = None) -> tuple[bool, str]:
+
+def _request(
+    name: str, url: str, body: object, proxy: str | None, below: str = ""
+) -> tuple[int, str]:
+    """POST the body as JSON, or GET without one. Gives the status and the text of the answer.
+
+    `below` is added to the URL, and is no secret.
+    """
+    parts, data, headers = parse_url(url), None, {"User-Agent": "pgstead"}
+    if body is not None:
+        data, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
+    if parts.basic_authorization:
+        headers["Authorization"] = parts.basic_authorization
+
+    def ask(through: str | None = None) -> tuple[int, str]:
+        """The status is 0 for a failure, and the text then says why."""
         proxies = {"http": through, "https": through} if through else None
         opener = urllib.request.build_opener(_NoRedirect, urllib.request.ProxyHandler(proxies))
-        request = urllib.request.Request(url, body, headers)  # noqa: S310 - only http and https
+        request = urllib.request.Request(parts.without_login + below, data, headers)  # noqa: S310 - only http and https
         try:
             with opener.open(request, timeout=DELIVERY_SECONDS / 3) as answer:
-                return True, f"{answer.status} {_answer_text(answer, url)}".strip()
+                return answer.status, _answer_text(answer, _READ_LIST if below else _READ_ANSWER)
         except HTTPError as error:
             with error:
-                said = _answer_text(error, url) or "no output"
-            return False, f"{name} answered {error.code}: {said}"
+                said = _one_line(_answer_text(error, _READ_ANSWER), url, proxy) or "no output"
+            if "Location" in error.headers:  # it may hold another token
+                said = "pgstead follows no redirection, so give it the final URL"
+            return 0, f"{name} answered {error.code}: {said}"
         except (OSError, http.client.HTTPException, ValueError) as error:
             reason = error.reason if isinstance(error, URLError) else error
             if isinstance(reason, ssl.SSLCertVerificationError):
                 reason = f"its certificate is not accepted: {reason.verify_message}"
-            why = _one_line(str(reason), url)
+            why = _one_line(str(reason), url, proxy)
             # urllib raises URLError only before the request is out, so nothing is sent twice.
             if proxy and not through and isinstance(error, URLError):
-                accepted, said = ask(proxy)
-                return accepted, said if accepted else f"{said} (by the proxy; directly: {why})"
-            return False, f"{name} does not answer: {why}"
+                status, said = ask(proxy)
+                return status, said if status else f"{said} (by the proxy; directly: {why})"
+            return 0, f"{name} does not answer: {why}"
 
     # A server may send its answer byte by byte, each within the time of a socket.
-    late = False, f"{name} did not answer in full within {DELIVERY_SECONDS} s"
-    accepted, said = in_time({name: ask}, DELIVERY_SECONDS).get(name, late)
-    if not accepted:
+    late = 0, f"{name} did not answer in full within {DELIVERY_SECONDS} s"
+    status, said = in_time({name: ask}, DELIVERY_SECONDS).get(name, late)
+    if not status:
         raise Undelivered(said)
-    return said
+    return status, said
 
 
-def _answer_text(answer: Any, url: str) -> str:
+def _answer_text(answer: Any, most: int) -> str:
     try:
-        return _one_line(answer.read(4096).decode(errors="replace"), url)
+        return str(answer.read(most).decode(errors="replace"))
     except (OSError, http.client.HTTPException):
         return ""

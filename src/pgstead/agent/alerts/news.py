@@ -6,12 +6,14 @@ change. Those that pass soon are never told.
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
+from urllib.parse import quote
 
-from pgstead.agent.alerts.problems import A_DAY, about
+from pgstead.agent.alerts.problems import A_DAY, IS_PAUSED, NO_STANDBY, about
 
 LEADERLESS, NO_QUORUM, CUT_OFF = "leader", "quorum", "alone"
 """What the urgent problems are about. A member is `CUT_OFF` if it reaches too few of the others."""
@@ -25,6 +27,14 @@ is back sooner, and so is a leader after an ordinary failover."""
 
 LONGEST_DELAY = 600.0
 """Seconds after which a problem is told even if a command may be its cause."""
+
+TEST_WORDS = "this is a test of pgstead's alerts"
+
+_LONGEST_KEY = 200
+"""Characters. PagerDuty takes 255 as the key of an incident."""
+
+_SHORT_SUBJECTS = {IS_PAUSED: "paused", NO_STANDBY: "synchronous-standby"}
+"""For keys. In stored notes, these problems have their words as their subject."""
 
 
 class AlertKind(str, Enum):
@@ -60,12 +70,48 @@ Remembered = Mapping[str, Known]
 
 
 @dataclass(frozen=True)
+class Incident:
+    """A problem or an event as a receiver tracks it: by its `key`. `ended` is 0 while it lasts."""
+
+    key: str
+    text: str
+    since: float
+    ended: float = 0.0
+    was_told: bool = True
+
+
+@dataclass(frozen=True)
 class Alert:
-    """What to send; `subjects` are the problems that it tells of."""
+    """What to send; `subjects` are the problems that it tells of.
+
+    It has an incident for each line of its text. `cluster` is the one whose agents send it. A
+    sender that can see all problems gives their `known_keys`, so that others can be resolved.
+    """
 
     kind: AlertKind
     text: str
     subjects: tuple[str, ...] = ()
+    incidents: tuple[Incident, ...] = ()
+    cluster: str = ""
+    known_keys: frozenset[str] | None = None
+
+
+def problem_key(stack: str, cluster: str, subject: str) -> str:
+    """A problem's name for receivers: one word, which a shell leaves as it is.
+
+    Receivers keep it, so it must be the same on every member and in every release.
+    """
+    origin = stack if cluster in ("", stack) else f"{stack}/{cluster}"
+    words = (origin, *_SHORT_SUBJECTS.get(subject, subject).split(" "))
+    key = ":".join(quote(word, errors="replace") for word in words)
+    digest = hashlib.sha256(key.encode()).hexdigest()[:16]
+    return key if len(key) <= _LONGEST_KEY else key[: _LONGEST_KEY - len(digest)] + digest
+
+
+def incident_of(key: str, known: Known, *, is_over: bool) -> Incident:
+    if is_over:
+        return Incident(key, known.said or known.text, known.since, known.gone, bool(known.told))
+    return Incident(key, known.text, known.since)
 
 
 def remembered(
@@ -106,15 +152,15 @@ def _alert_delay(subject: str) -> float:
     return URGENT_DELAY if is_urgent else ALERT_DELAY
 
 
-def due_alerts(stack: str, memory: Remembered, now: float) -> tuple[Alert, ...]:
+def due_alerts(stack: str, memory: Remembered, now: float, cluster: str = "") -> tuple[Alert, ...]:
     """What is to be told now: a message for each kind of news."""
-    due: dict[AlertKind, dict[str, str]] = {}
+    due: dict[AlertKind, dict[str, Incident]] = {}
     for subject, known in memory.items():
-        kind = _news(subject, known, now)
-        if kind is not None:
-            due.setdefault(kind, {})[subject] = f"{stack}: {_news_words(kind, known)}"
+        if kind := _news(subject, known, now):
+            key, is_over = problem_key(stack, cluster, subject), kind is AlertKind.OVER
+            due.setdefault(kind, {})[subject] = incident_of(key, known, is_over=is_over)
     return tuple(
-        Alert(kind, "\n".join(due[kind].values()), tuple(due[kind]))
+        _message(kind, stack, cluster, due[kind].values(), due[kind])
         for kind in AlertKind
         if kind in due
     )
@@ -128,18 +174,42 @@ def _news(subject: str, known: Known, now: float) -> AlertKind | None:
     return AlertKind.REMINDER if now - known.told >= A_DAY else None
 
 
-def _news_words(kind: AlertKind, known: Known) -> str:
-    since = _utc(known.since)
-    if kind is AlertKind.OVER:
-        return f"over: {known.said or known.text} (from {since} to {_utc(known.gone)})"
-    still = "still: " if kind is AlertKind.REMINDER else ""
-    return f"{still}{known.text} (since {since})"
+def event_alert(stack: str, events: Iterable[tuple[float, str, str]], cluster: str = "") -> Alert:
+    """The message about what was done: when, by which machine's agent or command, and what."""
+    incidents = (
+        Incident(problem_key(stack, cluster, f"event {doer} {at:.3f}"), f"{doer}: {text}", at)
+        for at, doer, text in sorted(events)
+    )
+    return _message(AlertKind.EVENT, stack, cluster, incidents)
 
 
-def event_alert(stack: str, events: Iterable[tuple[float, str, str]]) -> Alert:
-    """The message about what was done: when, by which machine's agent, and what."""
-    lines = (f"{stack}: {machine}: {text} (at {_utc(at)})" for at, machine, text in sorted(events))
-    return Alert(AlertKind.EVENT, "\n".join(lines))
+def trial_alert(stack: str, now: float, cluster: str = "") -> Alert:
+    """The message of `alerts test`. Each has a key of its own, or only the first would be news."""
+    incident = Incident(problem_key(stack, cluster, f"test {now:.3f}"), TEST_WORDS, now)
+    return _message(AlertKind.TEST, stack, cluster, [incident])
+
+
+def _message(
+    kind: AlertKind,
+    stack: str,
+    cluster: str,
+    incidents: Iterable[Incident],
+    subjects: Iterable[str] = (),
+) -> Alert:
+    incidents = tuple(incidents)
+    # A program's error may have several lines.
+    lines = (" ".join(f"{stack}: {_line(kind, incident)}".splitlines()) for incident in incidents)
+    return Alert(kind, "\n".join(lines), tuple(subjects), incidents, cluster)
+
+
+def _line(kind: AlertKind, incident: Incident) -> str:
+    text, since = incident.text, _utc(incident.since)
+    return {
+        AlertKind.PROBLEM: f"{text} (since {since})",
+        AlertKind.REMINDER: f"still: {text} (since {since})",
+        AlertKind.OVER: f"over: {text} (from {since} to {_utc(incident.ended)})",
+        AlertKind.EVENT: f"{text} (at {since})",
+    }.get(kind, text)
 
 
 def _utc(moment: float) -> str:

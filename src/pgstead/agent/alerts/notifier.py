@@ -13,7 +13,14 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Optional
 
-from pgstead.agent.alerts.delivery import Recipient, Undelivered, call_heartbeat, deliver
+from pgstead.agent.alerts.alertmanager import ABANDONED_SECONDS, RESEND_SECONDS, RESOLVED_SECONDS
+from pgstead.agent.alerts.delivery import (
+    DELIVERY_SECONDS,
+    Recipient,
+    Undelivered,
+    call_heartbeat,
+    deliver,
+)
 from pgstead.agent.alerts.news import (
     Alert,
     AlertKind,
@@ -21,18 +28,20 @@ from pgstead.agent.alerts.news import (
     after_telling,
     due_alerts,
     event_alert,
+    incident_of,
+    problem_key,
     remembered,
+    trial_alert,
 )
 from pgstead.agent.alerts.problems import A_DAY, Problem
 from pgstead.agent.common.files import write_durably
+from pgstead.agent.common.wait import ask_all
 
 FIRST_RETRY, LONGEST_RETRY = 10.0, 600.0
 """Seconds until a message that was not accepted is sent again: twice as many each time."""
 
 HEARTBEAT_SECONDS = 57.0
 """With a look every 5 s, that is once a minute."""
-
-TEST_WORDS = "this is a test of pgstead's alerts"
 
 _MERGED_FOR = 2 * A_DAY
 """Seconds for which another sender's notes count. A problem that lasts is told again daily."""
@@ -47,6 +56,9 @@ class Notes:
     be over, and `events` up to when those of each machine were told. `sender` is the machine whose
     turn it is, and `met` are the subjects that were in order once. `test` is the outcome of the
     last `alerts test`, and `heartbeat` why the last heartbeat was not accepted.
+
+    For Alertmanager, `resolved` are the problems whose end is still sent again, and `missed` says
+    why some or all of its servers did not accept the last message.
     """
 
     known: Mapping[str, Known] = field(default_factory=dict)
@@ -60,16 +72,17 @@ class Notes:
     met: list[str] = field(default_factory=list)
     test: Mapping[str, str] = field(default_factory=dict)
     heartbeat: str = ""
+    resolved: Mapping[str, Known] = field(default_factory=dict)
+    missed: str = ""
 
     @classmethod
     def parse(cls, text: str) -> Notes:
         """Notes as `write` left them; empty ones from anything else."""
         try:
             said = json.loads(text)
-            known = {subject: Known(**one) for subject, one in said.pop("known").items()}
-            return cls(
-                known, **{one.name: said[one.name] for one in fields(cls) if one.name in said}
-            )
+            for name in ("known", "resolved"):
+                said[name] = {subject: Known(**one) for subject, one in said.get(name, {}).items()}
+            return cls(**{one.name: said[one.name] for one in fields(cls) if one.name in said})
         except (ValueError, KeyError, TypeError, AttributeError):
             return cls()
 
@@ -111,7 +124,8 @@ def _latest_of(one: Mapping[str, float], other: Mapping[str, float]) -> dict[str
 
 def request_for_test(token: str, recipient: Recipient) -> str:
     """What `alerts test` leaves for the sender. It shows whether both mean the same recipient."""
-    meant = json.dumps([token, recipient.command, recipient.webhook, recipient.heartbeat])
+    urls = (recipient.webhook, recipient.heartbeat, *recipient.alertmanagers)
+    meant = json.dumps([token, recipient.command, *urls])
     return f"{token} {hashlib.sha256(meant.encode()).hexdigest()[:16]}"
 
 
@@ -128,7 +142,10 @@ Turn = Callable[[], Optional[bool]]
 
 @dataclass
 class Teller:
-    """Tells `recipient` about one stack when it is its `turn`; `file` has its notes."""
+    """Tells `recipient` about one stack when it is its `turn`; `file` has its notes.
+
+    An agent tells only of its own `cluster`, which may be a standalone server.
+    """
 
     stack: str
     recipient: Recipient
@@ -140,6 +157,9 @@ class Teller:
     _next: float = 0.0
     _pause: float = FIRST_RETRY
     log: Callable[[str], None] = log_line
+    cluster: str = ""
+    _began: float = field(default=0.0, init=False)
+    _resent: float = field(default=float("-inf"), init=False)
     _saved: Notes | None = field(default=None, init=False)
     _beaten: float = field(default=float("-inf"), init=False)
     _unheard: str | None = field(default=None, init=False)
@@ -147,7 +167,12 @@ class Teller:
     def __post_init__(self) -> None:
         with suppress(OSError), open(self.file, encoding="utf-8") as opened:
             self.notes = Notes.parse(opened.read())
-        self._saved = self.notes
+        self._saved, self._began = self.notes, self.clock()
+
+    @property
+    def _longest_pause(self) -> float:
+        """An Alertmanager that comes back has forgotten its alerts, so it is tried more often."""
+        return RESEND_SECONDS if self.recipient.alertmanagers else LONGEST_RETRY
 
     @property
     def lasting(self) -> tuple[str, ...]:
@@ -158,8 +183,8 @@ class Teller:
     def adopt(self, notes: Notes) -> None:
         """Go on with notes to which others have added; after their failure, wait as they would."""
         if notes.failure and notes.tried != self.notes.tried:
-            pause = min(notes.tried - notes.failing + FIRST_RETRY, LONGEST_RETRY)
-            self._next, self._pause = notes.tried + pause, min(2 * pause, LONGEST_RETRY)
+            pause = min(notes.tried - notes.failing + FIRST_RETRY, self._longest_pause)
+            self._next, self._pause = notes.tried + pause, min(2 * pause, self._longest_pause)
         elif not notes.failure:
             self._next, self._pause = 0.0, FIRST_RETRY
         self.notes = notes
@@ -169,10 +194,13 @@ class Teller:
         problems: Iterable[str],
         events: Mapping[str, Sequence[Mapping[str, Any]]] | None = None,
         excused: Callable[[str], float] | None = None,
+        *,
+        sees_all: bool = True,
     ) -> None:
         """Take note of what is wrong now, and send what is due.
 
         `events` are what each machine's agent has done. For `excused` see `news.remembered`.
+        Unless it `sees_all`, another sender may know more, and has the say on all other problems.
         """
         now = self.clock()
         known = remembered(self.notes.known, problems, now, excused)
@@ -185,11 +213,10 @@ class Teller:
             for one in each
             if one["at"] > max(self.notes.events.get(machine, 0.0), now - A_DAY)
         ]
-        due = [event_alert(self.stack, fresh)] if fresh else []
-        due += due_alerts(self.stack, self.notes.known, now)
+        due = [event_alert(self.stack, fresh, self.cluster)] if fresh else []
+        due += due_alerts(self.stack, self.notes.known, now, self.cluster)
         turn = self.turn() if due else None
-        waits = now < self._next <= now + 2 * LONGEST_RETRY
-        for message in () if turn is None or (turn and waits) else due:
+        for message in () if turn is None or (turn and self._waits(now)) else due:
             if turn and not self._send(message, now):
                 break
             self._note_told(message, now)  # out of turn, the other one sends the same
@@ -197,28 +224,84 @@ class Teller:
                 last = {machine: at for at, machine, _ in sorted(fresh)}
                 self.notes = replace(self.notes, events={**self.notes.events, **last})
             self.save()
+        if self.recipient.alertmanagers:
+            self._resend(now, sees_all=sees_all)
+        else:
+            # Only Alertmanager fails with nothing due, so no message may come to clear that.
+            failure = "" if self.notes.missed else self.notes.failure
+            failing = self.notes.failing if failure else 0.0
+            self.notes = replace(
+                self.notes, resolved={}, missed="", failure=failure, failing=failing
+            )
         self.save()
+
+    def _waits(self, now: float) -> bool:
+        return now < self._next <= now + 2 * LONGEST_RETRY
+
+    def _resend(self, now: float, *, sees_all: bool) -> None:
+        """Send Alertmanager all that fires, and what was resolved a short while ago."""
+        notes = self.notes
+        if self._waits(now) or (abs(now - self._resent) < RESEND_SECONDS and not notes.failure):
+            return
+
+        def key(subject: str) -> str:
+            return problem_key(self.stack, self.cluster, subject)
+
+        told = {subject: known for subject, known in notes.known.items() if known.told}
+        # One that is not seen now may be from old notes, and long resolved by another sender.
+        incidents = tuple(
+            incident_of(key(subject), known, is_over=subject not in told)
+            for subject, known in {**(notes.resolved if sees_all else {}), **told}.items()
+            if subject not in told or not known.gone
+        )
+        # A process that has only just started has not seen every problem yet.
+        knows_all = sees_all and now - self._began >= ABANDONED_SECONDS
+        known_keys = frozenset(map(key, notes.known)) if knows_all else None
+        message = Alert(AlertKind.REMINDER, "", (), incidents, self.cluster, known_keys)
+        if self.turn() and not self._send(message, now):
+            return
+        recent = {
+            subject: known
+            for subject, known in notes.resolved.items()
+            if now - known.gone < RESOLVED_SECONDS
+        }
+        self.notes, self._resent = replace(self.notes, resolved=recent), now
 
     def _note_told(self, message: Alert, now: float) -> None:
         known, over = self.notes.known, message.subjects if message.kind is AlertKind.OVER else ()
         ended = {one: max(now, known[one].told) for one in over}  # another clock may be ahead
-        notes = replace(self.notes, known=after_telling(known, message, now))
+        resolved = {**self.notes.resolved, **{subject: known[subject] for subject in over}}
+        notes = replace(self.notes, known=after_telling(known, message, now), resolved=resolved)
         self.notes = notes.including(Notes(ended=ended), now)
 
+    def _ask_servers(self, message: Alert) -> tuple[list[str], str]:
+        """What those said that accepted the message, and why the others did not."""
+        answers = ask_all(
+            lambda server: self.send(server, self.stack, message),
+            self.recipient.servers,
+            4 * DELIVERY_SECONDS,
+        )
+        errors = [answer for answer in answers if isinstance(answer, Exception)]
+        said = [answer or "" for answer in answers if not isinstance(answer, Exception)]
+        # Each `send` has its own kind of error.
+        return said, "; ".join(getattr(error, "message", str(error)) for error in errors)
+
     def _send(self, message: Alert, now: float) -> bool:
-        try:
-            self.send(self.recipient, self.stack, message)
-        except Exception as error:  # noqa: BLE001 - each `send` has its own kind
-            why = getattr(error, "message", str(error))
+        accepted, why = self._ask_servers(message)
+        if accepted and why and why != self.notes.missed:
+            self.log(f"not sent to every server: {why}")
+        self.notes = replace(self.notes, missed=why if self.recipient.alertmanagers else "")
+        if not accepted:
             self.log(f"not sent: {why}; the next try is in {self._pause:.0f} s")
-            since = self.notes.failing or now
-            self.notes = replace(self.notes, failure=why, failing=since, tried=self.clock())
-            self._next = self.clock() + self._pause
-            self._pause = min(2 * self._pause, LONGEST_RETRY)
+            since, tried = self.notes.failing or now, self.clock()
+            self.notes = replace(self.notes, failure=why, failing=since, tried=tried)
+            self._next = tried + self._pause
+            self._pause = min(2 * self._pause, self._longest_pause)
             return False
         for line in message.text.splitlines():
             self.log(f"sent: {line}")
-        self.notes = replace(self.notes, sent=now, failure="", failing=0.0)
+        sent = now if message.text else self.notes.sent
+        self.notes = replace(self.notes, sent=sent, failure="", failing=0.0)
         self._next, self._pause = 0.0, FIRST_RETRY
         return True
 
@@ -248,21 +331,27 @@ class Teller:
         if not request or request == self.notes.test.get("request"):
             return
         outcome = {"request": request, "machine": machine}
-        message = Alert(AlertKind.TEST, f"{self.stack}: {TEST_WORDS}")
         try:
             if request != request_for_test(request.partition(" ")[0], self.recipient):
                 outcome["outdated"] = "yes"
             else:
                 if self.recipient.listens:
-                    outcome["said"] = self.send(self.recipient, self.stack, message) or ""
-                    self._next = 0.0  # what waits for a retry can go now
+                    outcome["said"] = self._send_test()
                 if self.recipient.heartbeat and leads:
                     outcome["heartbeat"] = call_heartbeat(self.recipient)
                     self._unheard = ""
-        except Exception as error:  # noqa: BLE001 - as above
-            outcome["failure"] = getattr(error, "message", str(error))
+        except Undelivered as error:
+            outcome["failure"] = str(error)
         self.notes = replace(self.notes, test=outcome)
         self.save()
+
+    def _send_test(self) -> str:
+        """Gives the answer. Raises `Undelivered` unless every server accepts it."""
+        said, why = self._ask_servers(trial_alert(self.stack, self.clock(), self.cluster))
+        if why or not said:
+            raise Undelivered(why)
+        self._next, self._resent = 0.0, float("-inf")  # what waits for a retry can go now
+        return said[0]
 
     def save(self) -> None:
         """Write the notes, if they have changed."""

@@ -63,6 +63,7 @@ from pgstead.agent.daemon.keys import (
     ALERT_TEST,
     ALERT_TEST_KEY,
     ALERTS_TASK,
+    COMMAND_EVENTS_KEY,
     EVENT_KEYS,
     FINDING_KEYS,
     HOLD_KEY,
@@ -106,7 +107,10 @@ class _AgentAlerts:
     def __init__(self, agent: Agent, settings: Mapping[str, Any]) -> None:
         self.agent, self.settings, self.me = agent, settings, str(settings["machine"])
         recipient, file = Recipient(**settings["recipient"]), f"{agent.folder}/{ALERT_NOTES}"
-        self.teller = Teller(settings["stack"], recipient, file, clock=time.time, log=agent.log)
+        stack, cluster = settings["stack"], agent.member.cluster
+        self.teller = Teller(
+            stack, recipient, file, clock=time.time, log=agent.log, cluster=cluster
+        )
         filling = Filling()
         certificates: dict[str, Validity] = {}
         self.own = Seldom(lambda: machine_findings(agent, settings, filling), agent.log)
@@ -120,7 +124,14 @@ class _AgentAlerts:
     def _as_leader(self) -> dict[str, Any] | None:
         return primary_findings(self.agent, self.settings)
 
-    def tell(self, problems: Sequence[str], events: Mapping[str, Any], checked: set[str]) -> None:
+    def tell(
+        self,
+        problems: Sequence[str],
+        events: Mapping[str, Any],
+        checked: set[str],
+        *,
+        sees_all: bool = True,
+    ) -> None:
         """`checked` are the subjects that were looked at, whether they have a problem or not."""
         notes, now = self.teller.notes, time.time()
         self.unmet = checked.intersection(map(about, problems)).difference(notes.met)
@@ -133,7 +144,7 @@ class _AgentAlerts:
         }
         self.teller.notes = replace(notes, known=known, met=met)
         done = {machine: _to_be_told(each) for machine, each in events.items()}
-        self.teller.tell(problems, done, self._excused)
+        self.teller.tell(problems, done, self._excused, sees_all=sees_all)
 
     def _excused(self, subject: str) -> float:
         """A server that was never seen to work is probably being set up."""
@@ -355,7 +366,7 @@ class ClusterAlerts(_AgentAlerts):
         rest = {subject: one for subject, one in known.items() if subject != CUT_OFF and one.due}
         own = {CUT_OFF: known[CUT_OFF]} if CUT_OFF in known else {}
         self.teller.notes = replace(self.teller.notes, known=own)
-        self.tell([Problem(words, CUT_OFF)], {}, {CUT_OFF})
+        self.tell([Problem(words, CUT_OFF)], {}, {CUT_OFF}, sees_all=False)
         self.teller.notes = replace(self.teller.notes, known={**rest, **self.teller.notes.known})
 
     def _reports(self, machine: str) -> Mapping[str, Mapping[str, Any]]:
@@ -383,7 +394,8 @@ class ClusterAlerts(_AgentAlerts):
         return self.probed
 
     def _events(self) -> dict[str, Any]:
-        return {machine: self._json(EVENT_KEYS + name) for machine, name in self.members.items()}
+        done = {machine: self._json(EVENT_KEYS + name) for machine, name in self.members.items()}
+        return {**done, **self._json(COMMAND_EVENTS_KEY)}
 
     def _resting(self) -> list[str]:
         return list(self._json(MAINTENANCE_KEY).get("machines", ()))

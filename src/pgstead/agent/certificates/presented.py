@@ -79,15 +79,15 @@ def _certificate_time(digits: bytes) -> float:
 def expiry_problems(found: Mapping[str, Validity], file: object) -> Iterator[Problem]:
     """Certificates that expire soon or have expired; once for all that end on the same day."""
     now = time.time()
-    alike: dict[str, list[str]] = {}
+    alike: dict[tuple[str, bool], list[str]] = {}
     for machine, one in found.items():
         if one.is_ending(now):
             day = time.strftime("%Y-%m-%d", time.gmtime(one.ends))
-            words = f"expires on {day}" if one.ends > now else f"expired on {day}"
-            alike.setdefault(words, []).append(machine)
-    for words, machines in alike.items():
+            alike.setdefault((day, one.ends > now), []).append(machine)
+    for (day, is_valid), machines in alike.items():
+        words = f"expires on {day}" if is_valid else f"expired on {day}"
         yield Problem(
             f"{', '.join(machines)}: a certificate {words}; `pgstead up {file}` renews those that"
             " pgstead issued",
-            f"certificate {words}",
+            f"certificate expires on {day}",  # also afterwards, since that does not resolve it
         )

@@ -47,6 +47,9 @@ LEADER_FINDINGS_KEY = f"{AGENT_KEYS}alerts/leading"
 ALERT_TEST_KEY = f"{AGENT_KEYS}alerts/test"
 """On the lease of `pgstead alerts test`: its request to the agent that sends."""
 
+COMMAND_EVENTS_KEY = f"{AGENT_KEYS}alerts/commands"
+"""What a command has last done that is to be told: `{COMMAND: [EVENT]}`."""
+
 MAINTENANCE_KEY = f"{AGENT_KEYS}alerts/maintenance"
 """`{"at": seconds since 1970, "machines": [...]}` while a host is in maintenance."""
 
@@ -57,3 +60,6 @@ FENCED_NOTE = "fenced"
 
 ALERT_NOTES, ALERT_TEST = "alerts.json", "alerts-test"
 """Files in the agent's folder: its copy of the notes, and without etcd the request for a test."""
+
+COMMAND_EVENTS = "alerts-commands"
+"""A file beside the notes of a sender without etcd, in place of `COMMAND_EVENTS_KEY`."""

@@ -65,7 +65,7 @@ def alerts_settings(
     other = member.other_site if isinstance(member, PatroniMember) else None
     return {
         "stack": stack.name,
-        "recipient": asdict(recipient_of(stack)),
+        "recipient": recipient_settings(stack),
         "machine": machine.name,
         "machines": [_described(one) for one in watched_by(machine, machines)],
         "backups": backups,
@@ -84,7 +84,16 @@ def recipient_of(stack: Stack) -> Recipient:
         reveal(alerts.webhook) or None,
         heartbeat=reveal(alerts.heartbeat) or None,
         proxy=platform.http_proxy if isinstance(platform, HostsPlatform) else None,
+        alertmanagers=tuple(url.get_secret_value() for url in alerts.alertmanager),
     )
+
+
+def recipient_settings(stack: Stack) -> dict[str, object]:
+    """The recipient as JSON. A stack without Alertmanager keeps the file that it has."""
+    settings = asdict(recipient_of(stack))
+    if not settings["alertmanagers"]:
+        del settings["alertmanagers"]
+    return settings
 
 
 def watched_by(machine: Machine, machines: Sequence[Machine]) -> Iterator[Machine]:
