@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import random
+import secrets
 import shutil
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -24,6 +25,7 @@ from pgstead.engine.state.sharing import Sharing
 from pgstead.engine.state.store import State, open_state
 from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
 from pgstead.run import run
+from support.namespaces import holding
 
 PASSPHRASE = "correct horse battery"
 RELEASED = Path(__file__).with_name("copy-format-1")
@@ -38,9 +40,10 @@ class Site:
     down: set[str] = field(default_factory=set)
     come_and_go: bool = False
     has_read_labels: bool = False
+    disk: Path | None = None
 
     def place(self, name: str) -> Path:
-        return self.folder / name / "state" / "shop"
+        return (self.disk or self.folder) / name / "state" / "shop"
 
     def _send(self, name: str, words: Sequence[str], text: str) -> str:
         if name in self.down:
@@ -293,3 +296,60 @@ def test_a_label_fits_into_the_metadata_of_openstack() -> None:
     assert len(text) <= 255
     assert label is not None
     assert (label.version, label.secret(["wrong", PASSPHRASE])) == (version, "s" * 32)
+
+
+@contextmanager
+def on_small_disks(site: Site) -> Iterator[Site]:
+    """The keepers on a disk in a namespace of its own, as a release without spares left them."""
+    (disk := site.folder / "small").mkdir()
+    mount = f"mount -t tmpfs -o size=8m,nr_inodes=60 tmpfs {disk}"
+    words = ["unshare", "--mount", "sh", "-c", f"{mount} && echo there && exec sleep 600"]
+    with holding(words) as pid:
+        small = replace(site, disk=Path(f"/proc/{pid}/root{disk}"))
+        for name in site.names:
+            shutil.copytree(site.place(name), small.place(name), ignore=lambda *_: ["state.spare"])
+        yield small
+
+
+def fill(disk: Path) -> None:
+    """Take every block and every inode."""
+    with suppress(OSError), (disk / "blocks").open("ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 16))
+    with pytest.raises(OSError, match="No space left"):  # noqa: PT012 - until it does
+        while True:
+            (disk / secrets.token_hex(4)).touch()
+
+
+def test_full_disks_keep_the_lock_and_a_state_that_grows_and_shrinks(site: Site) -> None:
+    large = secrets.token_hex(50_000)
+    with on_small_disks(site) as small:
+        small.add("first", "b")
+        fill(small.disk)
+        with small.changing("first") as (state, held):
+            with pytest.raises(StateError, match=r"`up` \(pid"):
+                small.add("second", "lost")
+            state.record(Recorded("c", "machine", {"text": large}))
+            check_held(held)
+            state.record(Recorded("c", "machine", {}))
+        fill(small.disk)
+        small.add("second", large)
+        assert small.seen_by("third") == {"a", "b", "c", large}
+
+
+def test_a_full_disk_without_a_spare_file_still_locks_and_the_others_store(site: Site) -> None:
+    with on_small_disks(site) as small:
+        small.down = {"db1"}
+        small.add("first", "b")
+        fill(small.disk)
+        small.down = set()
+        with small.changing("first") as (state, _):
+            assert (small.place("db1") / "lock").read_text().split()[3] != "0"
+            state.record(Recorded("c", "machine", {}))
+        assert small.seen_by("second") == {"a", "b", "c"}
+
+
+def test_a_copy_whose_writer_was_killed_between_its_renames_is_kept(site: Site) -> None:
+    for name in site.names:
+        (site.place(name) / "state").rename(site.place(name) / "state.former")
+    assert site.seen_by("second") == {"a"}

@@ -8,6 +8,10 @@
 #
 # Prints "EPOCH TOKEN held|expired|released HOLDER", then the copy: all of it for `read` and `lock`,
 # else its first line. Time is the machine's uptime, so nobody's clock matters.
+#
+# On a full disk it needs no new block and no new inode. The lock is one short line, which is
+# overwritten in place. A copy is written into a spare file with room to grow, which then changes
+# places with the copy before it.
 set -eu
 umask 077
 folder=$1 verb=$2 mine=${3:-} wanted=${4:-0} seconds=${5:-0} who=${6:-}
@@ -19,10 +23,10 @@ if [ ! -d "$folder" ]; then
 fi
 cd -- "$folder"
 if [ "$verb" = put ]; then
-    trap 'rm -f -- "state.$$"' EXIT
-    cat >"state.$$"
+    copy=$(cat)
     # Its last line is the checksum of the others.
-    [ "$(head -n 2 "state.$$" | sha256sum)" = "$(tail -n 1 "state.$$")  -" ] ||
+    sum=$(printf '%s\n' "$copy" | sed -n 1,2p | sha256sum)
+    [ "$sum" = "$(printf '%s\n' "$copy" | tail -n 1)  -" ] ||
         { echo "the copy did not arrive whole" >&2 && exit 1; }
 fi
 exec 9<.
@@ -37,10 +41,27 @@ standing=held
 [ "$booted" = "$boot" ] && [ "$now" -lt "$until" ] || standing=expired
 [ "$until" != 0 ] || standing=released
 
+overwrite() {
+    printf '%s\n' "$2" | dd of="$1" bs=64K iflag=fullblock conv=notrunc,fsync status=none
+}
+
 note() {
-    printf '%s %s %s %s %s\n' "$epoch" "$token" "$boot" "$until" "$holder" >lock.new
-    sync lock.new
-    mv lock.new lock
+    overwrite lock "$epoch $token $boot $until $holder"
+}
+
+# Any truncation gives up the room behind the end of the file.
+fill_spare() {
+    size=$((${#copy} + 1))
+    true >>state.spare || return
+    [ "$(stat -c %s state.spare)" -le $size ] || truncate -s $size state.spare || return
+    fallocate --keep-size --length $((2 * size + 1048576)) state.spare 2>/dev/null || true
+    overwrite state.spare "$copy"
+}
+
+finish_swap() {
+    [ -e state.former ] || return 0
+    [ -e state ] || mv state.spare state
+    mv state.former state.spare
 }
 
 may_lock() {
@@ -54,26 +75,30 @@ may_lock() {
     return 1
 }
 
+finish_swap # of a command that was killed
 case $verb in
 lock | renew | put)
     if may_lock "$@"; then
         epoch=$wanted token=$mine until=$((now + seconds)) holder=$who standing=held
         note
         if [ "$verb" = put ]; then
-            sync "state.$$"
-            mv "state.$$" state
+            fill_spare
+            if [ -e state ]; then mv state state.former; else mv state.spare state; fi
+            finish_swap
             sync .
+            # The former copy may open with a former passphrase.
+            fill_spare 2>/dev/null || true
         fi
     fi
     ;;
 release | remove)
     if [ "$token" = "$mine" ] || [ -z "$mine" ]; then
         until=0 standing=released
-        [ "$verb" != remove ] || rm -f state state.*
+        [ "$verb" != remove ] || rm -f state
         if [ -e state ]; then
             note
         else
-            rm -f lock lock.new
+            rm -f state.* lock lock.new
             rmdir -- "$folder" "${folder%/*}" 2>/dev/null || true
         fi
     fi

@@ -270,6 +270,8 @@ class Sharing:
         else:
             self._pull()  # whoever had the lock may have written since the first look
         self._check_quorum()
+        if locked and not answered(locked) and not self.emergency:
+            raise self._first_failure()  # virtual machines need no quorum, but one has to lock
         self.state.on_write, self._leaving = self._written, self.keepers.leaving(self.state)
         if self.is_stored and self._has_quorum:
             # Whatever is acted upon is on a quorum, even if its writer was killed halfway.
