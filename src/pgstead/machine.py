@@ -124,7 +124,8 @@ class File:
     `service` is the one that reads it, to be reloaded or restarted as `on_change` says.
     A secret file's content never leaves the materials but as a keyed digest.
     `bootstrap` marks a file that has lines which end in `BOOTSTRAP_ONLY`.
-    A `package` is a link to a folder of Python files; `agent.package` makes its content.
+    A `package` is a link to a folder of Python files; `agent.package` makes its content. Without a
+    `group`, it has its owner's.
     """
 
     path: str
@@ -136,6 +137,12 @@ class File:
     service: str | None = None
     bootstrap: bool = False
     package: bool = False
+    group: str | None = None
+
+    @property
+    def ownership(self) -> str:
+        """`USER`, or `USER:GROUP`."""
+        return f"{self.owner}:{self.group}" if self.group else self.owner
 
     def bound(self, values: Mapping[str, str]) -> str:
         """Its content with other values for the bootstrap-only lines of the named keys."""

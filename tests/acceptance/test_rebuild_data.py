@@ -48,14 +48,14 @@ def test_a_commit_that_lies_in_two_files_is_found(server: BackupServer) -> None:
     assert data_of(server).ahead(after) is False
 
 
-def test_a_reader_that_is_killed_proves_nothing(server: BackupServer, tmp_path: Path) -> None:
+def test_a_reader_that_is_killed_proves_nothing(server: BackupServer, open_folder: Path) -> None:
     before = wal_now(server)
     server.sql("CREATE TABLE only_here (id int)")
     server.stop("immediate")
-    killed = tmp_path / "pg_waldump"
+    killed = open_folder / "pg_waldump"
     killed.write_text(
         f'#!/bin/sh\n[ "$1" = -n1 ] || kill -KILL $$\nexec {server.programs}/pg_waldump "$@"\n'
     )
     killed.chmod(0o755)
-    assert data_of(server, tmp_path).ahead(before) is None
+    assert data_of(server, open_folder).ahead(before) is None
     assert data_of(server).ahead(before) is True

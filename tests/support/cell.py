@@ -6,6 +6,7 @@ goes to a folder of the test's. All that runs in it ends with it.
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import signal
@@ -24,7 +25,6 @@ from pgstead.machine import Machine, Service
 from pgstead.platforms.cloud_init import conventional
 from pgstead.platforms.cloud_init.script import SCRIPT, first_boot_script
 from pgstead.reach.base import Finished
-from pgstead.reach.guest import script
 from pgstead.waiting import wait
 from support.namespaces import UNSHARE, child_of, die_with_us, enter, in_network_of
 
@@ -61,8 +61,6 @@ touch "$base/ready"
 sleep infinity &
 wait $!
 """
-
-WRITE = agent.source("files/write.sh")
 
 START_SECONDS = 30.0
 BOOT_SECONDS = 120.0
@@ -151,8 +149,8 @@ class CellTransport:
         return Finished(done.returncode, done.stdout, done.stderr)
 
     def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        words = (path, f"{owner}:", f"{mode:o}", str(len(content.encode())))
-        self.place.run(*script(WRITE, *words), given=content)
+        given = json.dumps([(path, content, owner, mode)])
+        self.place.run(*agent.command("files/write_all.py"), given=given)
 
     def close(self) -> None:
         """Nothing is kept open."""

@@ -49,7 +49,7 @@ def cloud_configs(user_data: str) -> list[dict[str, object]]:
 
 
 _SETUP = re.compile(r"^begin (\S+|'[^']+')\n(?:[^\n]+\n)*?if ! \[ -e (\S+) \]", re.MULTILINE)
-_FOLDER = re.compile(r"(?:^| \|\| )folder (/\S+) \S+ (\d+)$", re.MULTILINE)
+_FOLDER = re.compile(r"^    (/\S+) \S+ (\d+) \\$", re.MULTILINE)
 
 
 @dataclass
@@ -129,12 +129,13 @@ class DummyGuest:
             self._systemctl(words[1], words[-1])
         if words[0] == "sh" and len(words) > 3:
             return Finished(0, self._shell(words[3], words[4:]), "")
-        if words[0] == "rm":
+        if words[0] == "python3" and "'pgstead.agent.files.remove'" in words[2]:
             for path in words[3:]:
                 self.files.pop(path, None)
-        if words[0] == "install":
-            self.folders[words[-1]] = int(words[3], 8)
-        return Finished(0, "group\n" if words[0] == "id" else "", "")
+        if words[0] == "python3" and "'pgstead.agent.files.owners'" in words[2]:
+            modes = zip(words[3::3], words[5::3], strict=True)
+            self.folders |= {path: int(mode, 8) for path, mode in modes}
+        return Finished(0, "", "")
 
     def _shell(self, name: str, words: Sequence[str]) -> str:
         if name in ("size", "grow"):

@@ -29,6 +29,7 @@ from pgstead.machine import File, path
 from pgstead.modules.agent.software import NOTES
 from pgstead.parallel import first_answer
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import as_user
 
 TEST_SECONDS = 90
 """For a test: the sender may first have to wait for another message, and then for this one."""
@@ -68,7 +69,7 @@ class MachineSender:
             yield
         finally:
             with suppress(PgsteadError):
-                self.platform.reach(self.name).run(("rm", "-f", path(place)))
+                self.platform.reach(self.name).run(as_user("postgres", ("rm", "-f", path(place))))
 
     def note_events(self, events: str) -> None:
         """Leave what a command has done, as JSON. Raises `PgsteadError`."""

@@ -22,6 +22,7 @@ from pgstead.machine import Machine, path
 from pgstead.membership import LoadBalancer
 from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET, MASTER_SOCKET
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
 SERVICE = "haproxy"
@@ -79,9 +80,13 @@ def warnings(machines: Iterable[Machine]) -> Iterator[str]:
 def servers(platform: Platform, machine: str) -> tuple[Server, ...]:
     """The statistics, without their port; empty if HAProxy does not answer."""
     with suppress(PgsteadError):
-        command = agent.command("load_balancer/ask.pl", path(ADMIN_SOCKET), "show stat")
-        return tuple(parse(platform.reach(machine).run(command).stdout))
+        return tuple(parse(_ask(platform, machine, ADMIN_SOCKET, "show stat")))
     return ()
+
+
+def _ask(platform: Platform, machine: str, socket: str, question: str) -> str:
+    command = agent.command("load_balancer/ask.pl", path(socket), question)
+    return platform.reach(machine).run(as_user("haproxy", command)).stdout
 
 
 def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
@@ -109,8 +114,7 @@ def _check(platform: Platform, machine: str, before: Master) -> None:
 def _master(platform: Platform, machine: str) -> Master | None:
     """None if it does not answer, or is older than 2.5, which does not tell of failures."""
     with suppress(PgsteadError):
-        command = agent.command("load_balancer/ask.pl", path(MASTER_SOCKET), "show proc")
-        if found := _MASTER.search(platform.reach(machine).run(command).stdout):
+        if found := _MASTER.search(_ask(platform, machine, MASTER_SOCKET, "show proc")):
             return Master(*map(int, found.groups()))
     return None
 

@@ -16,7 +16,7 @@ from pgstead.deadline import Question, is_set
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
 from pgstead.platforms.base import Platform
-from pgstead.reach.base import Reach
+from pgstead.reach.base import Reach, as_user
 from pgstead.redaction import redact
 
 __all__ = [
@@ -116,7 +116,8 @@ def _asking(platform: Platform, machine: Machine) -> Callable[[], Condition | No
     def condition() -> Condition | None:
         with suppress(PgsteadError):
             services = [one.name for one in machine.software.services if one.name in LOGGING]
-            return read(platform.reach(machine.name), path(_folder(machine)), services)
+            data = next(one for one in machine.software.directories if one.data)
+            return read(platform.reach(machine.name), path(data.path), services, data.owner)
         return None
 
     return condition
@@ -137,13 +138,13 @@ def _last(platform: Platform, machine: str) -> str:
     return ""
 
 
-def read(reach: Reach, folder: str, services: Iterable[str]) -> Condition:
+def read(reach: Reach, folder: str, services: Iterable[str], owner: str = "postgres") -> Condition:
     """The condition of a machine with data in `folder`, whose `services` write PostgreSQL's log.
 
     Raises `PlatformError` if it cannot be reached.
     """
     words = agent.command("postgres/condition.sh", folder, str(LOG_LINES))
-    said = reach.run(words, timeout=COMMAND_SECONDS).stdout.splitlines()
+    said = reach.run(as_user(owner, words), timeout=COMMAND_SECONDS).stdout.splitlines()
     logged = [line.removeprefix("log ") for line in said if line.startswith("log ")]
     for service in services:
         logged += reach.logs(service, lines=LOG_LINES)

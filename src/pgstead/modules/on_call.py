@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 
+from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.on_call.cards import (
     BALANCER,
     CARD_FILE,
@@ -108,7 +109,8 @@ def _secrets(machine: Machine, machines: Sequence[Machine]) -> Iterator[File]:
         etcds = (one for one in members if isinstance(one, EtcdMember))
         access = next((m.access for m in etcds if m.cluster == member.cluster and m.access), None)
         if login := administrator(access):
-            yield File(_ETCD_LOGIN, f"{login[0]}:{login[1]}\n", mode=0o600, secret=True)
+            text = f"{login[0]}:{login[1]}\n"
+            yield File(_ETCD_LOGIN, text, mode=0o400, owner="etcd", secret=True)
     # The system user postgres needs no password for the role of its own name.
     if (
         isinstance(member, StandaloneServer)
@@ -153,3 +155,6 @@ def _files(machine: Machine, secrets: Sequence[File]) -> Iterator[tuple[str, str
     if any(one.path == pgbackrest.PROGRAM for one in machine.software.files):
         yield "backups", pgbackrest.PROGRAM_SETTINGS
         yield "backup program", pgbackrest.PROGRAM
+        second = pgbackrest.configuration_of(SECOND)
+        if any(file.path == second for file in machine.software.files):
+            yield "second repository", second

@@ -9,6 +9,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
+from pgstead import agent
 from pgstead.machine import File
 
 _VARIABLE = re.compile(r"[A-Za-z_]\w*=.*", re.ASCII)
@@ -25,7 +26,7 @@ class Finished:
 
 def split_variables(argv: Sequence[str]) -> tuple[list[str], list[str]]:
     """The words NAME=VALUE after `env` at the start of a command, and the command without them."""
-    variables = list(takewhile(_VARIABLE.fullmatch, argv[1:])) if argv[0] == "env" else []
+    variables = list(takewhile(_VARIABLE.fullmatch, argv[1:])) if "env" in argv[:1] else []
     return variables, list(argv[1 + len(variables) :] if variables else argv)
 
 
@@ -35,8 +36,16 @@ def named(argv: Sequence[str]) -> list[str]:
     for at, word in enumerate(argv):
         if "\n" in word and at > 1 and argv[at - 1] in ("-c", "-e"):
             is_script = argv[at - 2] == "sh"  # its name follows it
-            return list(argv[at + 1 :] if is_script else (argv[at - 2], *argv[at + 1 :]))
+            return named(argv[at + 1 :] if is_script else (argv[at - 2], *argv[at + 1 :]))
     return list(argv)
+
+
+def as_user(user: str, argv: Sequence[str]) -> list[str]:
+    """The command line that runs a command as the user of a service, where `Reach.run` is root.
+
+    It is for every command that opens or changes anything below a folder of that user.
+    """
+    return ["sh", "-c", f'{agent.source("guests/as-user.sh")}as_user "$@"', "as-user", user, *argv]
 
 
 class Reach(Protocol):

@@ -64,7 +64,7 @@ class Transport(Protocol):
 
 
 Text = tuple[str, str, str, int]
-"""A file to write: its path, its content, its owner's name and its mode."""
+"""A file to write: its path, its content, its `File.ownership` and its mode."""
 
 
 @runtime_checkable
@@ -100,7 +100,7 @@ class GuestReach:
             self._install(file)
         else:
             content = self.text(file.content)
-            self.transport.write(file.path, content, owner=file.owner, mode=file.mode)
+            self.transport.write(file.path, content, owner=file.ownership, mode=file.mode)
 
     def push_all(self, files: Sequence[File]) -> None:
         """Write many files, each atomically, with one request where the transport can do that."""
@@ -110,10 +110,10 @@ class GuestReach:
             return
         for package in (file for file in files if file.package):  # before their launchers
             self._install(package)
-        plain = (file for file in files if not file.package)
-        self.transport.write_all(
-            [(file.path, self.text(file.content), file.owner, file.mode) for file in plain]
-        )
+        if plain := [file for file in files if not file.package]:
+            self.transport.write_all(
+                [(file.path, self.text(file.content), file.ownership, file.mode) for file in plain]
+            )
 
     def _install(self, package: File) -> None:
         self.transport.write(f"{package.path}.json", package.content, owner="root", mode=0o600)
@@ -135,7 +135,8 @@ class GuestReach:
         """Text, owner and mode of many files with one request; None for those that do not exist."""
         if not paths:
             return {}
-        done = self._must(script(agent.source("files/read.sh"), *paths), timeout=timeout)
+        words = script(agent.source("files/read.sh"), agent.source("files/read.py"), *paths)
+        done = self._must(words, timeout=timeout)
         lines = done.stdout.splitlines()
         if len(lines) != len(paths):
             raise self._odd(f"{len(lines)} files instead of {len(paths)}")
@@ -204,12 +205,8 @@ class GuestReach:
 
 
 def bounded(argv: Sequence[str], seconds: float) -> list[str]:
-    """The command with a time limit in the guest itself, so that nothing is left running.
-
-    It gets the usual umask: sudo keeps a stricter one of the login's, with which the servers' users
-    could not read what root installs for them.
-    """
-    usual = ["sh", "-c", 'umask 022; exec "$@"', "sh"]
+    """The command with a time limit in the guest itself, so that nothing is left running."""
+    usual = agent.command("guests/start.sh")
     return ["timeout", f"--kill-after={GRACE}", f"{seconds:g}", *usual, *argv]
 
 
@@ -230,6 +227,11 @@ def script(text: str, *words: str) -> list[str]:
     return ["/bin/sh", "-c", text, "sh", *words]
 
 
+def from_file(path: str, argv: Sequence[str]) -> list[str]:
+    """The command with a file of root's as its standard input; the file is removed at once."""
+    return ["sh", "-c", 'exec <"$1" && rm -f -- "$1" && shift && exec "$@"', "sh", path, *argv]
+
+
 def write_failed(machine: str, path: str, done: Finished) -> PlatformError:
     """The error for a file that could not be written."""
     why = tail(done.stderr, 3) or f"exit code {done.code}"
@@ -237,6 +239,11 @@ def write_failed(machine: str, path: str, done: Finished) -> PlatformError:
         f"{path} could not be written on machine {machine}: {why}",
         hint="the old file is unchanged",
     )
+
+
+def described(files: Sequence[Text]) -> str:
+    """The files of one request, for `write_failed`."""
+    return files[0][0] if len(files) == 1 else f"one of {len(files)} files"
 
 
 def late(machine: str, argv: Sequence[str], seconds: float) -> PlatformError:

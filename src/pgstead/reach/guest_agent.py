@@ -18,8 +18,11 @@ from pgstead.reach.base import Finished
 from pgstead.reach.guest import (
     SAY_LATE,
     GuestReach,
+    Text,
     bounded,
+    described,
     ending,
+    from_file,
     is_late,
     late,
     script,
@@ -39,6 +42,9 @@ ANSWER_SECONDS = 30
 WRITE_SECONDS = 60.0
 POLL = (0.02, 0.5)
 """First and longest pause, in seconds, between two looks at whether a command has ended."""
+
+_NEW_PART = "mktemp -p /run 2>/dev/null || mktemp"
+"""The agent follows links, so it writes only where nobody else can replace the file."""
 
 
 @dataclass(frozen=True)
@@ -67,13 +73,16 @@ class AgentTransport:
         return done
 
     def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
-        """Write a file beside its place, then rename it."""
-        data = content.encode()
-        part = self._settled(path, script(agent.source("files/begin-write.sh"), path)).stdout
-        words = (path, part, f"{owner}:", f"{mode:o}", str(len(data)))
+        """Write a file whole or not at all."""
+        self.write_all([(path, content, owner, mode)])
+
+    def write_all(self, files: Sequence[Text]) -> None:
+        """Write many files. The agent has no standard input to offer, so they come in a file."""
+        what = described(files)
+        part = self._settled(what, script(_NEW_PART)).stdout.strip()
         try:
-            self._fill(part, data)
-            self._settled(path, script(agent.source("files/finish-write.sh"), *words))
+            self._fill(part, json.dumps(list(files)).encode())
+            self._settled(what, from_file(part, agent.command("files/write_all.py")))
         except BaseException:
             self._remove(part)
             raise

@@ -25,6 +25,7 @@ from pgstead.reach.base import Finished, split_variables
 from pgstead.reach.guest import (
     Text,
     bounded,
+    described,
     ending,
     is_late,
     late,
@@ -318,8 +319,7 @@ class HostTransport:
         given = json.dumps(list(files))
         done = self.connection().execute(words, timeout=WRITE_SECONDS, stdin=given)
         if done.code != 0:
-            what = files[0][0] if len(files) == 1 else f"one of {len(files)} files"
-            raise write_failed(self.machine, what, done)
+            raise write_failed(self.machine, described(files), done)
 
     def close(self) -> None:
         """The connection is the host's, whose other machines may need it."""

@@ -23,10 +23,10 @@ from pgstead.reach.guest import (
     GuestReach,
     Text,
     bounded,
+    described,
     ending,
     is_late,
     late,
-    script,
     write_failed,
 )
 from pgstead.run import run, tail
@@ -112,19 +112,14 @@ class SshTransport:
 
     def write(self, path: str, content: str, *, owner: str, mode: int) -> None:
         """Write a file; its content goes through standard input."""
-        words = (path, f"{owner}:", f"{mode:o}", str(len(content.encode())))
-        done = self._root(
-            script(agent.source("files/write.sh"), *words), stdin=content, timeout=WRITE_SECONDS
-        )
-        if done.code != 0:
-            raise write_failed(self.machine, path, done)
+        self.write_all([(path, content, owner, mode)])
 
     def write_all(self, files: Sequence[Text]) -> None:
         """Write many files with one request; they go through standard input."""
         words = agent.command("files/write_all.py")
         done = self._root(words, stdin=json.dumps(files), timeout=WRITE_SECONDS)
         if done.code != 0:
-            raise write_failed(self.machine, f"one of {len(files)} files", done)
+            raise write_failed(self.machine, described(files), done)
 
     def close(self) -> None:
         """Close the connection that is kept open, if there is one."""

@@ -183,7 +183,10 @@ def test_etcdctl_logs_in_by_a_variable_and_only_with_a_quorum(
     card = cards["etcd-2"]
     card = replace(card, files=card.files | {"login": str(tmp_path / "login")})
     monkeypatch.setattr(tools, "etcd_state", lambda *_: EtcdState(False, quorum, 0, 0))
+    users: list[str] = []
+    monkeypatch.setattr(tools, "become", users.append)
     call = tools.etcdctl([card], ["member", "list"])
+    assert users == ["etcd"]
     assert call.words == ["etcdctl", "member", "list"]
     assert call.environment.get("ETCDCTL_USER") == ("root:secret" if quorum else None)
     assert call.environment["ETCDCTL_ENDPOINTS"].count("https://") == 3

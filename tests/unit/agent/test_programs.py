@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 import ast
+import getpass
 import re
 import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from importlib import resources
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    PublicFormat,
-)
 
 from pgstead import agent, render
 from pgstead.machine import Machine, replace_tokens
@@ -29,12 +22,11 @@ from pgstead.modules.base import Backups, Context, Facts
 from pgstead.modules.build import build
 from pgstead.platforms.cloud_init.script import first_boot_script
 from pgstead.reach.guest import SAY_LATE
-from pgstead.spec import Stack, from_tree, load, loads
 from support.agent_package import undefined_names
+from support.every_feature import stacks
 from support.materials import FakeMaterials
 
 AGENT = Path(str(resources.files(agent)))
-GOLDEN = Path(__file__).parents[2] / "golden"
 
 ACCEPTED = {
     "backups/pgbackrest.sh.j2": {
@@ -53,7 +45,6 @@ ACCEPTED = {
     "pooler/pgbouncer.sh.j2": {3045: "dash has ulimit -n and -H"},
     "postgres/lost-password.sh.j2": {
         1010: "`done` is the server's answer",
-        2012: "it reads the owner, not the name",
         2317: "a trap calls it",
     },
 }
@@ -80,41 +71,6 @@ BY_HAND: dict[str, dict[str, object]] = {
 
 def names(pattern: str) -> list[str]:
     return sorted(str(one.relative_to(AGENT)) for one in AGENT.glob(f"*/{pattern}"))
-
-
-def stacks() -> Iterator[Stack]:
-    """The golden stacks, and the features that those lack."""
-    for file in sorted(GOLDEN.glob("*/stack.yaml")):
-        yield load(file, environ={})
-    for case, key in (
-        ("kvm-postgres-server", "postgres_image"),
-        ("postgres-load-balancer", "container_registry"),
-    ):
-        text = (GOLDEN / case / "stack.yaml").read_text()
-        docker = text.replace(f"    {key}:", f"    container_runtime: docker\n    {key}:")
-        yield loads(docker, folder=GOLDEN, environ={})
-    pair = Ed25519PrivateKey.generate()
-    key = pair.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
-    public = pair.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
-    sftp = {"host": "a.example", "user": "a", "path": "/srv/a", "private_key": key}
-    folder = {"folder": "/srv/backups"}
-    s3 = {"s3": {"bucket": "shop", "endpoint": "https://a.example", "key": "a", "secret": "b"}}
-    for backup in (
-        {"repository": folder},
-        {"repository": s3},
-        {"repository": {"sftp": {**sftp, "host_keys": f"a.example {public}"}}},
-        {"repository": folder, "second": {"repository": s3}},
-    ):
-        tree = {
-            "name": "shop",
-            "platform": {"kind": "memory"},
-            "backup": backup,
-            "cluster": {
-                "postgres": {"version": 15, "locale": "de_DE.UTF-8", "upgrade": {"fallback": "1d"}},
-                "load_balancer": {"pooler": {}, "metrics": {}},
-            },
-        }
-        yield from_tree(tree, folder=Path("/nowhere"), environ={})
 
 
 @pytest.fixture
@@ -223,9 +179,10 @@ def test_a_script_says_what_it_does_and_is_sent_whole_without_that(name: str) ->
 
 
 def test_a_script_gets_its_arguments_and_the_scripts_that_it_includes(tmp_path: Path) -> None:
-    words = agent.command("files/begin-write.sh", str(tmp_path / "a b" / "file"))
-    part = Path(subprocess.run(words, capture_output=True, text=True, check=True).stdout)
-    assert list((tmp_path / "a b").iterdir()) == [part]
+    file = tmp_path / "a b"
+    words = agent.command("guests/run-as.sh", getpass.getuser(), "touch", str(file))
+    subprocess.run(words, check=True)
+    assert list(tmp_path.iterdir()) == [file]
 
 
 def test_hosts_report_a_timeout_as_guests_do() -> None:

@@ -76,11 +76,12 @@ def test_files_have_real_paths_and_no_owner_before_there_are_users() -> None:
     assert "programs: /usr/lib/postgresql/15/bin" in found[CONFIGURATION]["content"]
     assert found[SECRET]["permissions"] == "0600"
     assert all("owner" not in one for one in found.values())
-    assert f"chown thing: {SECRET}" in found[SCRIPT]["content"]
+    assert f"{SECRET} thing - " in found[SCRIPT]["content"]
 
 
 @pytest.mark.parametrize(
-    ("made_with", "linked"), [(None, "16"), ("15\n", "15"), ("14\n", None), ("", "16")]
+    ("made_with", "linked"),
+    [(None, "16"), ("15\n", "15"), ("14\n", None), ("", "16"), ("../data", "16")],
 )
 def test_data_of_an_earlier_machine_gets_the_programs_that_made_it(
     tmp_path: Path, made_with: str | None, linked: str | None
@@ -90,7 +91,7 @@ def test_data_of_an_earlier_machine_gets_the_programs_that_made_it(
     begin, end = script.index('made=""'), script.index("# What takes seconds")
     steps = script[begin:end].partition("begin 'make a cluster'")
     ends = steps[2].partition('begin "services"')
-    text = f"set -eu\nsay() {{ echo $*; }}\n{steps[0]}\n{ends[2]}"
+    text = f"set -eu\nsay() {{ echo $*; }}\nas_user() {{ shift; $*; }}\n{steps[0]}\n{ends[2]}"
     data = tmp_path / "data"
     text = text.replace(POSTGRESQL, f"{tmp_path}/link").replace(DATA, str(data))
     text = text.replace("/usr/lib/postgresql", str(tmp_path))

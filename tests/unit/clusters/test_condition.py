@@ -16,6 +16,7 @@ from pgstead.clusters.condition import Condition, Disk, LogLine, Memory
 from pgstead.machine import path, replace_tokens
 from pgstead.reach.base import Finished
 from pgstead.run import run
+from support.own_user import as_oneself
 
 NOW = datetime(2026, 5, 4, 12, 0, tzinfo=UTC)
 GB = 2**30
@@ -32,7 +33,7 @@ class Here:
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
         words = [replace_tokens(word, lambda _, name: f"{self.root}{name}") for word in argv]
-        done = run(words, timeout=timeout, check=False)
+        done = run(as_oneself(words), timeout=timeout, check=False)
         return Finished(done.code, done.stdout, done.stderr)
 
     def logs(self, service: str, *, follow: bool = False, lines: int = 100) -> Iterator[str]:

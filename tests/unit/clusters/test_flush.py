@@ -7,6 +7,7 @@ from pgstead.clusters.patroni.steps import flush
 from pgstead.machine import path
 from pgstead.membership import PatroniMember, PostgresAccess, Role, TlsClient
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import as_user
 from pgstead.run import Finished
 
 SYNCED = PatroniMember(
@@ -41,7 +42,7 @@ def test_only_folders_that_were_filled_without_waiting_are_synced() -> None:
     steps = list(flush(cast("Platform", machines), {"a": SYNCED, "b": UNSYNCED}, "write"))
     for step in steps:
         step.run()
-    assert machines.ran == [("b", ["sync", "-f", path("/data")])]
+    assert machines.ran == [("b", as_user("postgres", ["sync", "-f", path("/data")]))]
 
 
 def test_where_there_is_none_there_is_no_step() -> None:

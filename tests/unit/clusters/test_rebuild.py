@@ -22,6 +22,7 @@ from pgstead.errors import PlatformError
 from pgstead.platforms.base import KEPT
 from pgstead.reach.base import Finished
 from pgstead.run import run
+from support.own_user import as_oneself
 
 ILL = RebuildCandidate("b", damage="incorrect checksum in control file", ahead=False)
 WELL = RebuildCandidate("b", streams=True, ahead=False)
@@ -153,7 +154,7 @@ class Here:
     text: str
 
     def run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
-        done = run(argv, timeout=timeout, check=False)
+        done = run(as_oneself(argv), timeout=timeout, check=False)
         return Finished(done.code, done.stdout, done.stderr)
 
     def read(self, path: str) -> str | None:

@@ -66,3 +66,15 @@ def test_the_gate_closes_every_address_and_a_block_only_the_leaders(
         assert (answer(leader), answer(own)) == ("refused", "open")
         packets.lift()
         assert answer(leader) == "open"
+
+
+@pytest.mark.usefixtures("_own_network")
+def test_no_address_or_port_becomes_a_command_of_nft() -> None:
+    member = LocalMember("a", "b", "fd00::11", PORT, "", "", "", "", "", Tls(""))
+    packets = PacketFilter(member, 4443)
+    packets.block("fd00::12%x }; }; }; table inet other { set more { elements = { ::1")
+    with pytest.raises(ValueError, match="invalid literal"):
+        packets.block("fd00::12", ["1 } accept; tcp dport { 2"])
+    rules = subprocess.run([str(find("nft")), "list", "ruleset"], capture_output=True, check=True)
+    assert rules.stdout.count(b"table ") == 1
+    assert b"fd00::12 timeout" in rules.stdout

@@ -77,7 +77,7 @@ def test_files_are_roots_until_the_script_has_made_their_owners() -> None:
     assert reach.owners == {"root"}
     assert reach.files[SECRET] == (0o600, "secret: ünïcode\n")
     script = reach.files[SCRIPT][1]
-    assert f"chown thing: {SECRET}" in script
+    assert f"{SECRET} thing - " in script
 
 
 def test_what_matters_at_the_first_start_is_bound() -> None:

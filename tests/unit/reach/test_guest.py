@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import itertools
+import json
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -42,13 +43,11 @@ class Shell:
         pass
 
 
-def lay(path: Path, content: str, *, size: int | None = None, owner: str = f"{ME}:") -> int:
-    """Writes a file by the guest's commands; gives the exit code."""
-    text = agent.source("files/write.sh")
-    expected = len(content.encode()) if size is None else size
-    words = script(text, str(path), owner, "640", str(expected))
-    done = subprocess.run(words, input=content.encode(), capture_output=True, check=False)
-    return done.returncode
+def lay(path: Path, content: str, *, size: int | None = None, owner: str = ME) -> int:
+    """Writes a file by the guest's program, which gets only `size` bytes; gives the exit code."""
+    given = json.dumps([(str(path), content, owner, 0o640)]).encode()[:size]
+    words = agent.command("files/write_all.py")
+    return subprocess.run(words, input=given, capture_output=True, check=False).returncode
 
 
 @pytest.mark.parametrize("name", ["plain.yml", "with space", "it's", "-n", "$HOME", "ü"])
@@ -64,8 +63,8 @@ def test_a_file_is_laid_down_with_its_mode(tmp_path: Path, name: str) -> None:
 def test_what_did_not_arrive_whole_changes_nothing(tmp_path: Path) -> None:
     path = tmp_path / "conf.yml"
     path.write_text("old")
-    assert lay(path, "new but cut o", size=100) != 0
-    assert lay(path, "new", owner="nobody-of-that-name:") != 0
+    assert lay(path, "new but cut off", size=-20) != 0
+    assert lay(path, "new", owner="nobody-of-that-name") != 0
     assert path.read_text() == "old"
 
 

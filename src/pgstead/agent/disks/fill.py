@@ -3,11 +3,15 @@
 import os
 import sys
 
+from pgstead.agent.common.files import remove_file
+from pgstead.agent.files.paths import in_pinned_folder
+
 BLOCK = 4096
 
 
 def fill(path: str) -> None:
-    with open(path, "wb") as file:
+    remove_file(path)
+    with open(path, "xb") as file:
         size, step = 0, 2**30
         while step >= BLOCK:
             try:
@@ -18,4 +22,5 @@ def fill(path: str) -> None:
 
 
 if __name__ == "__main__":
-    fill(sys.argv[1])
+    with in_pinned_folder(sys.argv[1]) as place:
+        fill(place)

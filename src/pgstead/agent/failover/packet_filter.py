@@ -98,13 +98,14 @@ class PacketFilter:
 
         def declare(name: str, address: str, *, filled: bool) -> str:
             """Add a set for that address; gives nft's word for its family."""
-            parsed = ip_address(address)
+            # The address comes from etcd, and an IPv6 zone may hold any text.
+            parsed = ip_address(address.partition("%")[0])
             element = f"elements = {{ {parsed} timeout {self.seconds}s }};" if filled else ""
             sets.append(f"set {name} {{ type ipv{parsed.version}_addr; flags timeout; {element} }}")
             return "ip6" if ":" in address else "ip"
 
         def ports(*numbers: int) -> str:
-            return f"tcp dport {{ {', '.join(map(str, numbers))} }}"
+            return f"tcp dport {{ {', '.join(str(int(number)) for number in numbers)} }}"
 
         (port, api), reset = self._ports, "reject with tcp reset"
         ip = declare("revoked", revoked or self._member.address, filled=bool(revoked))

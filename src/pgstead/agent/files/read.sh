@@ -1,8 +1,7 @@
-# read PATH...: prints mode, owner and base64 text of each file on a line; `-` for a missing one.
-for path; do
-  if [ -f "$path" ]; then
-    printf '%s %s\n' "$(stat -L -c '%a %U' -- "$path")" "$(base64 -w0 -- "$path")"
-  else
-    echo -
-  fi
-done
+# read PROGRAM PATH...: runs PROGRAM, the text of read.py, unless all files are missing.
+#
+# A new host may have no Python, and a machine that boots is asked often.
+program=$1
+shift
+for path; do [ ! -f "$path" ] || exec python3 -IS -c "$program" "$@"; done
+for path; do echo -; done

@@ -7,6 +7,7 @@ QUESTION is JSON in base64, with the lists `paths`, `files` (the paths whose tex
 from __future__ import annotations
 
 import base64
+import errno
 import json
 import os
 import stat
@@ -14,6 +15,8 @@ import sys
 
 from pgstead.agent.common.process import run_program
 from pgstead.agent.files.package_folder import installed
+from pgstead.agent.files.paths import in_pinned_folder, pinned, service_user_of
+from pgstead.agent.files.read import encoded
 
 
 def output(*argv: str) -> str:
@@ -21,18 +24,28 @@ def output(*argv: str) -> str:
 
 
 def describe(path: str, *, with_text: bool) -> dict[str, object] | None:
+    """None also behind a link that root does not follow, so that a plan shows it."""
     try:
-        found = os.stat(path)
-        text = None
-        if stat.S_ISREG(found.st_mode) and with_text:
-            with open(path, "rb") as file:
-                text = base64.b64encode(file.read()).decode()
-        elif stat.S_ISDIR(found.st_mode) and with_text and os.path.islink(path):
-            text = base64.b64encode(installed(path).encode()).decode()
-    except (FileNotFoundError, NotADirectoryError):
-        return None
+        with pinned(path) as place:
+            found, text = os.stat(place), None
+            if stat.S_ISREG(found.st_mode) and with_text:
+                text = encoded(place)
+            elif stat.S_ISDIR(found.st_mode) and with_text:
+                text = package_at(path)
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.EPERM, errno.ELOOP):
+            return None
+        raise
     mode, folder = stat.S_IMODE(found.st_mode), stat.S_ISDIR(found.st_mode)
     return {"mode": mode, "folder": folder, "text": text}
+
+
+def package_at(path: str) -> str | None:
+    """The text of a package in base64. No package is in the folder of a service's user."""
+    with in_pinned_folder(path) as link:
+        if os.path.islink(link) and not service_user_of(os.path.dirname(link)):
+            return base64.b64encode(installed(link).encode()).decode()
+    return None
 
 
 def packages(*names: str) -> dict[str, str]:

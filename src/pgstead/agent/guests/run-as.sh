@@ -3,7 +3,6 @@ set -eu
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LANG=C.UTF-8 NEEDRESTART_SUSPEND=1 PGSTEAD_QUIET=1
 . ../packages/patiently.sh
-user=$1
-shift
+. ./as-user.sh
 cd /
-patiently setpriv --reuid="$user" --regid="$(id -gn "$user")" --init-groups -- "$@"
+patiently as_user "$@"

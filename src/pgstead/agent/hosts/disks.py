@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.mounts import fstab_mounts, is_below, mount_points
 from pgstead.agent.common.process import output_or_exit
+from pgstead.agent.files.paths import pinned
 
 UNITS = "/etc/systemd/system"
 DROP_IN = "disks.conf"
@@ -78,7 +79,8 @@ def declared() -> set[str]:
 def disks_of(machine: Machine) -> list[str]:
     """The mount points on which its files and its data are, or are meant to be."""
     paths = [os.path.realpath(one) for one in (machine.folder, *machine.data)]
-    known = {"/", *mounted(), *declared()}
+    # Names go into units, and with FUSE any user can mount something under a name of several lines.
+    known = {"/", *filter(str.isprintable, mounted()), *declared()}
     nearest = {max((one for one in known if is_below(path, one)), key=len) for path in paths}
     return sorted({*nearest, *lines_of(machine.note)} - {*SYSTEM_MOUNTS, ""})
 
@@ -190,8 +192,8 @@ def prepare(machine: Machine) -> None:
     for folder in closed([one for one in way if is_below(one, machine.base)]):
         os.chmod(folder, os.stat(folder).st_mode | stat.S_IXOTH)
     for folder in machine.data:  # initdb wants an empty folder; fsck makes this one again
-        with suppress(OSError):
-            os.rmdir(f"{folder}/{LOST_AND_FOUND}")
+        with suppress(OSError), pinned(folder) as data:
+            os.rmdir(f"{data}/{LOST_AND_FOUND}")
 
 
 def guard(machine: Machine) -> None:

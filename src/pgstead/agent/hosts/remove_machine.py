@@ -15,6 +15,7 @@ import shutil
 import sys
 
 from pgstead.agent.common.mounts import is_below, mount_points
+from pgstead.agent.files.paths import in_pinned_folder, pinned
 
 
 def mounts_in(folder: str) -> list[str]:
@@ -30,20 +31,23 @@ def names_in(folder: str) -> list[str]:
 def put_aside(data: str, target: str, suffix: str, mounts: list[str]) -> str:
     """Move data to the target, or else to a name with the suffix on its disk; gives the place."""
     os.makedirs(os.path.dirname(target), exist_ok=True)
-    try:
-        os.rename(data, target)
-    except OSError as error:
-        if error.errno not in (errno.EXDEV, errno.EBUSY):
-            raise
-    else:
-        return target
-    if data not in mounts:
-        os.rename(data, data + suffix)
-        return data + suffix
-    names = names_in(data)
-    os.mkdir(f"{data}/data{suffix}", 0o700)
-    for name in names:
-        os.rename(f"{data}/{name}", f"{data}/data{suffix}/{name}")
+    with in_pinned_folder(data) as entry:
+        try:
+            os.rename(entry, target)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EBUSY):
+                raise
+        else:
+            return target
+        if data not in mounts:
+            os.rename(entry, entry + suffix)
+            return data + suffix
+    with pinned(data) as disk:
+        names = names_in(disk)
+        os.mkdir(f"{disk}/data{suffix}", 0o700)
+        with pinned(f"{data}/data{suffix}") as kept:
+            for name in names:
+                os.rename(f"{disk}/{name}", f"{kept}/{name}")
     return data
 
 
@@ -53,10 +57,10 @@ def clear(place: str, stay: list[str], mounts: list[str]) -> None:
     if place in mounts or any(one.startswith(place + "/") for one in (*stay, *mounts)):
         for each in names_in(place):
             clear(os.path.join(place, each), stay, mounts)
-    elif os.path.isdir(place) and not os.path.islink(place):
-        shutil.rmtree(place)
     elif os.path.lexists(place):
-        os.unlink(place)
+        with in_pinned_folder(place) as entry:
+            is_folder = os.path.isdir(entry) and not os.path.islink(entry)
+            (shutil.rmtree if is_folder else os.unlink)(entry)
 
 
 def main(fate: str, mark: str, folder: str, aside: str, *data: str) -> None:
@@ -74,4 +78,7 @@ def main(fate: str, mark: str, folder: str, aside: str, *data: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    try:
+        main(*sys.argv[1:])
+    except OSError as error:
+        sys.exit(f"{error.filename}: {error.strerror}")

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
-from pgstead.agent.common.process import run_program
+from pgstead.agent.common.process import become_user, run_program
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.postgres.log_settings import SILENT
 
@@ -117,13 +117,9 @@ class Dump:
 
 
 def main(verb: str, text: str) -> None:
-    """Act as the owner of the data, whom PostgreSQL's socket trusts."""
+    """Act as the user postgres, whom PostgreSQL's socket trusts."""
     options = json.loads(text)
-    if os.geteuid() == 0:
-        owner = os.stat(options["data"])
-        os.setgroups([])
-        os.setgid(owner.st_gid)
-        os.setuid(owner.st_uid)
+    become_user("postgres")
     os.chdir("/")
     try:
         json.dump(getattr(Dump(options), verb)(), sys.stdout)

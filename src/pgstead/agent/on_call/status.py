@@ -27,7 +27,7 @@ from pgstead.agent.alerts.succession import (
 from pgstead.agent.backups.repository_names import REPOSITORY_VARIABLE, SECOND, backups_title
 from pgstead.agent.backups.server import Failure, run_tool
 from pgstead.agent.common.files import read_text
-from pgstead.agent.common.process import TIMED_OUT, reason_of, time_limited
+from pgstead.agent.common.process import TIMED_OUT, become_user, reason_of, time_limited
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import ask_all
@@ -368,28 +368,40 @@ def _away(cards: list[Card], kind: str) -> Section:
     return Section([(f"not on this host; run pgstead-host on {others}",)] if others else [])
 
 
+def _as_its_user(look: Callable[[Card], Section], card: Card) -> Callable[[], Section]:
+    """For a look that opens a machine's files or sockets. Each has a process of its own."""
+
+    def without_root() -> Section:
+        become_user({POSTGRES: "postgres", ETCD: "etcd", BALANCER: "haproxy"}[card.own.kind])
+        return look(card)
+
+    return without_root
+
+
 def _looks(cards: list[Card]) -> Iterator[tuple[str, Callable[[], Section]]]:
     kinds = {card.own.kind: card for card in cards}
     server = kinds.get(POSTGRES)
     member = server if server and "patroni" in server.files else None
     etcd = kinds.get(ETCD) or member
     if server:
-        yield POSTGRES, partial(_members if member else _standalone, server)
+        yield POSTGRES, _as_its_user(_members, member) if member else partial(_standalone, server)
         yield "Inside this host's server", partial(_checks, server)
     else:
         yield POSTGRES, partial(_away, cards, POSTGRES)
     if member:
-        yield "Failover", partial(_succession, member)
-    yield ETCD, partial(_etcd, etcd) if etcd else partial(_away, cards, ETCD)
-    yield "Load balancers", partial(_balancers, cards)
+        yield "Failover", _as_its_user(_succession, member)
+    yield ETCD, _as_its_user(_etcd, etcd) if etcd else partial(_away, cards, ETCD)
+    balancer = kinds.get(BALANCER, cards[0])
+    yield "Load balancers", _as_its_user(lambda _: _balancers(cards), balancer)
     if server and "backups" in server.files:
-        yield "Backups", partial(_backups, server)
-        if '"other":' in (read_text(server.files["backups"]) or ""):
-            yield backups_title("Backups", SECOND), partial(_backups, server, SECOND)
+        yield "Backups", _as_its_user(_backups, server)
+        if "second repository" in server.files:
+            second = partial(_backups, repository=SECOND)
+            yield backups_title("Backups", SECOND), _as_its_user(second, server)
     yield "Services on this host", partial(_services, cards)
     yield "Disks on this host", partial(_disks, cards)
     if server:
-        yield "Agent on this host", partial(_events, server)
+        yield "Agent on this host", _as_its_user(_events, server)
 
 
 def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:

@@ -73,6 +73,7 @@ def etcdctl(cards: list[Card], words: list[str]) -> Call:
     A login needs a quorum. Without one it is left out, so that `endpoint status` still answers.
     """
     card = _machine_with(cards, ETCD, "etcdctl")
+    become("etcd")  # that user can change the files which are read here
     members = sorted(card.members, key=lambda one: one != card.own)
     asked = members[:1] if "snapshot" in words else members  # it takes only one
     settings = {name: card.files[name] for name in ("cacert", "cert", "key")}
@@ -103,10 +104,10 @@ def pgbackrest(cards: list[Card], words: list[str]) -> Call:
     card = _machine_with(cards, POSTGRES, "pgbackrest")
     if "backups" not in card.files:
         raise Failure(f"{card.own.name} has no backups", hint="add `backup` to the stack file")
+    become("postgres")  # that user can change the files which are read here
     said = json.loads(text_of(card.files["backups"]))
     server = Server(**{one.name: said[one.name] for one in fields(Server) if one.name in said})
     server = server.with_repository(os.environ.get(REPOSITORY_VARIABLE) or FIRST)
-    become("postgres")  # the stanza may be noted in a file
     settings = {
         "PGBACKREST_CONFIG": server.conf,
         "PGBACKREST_LOG_LEVEL_CONSOLE": "info",

@@ -21,6 +21,7 @@ from pgstead.errors import ClientError, NotReady, PlatformError
 from pgstead.machine import File, Machine, of_version, path
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import as_user
 
 BOOTSTRAP = "/bootstrap.yml"
 GIVEN_UP = "removing initialize key after failed attempt to bootstrap the cluster"
@@ -119,5 +120,6 @@ def _start_over(
 def _renew(platform: Platform, machine: Machine) -> None:
     file, reach = _file(machine), platform.reach(machine.name)
     data = next(one.path for one in machine.software.directories if one.data)
-    reach.run(agent.command("patroni/clear-failed-bootstrap.sh", path(data), path(file.path)))
+    clear = agent.command("patroni/clear-failed-bootstrap.sh", path(data), path(file.path))
+    reach.run(as_user("postgres", clear))
     reach.push(replace(file, content=of_version(file.content, machine.postgresql)))

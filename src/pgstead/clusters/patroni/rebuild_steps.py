@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import posixpath
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -40,7 +40,7 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
-from pgstead.reach.base import Reach, real_path
+from pgstead.reach.base import Finished, Reach, as_user, real_path
 from pgstead.waiting import wait
 
 SILENCE = 600.0
@@ -186,7 +186,7 @@ class Data:
         """
         aside = f"{self.folder}{KEPT}{stamp()}"
         words = agent.command("rebuild/keep-data.sh", self.folder, aside, KEPT)
-        done = self.reach.run(words, timeout=KEEP_SECONDS)
+        done = self._run(words, timeout=KEEP_SECONDS)
         if done.code != 0:
             raise PlatformError(
                 f"the old data in {self.folder} cannot be kept: {done.stderr.strip()}",
@@ -196,16 +196,14 @@ class Data:
 
     def remove(self) -> None:
         """Remove the folder of a member whose Patroni is down; its files are kept elsewhere."""
-        done = self.reach.run(
-            agent.command("rebuild/remove-data.sh", self.folder), timeout=KEEP_SECONDS
-        )
+        done = self._run(agent.command("rebuild/remove-data.sh", self.folder), timeout=KEEP_SECONDS)
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
 
     def shut_down_at(self) -> tuple[int, int] | None:
         """Timeline and position of the last checkpoint, if it is a primary's clean shutdown."""
         program = posixpath.join(self.programs, "pg_controldata")
-        done = self.reach.run(["env", "LC_ALL=C", program, self.folder], timeout=3)
+        done = self._run(["env", "LC_ALL=C", program, self.folder], timeout=3)
         said = parse_controldata(done.stdout)
         if "WARNING" in said or said.get("Database cluster state") != "shut down":
             return None
@@ -215,12 +213,16 @@ class Data:
     def empty_tablespaces(self) -> None:
         """Delete their files, while Patroni is down: a new copy needs empty folders."""
         words = agent.command("rebuild/empty-tablespaces.sh", self.folder)
-        if (done := self.reach.run(words, timeout=KEEP_SECONDS)).code != 0:
+        if (done := self._run(words, timeout=KEEP_SECONDS)).code != 0:
             reason = done.stderr.strip()
             raise PlatformError(f"the tablespaces of {self.folder} cannot be emptied: {reason}")
 
+    def _run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
+        """Not as root: the user postgres can change the data, and the file that names programs."""
+        return self.reach.run(as_user("postgres", argv), timeout=timeout)
+
     def _examine(self, *leader: str) -> Any:
-        done = self.reach.run(agent.command("rebuild/main.py", self.programs, self.folder, *leader))
+        done = self._run(agent.command("rebuild/main.py", self.programs, self.folder, *leader))
         return json.loads(done.stdout) if done.code == 0 else None
 
 

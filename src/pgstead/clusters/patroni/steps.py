@@ -24,7 +24,7 @@ from pgstead.machine import path
 from pgstead.membership import PatroniMember
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
-from pgstead.reach.base import real_path
+from pgstead.reach.base import as_user, real_path
 from pgstead.waiting import wait
 
 BOOTSTRAP_SECONDS = 180.0
@@ -397,7 +397,7 @@ def flush(platform: Platform, members: Mapping[str, PatroniMember], title: str) 
 def _sync(platform: Platform, folders: Mapping[str, str]) -> None:
     for machine, folder in folders.items():
         reach = platform.reach(machine)
-        done = reach.run(["sync", "-f", path(folder)])
+        done = reach.run(as_user("postgres", ["sync", "-f", path(folder)]))
         if done.code != 0:
             there = real_path(reach, folder)
             raise NotReady(f"{machine}: `sync -f {there}`: {done.stderr.strip()}")

@@ -20,6 +20,7 @@ from pgstead.machine import File, Machine, directory_of, of_version, path
 from pgstead.membership import Role
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
+from pgstead.reach.base import as_user
 from pgstead.render import render
 
 SECONDS = 90
@@ -114,7 +115,7 @@ def _ask(platform: Platform, role: Role, sql: str, machine: Machine) -> str:
     try:
         reach = platform.reach(machine.name)
         reach.push(script)
-        done = reach.run(words, timeout=SECONDS + 60.0)
+        done = reach.run(as_user("postgres", words), timeout=SECONDS + 60.0)
     except PgsteadError as error:
         return error.message
     return "" if done.code == 0 else done.stderr.strip() or f"exit code {done.code}"

@@ -15,7 +15,8 @@ from pgstead import agent
 from pgstead.agent.common.units import format_size
 from pgstead.errors import PlatformError
 from pgstead.machine import File, Machine, path
-from pgstead.reach.base import Finished, Reach
+from pgstead.reach.base import Finished, Reach, as_user
+from pgstead.reach.guest import from_file
 from pgstead.reach.local import LocalReach
 from pgstead.run import tail
 
@@ -27,11 +28,6 @@ SECONDS = 120
 MARK, NOBODY = "#pg_hba.conf", "local all all reject"
 HANDED_OVER = "/run/pgstead-trial"
 """Where a guest finds the settings until they have been opened."""
-
-AS_POSTGRES = (
-    *("sh", "-c", 'exec <"$1" && rm -f -- "$1" && shift && exec "$@"', "sh", path(HANDED_OVER)),
-    *("setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "--"),
-)
 
 BIN = re.compile(r'^  bin_dir: "(.+)"$', re.MULTILINE)
 HBA = re.compile(r'^CONTEXT:  line (\d+) of configuration file ".*pg_hba', re.MULTILINE)
@@ -111,7 +107,9 @@ def _run(reach: Reach, words: Sequence[str], text: str) -> Finished:
     if isinstance(reach, LocalReach):
         return reach.run(script, timeout=SECONDS + 30, stdin=text)
     reach.push(File(HANDED_OVER, text, mode=0o600, owner="root"))
-    return reach.run([*AS_POSTGRES, *script], timeout=SECONDS + 30)
+    return reach.run(
+        from_file(path(HANDED_OVER), as_user("postgres", script)), timeout=SECONDS + 30
+    )
 
 
 def _complaints(log: str) -> Iterator[Complaint]:

@@ -101,7 +101,8 @@ def agent_software(site: Site) -> Software:
         packages=(Package("python3"),) if site.variables.install_dependencies else (),
         directories=(
             *folders(),
-            Directory(CONFIGURATION, mode=0o750, owner="postgres"),
+            # The settings steer what the agent does with its capability, so they are root's.
+            Directory(CONFIGURATION, mode=0o755),
             Directory(NOTES, mode=0o700, owner="postgres"),
         ),
         files=(
@@ -109,8 +110,8 @@ def agent_software(site: Site) -> Software:
             File(
                 SETTINGS,
                 json.dumps(settings, indent=1) + "\n",
-                mode=0o600,
-                owner="postgres",
+                mode=0o640,
+                group="postgres",
                 secret=True,
                 on_change=reloaded,
                 service=AGENT,

@@ -138,7 +138,7 @@ class Container:
     """A server in a container, in the host's network and with the host's users.
 
     `mounts` maps folders of the machine to the container's, with `:ro` where it only
-    reads. `environment_file` is one by its path on the machine.
+    reads. `environment_file` is for the first start only, before its user could replace the file.
     """
 
     name: str

@@ -32,6 +32,7 @@ from pgstead.modules.backups.pgbackrest import (
 )
 from pgstead.operations.session import Session
 from pgstead.platforms.local.files import write_file
+from pgstead.reach.base import as_user
 
 
 @dataclass(frozen=True)
@@ -239,7 +240,8 @@ def withdraw(session: Session, machine: str, name: str) -> None:
     """Remove what `send` has left on a machine, as far as it answers."""
     files = (f"{name}.conf", *(f"{name}-{one}" for one in ACCESS_FILES))
     with suppress(PgsteadError):
-        session.platform.reach(machine).run(("rm", "-f", *(path(f"{NOTES}/{n}") for n in files)))
+        remove = ("rm", "-f", *(path(f"{NOTES}/{file}") for file in files))
+        session.platform.reach(machine).run(as_user("postgres", remove))
 
 
 @contextmanager

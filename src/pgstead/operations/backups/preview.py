@@ -26,6 +26,7 @@ from pgstead.operations.backups.restore_source import Source, own_settings, poin
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.session import Session, open_session
 from pgstead.platforms.local.files import write_file
+from pgstead.reach.base import as_user
 from pgstead.waiting import wait
 
 PORT = 5433
@@ -107,7 +108,7 @@ def _opened(
     def touch() -> None:
         while not over.wait(TOUCH):
             with suppress(PgsteadError):
-                reach.run(("touch", "-c", path(NOTE)))
+                reach.run(as_user("postgres", ("touch", "-c", path(NOTE))))
 
     def is_open() -> bool:
         report.update(calls.report_of(session.platform, machine, job))

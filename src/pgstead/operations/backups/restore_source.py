@@ -19,6 +19,7 @@ from pgstead.modules.backups.pgbackrest import CONFIGURATION, NOTES, configurati
 from pgstead.operations.backups import places
 from pgstead.operations.session import Session
 from pgstead.parallel import together
+from pgstead.reach.base import as_user
 
 SOURCE = "source"
 """The note that names the cluster whose WAL a recovery fetches; `source.conf` says where it is."""
@@ -191,7 +192,8 @@ def point_to(
 ) -> None:
     """Have a recovery on that machine read the folder `name` of that place, or its own."""
     reach = session.platform.reach(machine)
-    reach.run(("rm", "-f", *(path(f"{NOTES}/{one}") for one in (SOURCE, CONTINUES))))
+    notes = (path(f"{NOTES}/{one}") for one in (SOURCE, CONTINUES))
+    reach.run(as_user("postgres", ("rm", "-f", *notes)))
     for note in (SOURCE, SOURCE_THEN):
         places.withdraw(session, machine, note)
     if source.system is None:

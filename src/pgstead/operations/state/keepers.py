@@ -23,6 +23,7 @@ from pgstead.operations import platforms
 from pgstead.parallel import together
 from pgstead.platforms.base import Found, HasLabels
 from pgstead.platforms.guests.keys import MATERIAL
+from pgstead.reach.guest import from_file
 from pgstead.run import tail
 
 if TYPE_CHECKING:
@@ -40,9 +41,6 @@ FOLDER = "/var/lib/pgstead-state"
 SECONDS = 30.0
 
 _ADDRESSES = ("address", "dns_name")
-
-_FROM_FILE = 'exec <"$1"; rm -f -- "$1"; shift; exec "$@"'
-"""A guest agent has no standard input to offer."""
 
 
 def _command(stack: str, words: Sequence[str]) -> list[str]:
@@ -219,7 +217,7 @@ class GuestKeepers:
         if text:
             path = f"/run/pgstead-state.{secrets.token_hex(4)}"
             way.push(File(path, text, mode=0o600, secret=True))
-            command = ["sh", "-c", _FROM_FILE, "sh", path, *command]
+            command = from_file(path, command)  # a guest agent has no standard input to offer
         return _output(machine, way.run(command, timeout=SECONDS))
 
     def _platform(self) -> Platform:

@@ -31,7 +31,7 @@ from pgstead.modules.patroni_server.machine import PORT, SOCKETS
 from pgstead.operations.backups.restore import etcd_of
 from pgstead.operations.session import Session
 from pgstead.parallel import together
-from pgstead.reach.base import real_path
+from pgstead.reach.base import as_user, real_path
 
 PART = 2 << 20
 """Bytes in one answer of a machine: libvirt passes on 4 MiB of a guest agent's, as base64."""
@@ -223,7 +223,8 @@ class Members:
         """The archive that the leader has packed for the standbys."""
         leader = self.note.leader
         reach, file = self.session.platform.reach(leader), f"{self._data(leader)}.upgrade.pack"
-        words = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
+        read = ("dd", f"if={path(file)}", f"bs={PART}", "count=1", "iflag=fullblock")
+        words = as_user("postgres", read)
         text = "".join(reach.run([*words, f"skip={n}"]).stdout for n in range(ceil(size / PART)))
         if len(text) != size:
             there = real_path(reach, file)

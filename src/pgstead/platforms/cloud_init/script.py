@@ -7,11 +7,11 @@ work.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from pgstead import agent
-from pgstead.machine import Machine
+from pgstead.machine import Directory, File, Machine
 from pgstead.platforms import releases
 from pgstead.platforms.cloud_init.places import POSTGRESQL, postgresql_folder
 from pgstead.platforms.cloud_init.restarts import POLICY
@@ -53,7 +53,6 @@ def first_boot_script(
 ) -> str:
     """The script. The data disk is the first one with one of those names in /dev/disk/by-id."""
     software, disk = machine.software, machine.guest.data_disk
-    folders = [one for one in software.directories if not one.data]
     return render(
         "pgstead.agent",
         "guests/first-boot.sh.j2",
@@ -65,9 +64,10 @@ def first_boot_script(
         owner=shlex.quote(disk.owner) if disk else "root",
         mode=f"{disk.mode:04o}" if disk else "0755",
         users=[shlex.quote(one.name) for one in software.users],
-        folders=[_folder(one.path, one.mode, one.owner) for one in folders],
-        data=[_folder(one.path, one.mode, one.owner) for one in software.directories if one.data],
-        files=[(shlex.quote(one.path), shlex.quote(one.owner)) for one in software.files],
+        owners=[map(shlex.quote, words) for words in owners(software.directories, software.files)],
+        owners_program=agent.source("files/owners.py").strip(),
+        as_user=agent.source("guests/as-user.sh").strip(),
+        data=[map(shlex.quote, (one.path, one.owner)) for one in software.directories if one.data],
         postgresql=POSTGRESQL
         if setup.done is None and postgresql_folder(machine) == POSTGRESQL
         else None,
@@ -104,5 +104,13 @@ def release_check() -> str:
     )
 
 
-def _folder(path: str, mode: int, owner: str) -> tuple[str, str, str]:
-    return shlex.quote(path), f"{mode:04o}", shlex.quote(owner)
+def owners(folders: Iterable[Directory], files: Iterable[File] = ()) -> list[tuple[str, str, str]]:
+    """The arguments of `agent/files/owners.py`, for files that root has written.
+
+    A folder comes after what is in it: until then it is root's, and so are the operator's links.
+    """
+    inner_first = sorted(folders, key=lambda folder: folder.path, reverse=True)
+    return [
+        *((file.path, file.ownership, "-") for file in files if file.ownership != "root"),
+        *((folder.path, folder.owner, f"{folder.mode:04o}") for folder in inner_first),
+    ]

@@ -15,7 +15,6 @@ from pgstead.platforms import releases
 from pgstead.platforms.cloud_init import NO_CLUSTER, ON_A_GUEST, SetupFiles, after_boot, apt_version
 from pgstead.platforms.guests.packages import await_apt
 from pgstead.platforms.guests.running_machine import RunningMachine
-from pgstead.reach.base import PushesMany
 from pgstead.run import tail
 
 SECONDS = 1800.0
@@ -80,18 +79,13 @@ def write_and_set_up(
         _first(one, bindings)
         for one in (*machine.software.files, *after_boot(machine, data_ids, setup))
     ]
-    way = guest.way
-    if isinstance(way, PushesMany):
-        way.push_all(files)
-    else:
-        for file in files:
-            way.push(file)
+    guest.write(files)
     _run_script(guest, setup.script)
 
 
 def _first(file: File, bindings: Mapping[str, str]) -> File:
     """Owned by root at first: the script creates the users, and sets each file's owner."""
-    return replace(file, content=file.bound(bindings), owner="root")
+    return replace(file, content=file.bound(bindings), owner="root", group=None)
 
 
 def _run_script(guest: RunningMachine, script: str) -> None:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 
 from pgstead import agent
 from pgstead.errors import PgsteadError, PlatformError
-from pgstead.machine import Directory, File, Machine, Service
+from pgstead.machine import File, Machine, Service
 from pgstead.platforms.cloud_init import unit_name, unit_path
+from pgstead.platforms.cloud_init.script import owners
 from pgstead.platforms.guests.attributes import unit_text
 from pgstead.platforms.guests.inside import GIB
-from pgstead.reach.base import Finished, Reach, named
+from pgstead.reach.base import Finished, PushesMany, Reach, named
 from pgstead.waiting import wait
 
 RESULT = "/var/lib/cloud/data/result.json"
@@ -134,31 +136,27 @@ class RunningMachine:
         """Write those files and create those folders, as the machine's software defines them."""
         wanted = set(paths)
         software = self.machine.software
-        for folder in software.directories:
-            if folder.path in wanted:
-                self._make_folder(folder)
-        for file in software.files:
-            if file.path in wanted:
-                self.way.push(file)
+        if folders := owners(one for one in software.directories if one.path in wanted):
+            self.run(agent.command("files/owners.py", *chain.from_iterable(folders)))
+        self.write([file for file in software.files if file.path in wanted])
 
-    def _make_folder(self, folder: Directory) -> None:
-        owner = ["-o", folder.owner, "-g", self._group(folder.owner)]
-        self.run(["install", "-d", "-m", f"{folder.mode:04o}", *owner, folder.path])
-
-    def _group(self, user: str) -> str:
-        return self.run(["id", "-gn", user]).stdout.strip()
+    def write(self, files: Sequence[File]) -> None:
+        """Write files, with one request where that is possible."""
+        if files and isinstance(self.way, PushesMany):
+            self.way.push_all(files)
+            return
+        for file in files:
+            self.way.push(file)
 
     def remove(self, paths: Sequence[str]) -> None:
         """Remove files."""
         if paths:
-            self.run(["rm", "-f", "--", *paths])
+            self.run(agent.command("files/remove.py", *paths))
 
     def push_units(self, services: Iterable[str]) -> None:
         """Write those services' units."""
         names = list(services)
-        for name in names:
-            text = unit_text(self.machine, name)
-            self.way.push(File(unit_path(name), text, mode=0o644))
+        self.write([File(unit_path(name), unit_text(self.machine, name), 0o644) for name in names])
         if names:
             self.run(["systemctl", "daemon-reload"])
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from pgstead import agent, programs
 from pgstead.agent.common.units import format_size
+from pgstead.agent.files.paths import SERVICE_USERS
 from pgstead.errors import PgsteadError
 from pgstead.parallel import side_by_side
 from pgstead.platforms import releases
@@ -40,6 +41,8 @@ class Host:
     zone: str
     ahead: float
     kernel: Mapping[str, str] = field(default_factory=dict)
+    exposed: Sequence[str] = ()
+    """Owner and path of each folder of a service's user, from `platform.folder` upwards."""
 
 
 def doctor(
@@ -80,12 +83,15 @@ def _look(deployment: Deployment, host: str) -> Host | Finding:
     except PgsteadError as error:
         return Finding(f"{host}: login", False, error.message, hint=error.hint)
     lines = done.stdout.splitlines()
-    if done.code != 0 or len(lines) != 6:  # noqa: PLR2004 - what the script prints
+    if done.code != 0 or len(lines) < 6:  # noqa: PLR2004 - what the script prints
         said = done.stderr.strip() or "it gave no answer"
         return Finding(f"{host}: system", False, said, hint=releases.ADVICE)
-    release, name, memory, free, zone, clock = lines
+    release, name, memory, free, zone, clock, *owners = lines
+    exposed = tuple(line for line in owners if line.partition(" ")[0] in SERVICE_USERS)
     kernel = dict(line.partition("=")[::2] for line in settings.splitlines())
-    return Host(release, name, int(memory) * 1024, int(free), zone, float(clock) - here, kernel)
+    return Host(
+        release, name, int(memory) * 1024, int(free), zone, float(clock) - here, kernel, exposed
+    )
 
 
 def _own(host: str, seen: Host, folder: str, *, small: bool = False) -> Iterator[Finding]:
@@ -100,6 +106,9 @@ def _own(host: str, seen: Host, folder: str, *, small: bool = False) -> Iterator
     ):
         enough = size >= (least / SMALL if small else least)
         yield Finding(f"{host}: {what}", enough, format_size(size), hint=None if enough else hint)
+    for user, _, place in (line.partition(" ") for line in seen.exposed):
+        words = f"{place} belongs to {user}, who could replace what root runs below it"
+        yield Finding(f"{host}: folder", False, words, hint=f"chown root: {place}")
     yield from kernel_findings(host, seen.kernel, seen.memory, postgres=not small)
 
 

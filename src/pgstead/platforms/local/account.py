@@ -6,7 +6,7 @@ import ctypes
 import os
 import pwd
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -55,6 +55,9 @@ class Account:
         if not self.switch:
             yield
             return
+        if os.getgroups():  # they would count for that user too, and root has no need of them
+            with suppress(PermissionError):  # in a user namespace
+                os.setgroups([])
         libc = _libc()
         group, user = libc.setfsgid(self.gid), libc.setfsuid(self.uid)  # both give the former
         try:

@@ -15,7 +15,7 @@ import threading
 import time
 import xmlrpc.client
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from importlib.resources import files
@@ -24,6 +24,7 @@ from typing import Any
 
 from pgstead.errors import NotReady, PlatformError
 from pgstead.platforms.local import processes, rotation
+from pgstead.platforms.local.account import Account
 from pgstead.platforms.local.card import ServiceCard
 from pgstead.platforms.local.files import (
     explained,
@@ -274,8 +275,9 @@ class Supervisor:
         try:
             wait(lambda: self.answers() or None, deadline=30, what="the supervisor to answer")
         except NotReady as error:
-            log = tail_of(self._places.supervisor / "supervisord.log")
-            pid = (read_file(self._places.supervisor / "supervisord.pid") or "?").strip()
+            with self._places.account.acting():
+                log = tail_of(self._places.supervisor / "supervisord.log")
+                pid = (read_file(self._places.supervisor / "supervisord.pid") or "?").strip()
             raise PlatformError(
                 f"the supervisor (process {pid}) runs but does not answer\n{log}",
                 hint=f"stop it with `kill -9 {pid}` (the servers keep running), then run the"
@@ -308,7 +310,8 @@ class Supervisor:
 
     def _call(self, method: str, *arguments: str | bool, timeout: float = 30.0) -> Any:
         socket = self._places.supervisor_socket
-        return call(socket, f"supervisor.{method}", *arguments, timeout=timeout)
+        account = self._places.account
+        return call(socket, f"supervisor.{method}", *arguments, timeout=timeout, account=account)
 
     @property
     def _active(self) -> Path:
@@ -384,23 +387,30 @@ def _value(text: str | Path) -> str:
 
 
 class _Connection(http.client.HTTPConnection):
-    def __init__(self, path: Path, timeout: float) -> None:
+    def __init__(self, path: Path, timeout: float, account: Account | None) -> None:
         super().__init__("localhost", timeout=timeout)
-        self._path = path
+        self._path, self._acting = path, account.acting if account else nullcontext
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
-        self.sock.connect(str(self._path))
+        with self._acting():
+            self.sock.connect(str(self._path))
 
 
-def call(path: Path, method: str, *arguments: str | bool, timeout: float = 30.0) -> Any:
-    """The answer of a method, e.g. `supervisor.getState`.
+def call(
+    path: Path,
+    method: str,
+    *arguments: str | bool,
+    timeout: float = 30.0,
+    account: Account | None = None,
+) -> Any:
+    """The answer of a method, e.g. `supervisor.getState`; `account` owns the socket's folder.
 
     Raises `NotListeningError` if nobody answers, and `xmlrpc.client.Fault` as the answer says.
     """
     body = xmlrpc.client.dumps(arguments, method).encode()
-    connection = _Connection(path, timeout)
+    connection = _Connection(path, timeout, account)
     try:
         connection.request("POST", "/RPC2", body, {"Content-Type": "text/xml"})
         response = connection.getresponse()
