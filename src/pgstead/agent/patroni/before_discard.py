@@ -12,29 +12,67 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import sys
 import time
 from contextlib import closing, suppress
+from functools import partial
 
 from pgstead.agent.common.process import run_attached
 from pgstead.agent.common.wait import ask_all
+from pgstead.agent.common.wal import WalEnd
 from pgstead.agent.daemon.etcd import Etcd
-from pgstead.agent.daemon.libpq import SqlSession
+from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember, member_from
-from pgstead.agent.failover.observation import etcd_view
-from pgstead.agent.failover.proof import roster_from
-from pgstead.agent.failover.wal_reports import read_wal_reports
+from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import WalReport, roster_from
+from pgstead.agent.failover.wal_reports import read_wal_report
 from pgstead.agent.patroni.discarded_wal import keep_discarded_wal
 from pgstead.agent.patroni.first_copy import rewind_to_any_site
+from pgstead.agent.postgres.reserve import AS_WAL_SENDER
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.agent.rebuild.standby_copies import wait_for_other_standby
 
-_ANSWER_SECONDS = 30
+_ANSWER_SECONDS, _REPORT_SECONDS = 30, 10
+
+_REFUSED = re.compile("(^|failed: )[^a-z ]+: ")
+"""An answer of the server, in any language: it begins with a level such as FATAL."""
 
 
 def _parameters(dsn: str) -> dict[str, str]:
     return dict(word.partition("=")[::2] for word in shlex.split(dsn))
+
+
+def _read_report(member: LocalMember, address: str) -> WalReport:
+    patient = {**AS_WAL_SENDER, "connect_timeout": str(_REPORT_SECONDS)}
+    with closing(SqlSession(member, address, crowded=False, **patient)) as session:
+        return read_wal_report(session)
+
+
+def _published(view: EtcdView, address: str) -> WalReport | None:
+    """What the Patroni at that address has last written to etcd, if its server runs."""
+    for name, member in view.members.items():
+        if view.addresses.get(name) == address and member.running and member.timeline:
+            return WalReport(WalEnd(member.timeline, member.position), primary=member.primary)
+    return None
+
+
+def leaders_end(view: EtcdView, answer: WalReport | Exception) -> WalEnd | None:
+    """Where the leader's WAL ends, once it is promoted. One that is only slow is asked again.
+
+    A password that was changed by hand must not prevent every repair, so Patroni's word counts
+    where the login is refused.
+    """
+    is_refused = isinstance(answer, SqlError) and _REFUSED.search(str(answer))
+    report = _published(view, view.address) if is_refused else answer
+    return report.end if isinstance(report, WalReport) and report.primary else None
+
+
+def is_complete(view: EtcdView, source: str, answer: WalReport | Exception, needed: WalEnd) -> bool:
+    """Whether the copy may begin. From a source that is down it fails, and starts over."""
+    report = answer if isinstance(answer, WalReport) else _published(view, source)
+    return report is None or report.end >= needed
 
 
 def _wait_for_complete_source(member: LocalMember, source: str) -> None:
@@ -46,20 +84,20 @@ def _wait_for_complete_source(member: LocalMember, source: str) -> None:
     assert member.etcd is not None  # noqa: S101 - only Patroni members are copied
     etcd, patroni = Etcd(member.etcd, member.address, timeout=3.0), os.getppid()
     needed, has_said = None, False
+
+    def ask(address: str) -> WalReport | Exception:
+        return ask_all(partial(_read_report, member), [address], _REPORT_SECONDS)[0]
+
     while os.getppid() == patroni:
         with suppress(OSError):
             view = etcd_view(etcd.read())
             if not view.cluster.is_strict:
                 return
-            reports = read_wal_reports(member, {at: at for at in (view.address, source) if at})
-            if needed is None and view.address in reports and reports[view.address].primary:
-                needed = reports[view.address].end
-            if needed and (source not in reports or reports[source].end >= needed):
-                return
-            # A password that was changed by hand must not prevent every repair.
-            leader = view.members.get(view.leader)
-            is_unread = source == view.address and not reports and leader and leader.primary
-            if is_unread and SqlSession(member, source).ping():
+            if needed is None and view.address:
+                needed = leaders_end(view, ask(view.address))
+                if needed and source == view.address:
+                    return
+            if needed and (not source or is_complete(view, source, ask(source), needed)):
                 return
         if not has_said:
             has_said = True
