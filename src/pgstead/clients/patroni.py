@@ -20,6 +20,9 @@ FAILED = ("start failed", "restart failed")
 STARTING = ("stopping", "stopped", "crashed", "restarting", "starting")
 """States of a member whose PostgreSQL does not run yet, but may in a moment."""
 
+GOES_ON = "status unknown"
+"""In Patroni's answer to a switchover that it has stopped waiting for, as after a slow shutdown."""
+
 HANDING_OVER = 90.0
 """Seconds for a switchover: Patroni answers at its end."""
 

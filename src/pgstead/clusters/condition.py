@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pgstead import agent
 from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, shortages
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
+from pgstead.agent.rebuild.conditions import removed_segment
 from pgstead.deadline import Question, is_set
 from pgstead.errors import PgsteadError
 from pgstead.machine import Machine, path
@@ -73,7 +74,8 @@ class Condition:
     """A machine's condition; `log` holds recent lines, the oldest first.
 
     `kept` are old data folders that a rebuild left beside the one in use. `discarded_wal` are
-    folders with WAL that a rewind or a new copy has discarded.
+    folders with WAL that a rewind or a new copy has discarded. `archive` says why a standby has
+    not got the segment from the archive that the leader has removed.
     """
 
     disks: tuple[Disk, ...] = ()
@@ -81,6 +83,7 @@ class Condition:
     log: tuple[LogLine, ...] = ()
     kept: tuple[str, ...] = ()
     discarded_wal: tuple[str, ...] = ()
+    archive: str = ""
 
     def troubles(self, *, healthy: bool) -> Iterator[str]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
@@ -92,6 +95,9 @@ class Condition:
             minutes = RECENT.total_seconds() / 60
             words = f"PostgreSQL crashed{often} within {minutes:.0f} minutes: {crashes[-1].text}"
             yield Problem(words, "crash")
+        elif self.archive and not healthy:
+            words = "PostgreSQL is behind, and needs WAL that the leader has removed"
+            yield Problem(f"{words}; {self.archive}", "start")
         elif ends and not healthy:
             text = ends[-1].text
             receives = any(words in text for words in RECEIVING)
@@ -148,13 +154,24 @@ def read(reach: Reach, folder: str, services: Iterable[str], owner: str = "postg
     logged = [line.removeprefix("log ") for line in said if line.startswith("log ")]
     for service in services:
         logged += reach.logs(service, lines=LOG_LINES)
+    log = recent(logged, datetime.now(UTC))
     return Condition(
         _disks(said),
         _memory(said),
-        recent(logged, datetime.now(UTC)),
+        log,
         tuple(line.removeprefix("kept ") for line in said if line.startswith("kept ")),
         tuple(line.removeprefix("discarded ") for line in said if line.startswith("discarded ")),
+        _archives_reason(log, logged),
     )
+
+
+def _archives_reason(log: Sequence[LogLine], logged: Sequence[str]) -> str:
+    """What `get` of pgbackrest.sh has logged last about the segment that the standby waits for."""
+    if not log or not (segment := removed_segment(log[-1].text)):
+        return ""
+    words = f"the archive does not give {segment}: "
+    reasons = (line[line.index(words) :] for line in reversed(logged) if words in line)
+    return redact(next(reasons, ""))[:LONGEST_LINE]
 
 
 def _folder(machine: Machine) -> str:

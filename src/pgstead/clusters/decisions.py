@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from typing import Protocol, TypeVar
 
+from pgstead.agent.common.progress import Amount
 from pgstead.engine.resource import Step
 from pgstead.errors import Refused
 from pgstead.waiting import wait
@@ -29,7 +30,12 @@ DEADLINE = 90.0
 
 
 def decided(
-    decide: Callable[[], D], *, what: str, hint: str, deadline: float = DEADLINE
+    decide: Callable[[], D],
+    *,
+    what: str,
+    hint: str,
+    deadline: float = DEADLINE,
+    progress: Callable[[], Iterable[Amount]] = tuple,
 ) -> Generator[Step, None, D]:
     """Steps until there is something else to do than to wait; gives that decision.
 
@@ -41,7 +47,9 @@ def decided(
         found: list[D] = []
         yield Step(
             f"wait for {what}: {decision.reason}",
-            lambda: found.append(wait_until_decided(decide, what=what, deadline=deadline)),
+            lambda: found.append(
+                wait_until_decided(decide, what=what, deadline=deadline, progress=progress)
+            ),
         )
         decision = found[0]
     if decision.do == "refuse":
@@ -56,10 +64,12 @@ def wait_until_decided(
     deadline: float = DEADLINE,
     interval: tuple[float, float] = (0.1, 0.5),
     words: Callable[[], str] = str,
+    progress: Callable[[], Iterable[Amount]] = tuple,
 ) -> D:
     """Decide again and again until there is something else to do than to wait.
 
-    `words` gives what the servers log about it, which is shown after some seconds.
+    `words` gives what the servers log about it, which is shown after some seconds. The
+    `deadline` counts from the last `progress`, as in `waiting.wait`.
     """
     last: list[str] = []
 
@@ -74,4 +84,5 @@ def wait_until_decided(
         what=what,
         error=lambda: "; ".join(filter(None, (*last, words()))),
         interval=interval,
+        progress=progress,
     )

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from pgstead.clients.etcd import EtcdClient, Token
 from pgstead.clients.patroni import NodeStatus, PatroniClient
 from pgstead.engine.resource import Recorded
 from pgstead.errors import ClientError
-from pgstead.machine import Machine
+from pgstead.machine import Machine, path
 from pgstead.membership import (
     POOLER,
     AlertSender,
@@ -24,6 +25,8 @@ from pgstead.membership import (
     Watcher,
     administrator,
 )
+from pgstead.platforms.base import Platform
+from pgstead.reach.base import Reach
 
 Previous = Callable[[str], tuple[str, ...]]
 """Passwords that servers may still have, newest first, by `<resource address>/<attribute key>`."""
@@ -95,17 +98,26 @@ def user_key(user: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class DataFolder:
+    """A PostgreSQL server's data folder, and the way into its machine."""
+
+    reach: Callable[[], Reach]
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
 class PatroniScope:
     """A Patroni cluster; `members` by machine name. All have the same settings.
 
     `poolers` are the load balancers with a connection pooler for it, by machine name. `previous`
-    knows passwords that its roles may still have.
+    knows passwords that its roles may still have. `folders` are as those of `Groups`.
     """
 
     name: str
     members: Mapping[str, PatroniMember]
     poolers: Mapping[str, LoadBalancer] = field(default_factory=dict)
     previous: Previous = field(default=never, repr=False, compare=False)
+    folders: Mapping[str, DataFolder] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def address(self) -> str:
@@ -148,12 +160,16 @@ class PatroniScope:
 
 @dataclass(frozen=True, slots=True)
 class Groups:
-    """Everything that a stack's machines form."""
+    """Everything that a stack's machines form.
+
+    `folders` are those of its PostgreSQL servers by machine; empty without a platform.
+    """
 
     etcd: Mapping[str, EtcdCluster]
     patroni: Mapping[str, PatroniScope]
     standalone: Mapping[str, StandaloneServer]
     machines: Mapping[str, Machine]
+    folders: Mapping[str, DataFolder] = field(default_factory=dict, repr=False, compare=False)
 
 
 def those_made(names: Iterable[str], recorded: Mapping[str, Recorded]) -> frozenset[str]:
@@ -194,11 +210,13 @@ def status_of(member: PatroniMember) -> NodeStatus | None:
     return None
 
 
-def group(machines: Iterable[Machine], previous: Previous = never) -> Groups:
+def group(
+    machines: Iterable[Machine], previous: Previous = never, platform: Platform | None = None
+) -> Groups:
     """Sort machines into their clusters, in the machines' order.
 
     With `previous`, etcd is asked with the password that it still has while another one is
-    wanted.
+    wanted. With the `platform`, waits for PostgreSQL see its progress (`clusters.work`).
     """
     by_name = {machine.name: machine for machine in machines}
     etcd: dict[str, dict[str, EtcdMember]] = {}
@@ -212,14 +230,24 @@ def group(machines: Iterable[Machine], previous: Previous = never) -> Groups:
             patroni.setdefault(member.scope, {})[name] = member
         elif isinstance(member, StandaloneServer):
             standalone[name] = member
+
+    def folders(names: Iterable[str]) -> dict[str, DataFolder]:
+        return {
+            name: DataFolder(partial(platform.reach, name), path(directory.path))
+            for name in names
+            for directory in by_name[name].software.directories
+            if directory.data and platform is not None and platform.kind != "memory"
+        }
+
     return Groups(
         {name: EtcdCluster(name, m, previous=previous) for name, m in etcd.items()},
         {
-            name: PatroniScope(name, m, _poolers(m, by_name), previous)
+            name: PatroniScope(name, m, _poolers(m, by_name), previous, folders(m))
             for name, m in patroni.items()
         },
         standalone,
         by_name,
+        folders([*standalone, *(name for members in patroni.values() for name in members)]),
     )
 
 

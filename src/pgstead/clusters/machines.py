@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 
-from pgstead.clusters import balancer, recorded_members
+from pgstead.clusters import balancer, condition, recorded_members, work
 from pgstead.clusters.backups import full_wal
 from pgstead.clusters.decisions import wait_until_decided
 from pgstead.clusters.etcd import member as etcd_member
-from pgstead.clusters.groups import Groups, Previous, group, never
+from pgstead.clusters.groups import DataFolder, Groups, Previous, group, never
 from pgstead.clusters.health import of_groups
 from pgstead.clusters.patroni import member as patroni_member
 from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.engine.plan import RUNNING
-from pgstead.engine.resource import Data, Observed, Recorded, Resource, Step, Steps
+from pgstead.engine.resource import EVERY_SERVICE, Data, Observed, Recorded, Resource, Step, Steps
 from pgstead.machine import Machine, OnChange
 from pgstead.membership import EtcdMember, PatroniMember, StandaloneServer
 from pgstead.platforms.base import Digest, Platform
@@ -44,7 +45,7 @@ class MachineProvider:
     ) -> None:
         self.platform, self.digest, self.recorded = platform, digest, recorded
         self.previous = previous
-        self.groups: Groups = group(machines, previous)
+        self.groups: Groups = group(machines, previous, platform)
         self.etcd = etcd_member.EtcdMachines(platform, self.groups, recorded, previous)
         self.patroni = patroni_member.PatroniMachines(platform, self.groups, recorded, previous)
 
@@ -126,6 +127,8 @@ class MachineProvider:
         A leader hands over first. In the end the machine serves again, if it did before.
         """
         machine = self.groups.machines.get(name)
+        if name in self.groups.folders and not adopted:
+            steps = (self._stopping_cleanly(name, step) for step in steps)
         if machine is not None and isinstance(machine.membership, EtcdMember):
             yield from self._all_well(machine.name, space=False)
             yield from self.etcd.around(machine.membership, steps)
@@ -135,8 +138,13 @@ class MachineProvider:
         else:
             yield from steps
             if machine is not None and isinstance(machine.membership, StandaloneServer):
-                yield from _answering(machine, machine.membership)
+                yield from _answering(machine, machine.membership, self.groups.folders.get(name))
                 yield from self._check_files(machine)
+
+    def _stopping_cleanly(self, name: str, step: Step) -> Step:
+        if step.stops not in (EVERY_SERVICE, *condition.LOGGING):
+            return step
+        return replace(step, run=partial(work.stop_cleanly, self.groups, name, step.run))
 
     def _all_well(self, name: str, *, space: bool = True) -> Steps:
         """Wait until every other member in the stack is healthy, whatever its cluster.
@@ -154,18 +162,18 @@ class MachineProvider:
 
         if decide().do is Do.WAIT:
             what = f"the stack's clusters before {name} is disturbed"
-            yield Step(f"wait for {what}", partial(_wait, decide, what))
+            yield Step(f"wait for {what}", partial(_wait, self.groups, decide, what))
 
 
-def _answering(machine: Machine, server: StandaloneServer) -> Steps:
+def _answering(machine: Machine, server: StandaloneServer, folder: DataFolder | None) -> Steps:
     """Wait until it answers: a server that listens may still be recovering, or about to stop."""
     if machine.guest.running:
         title = f"wait until {machine.name} accepts connections"
-        yield Step(title, partial(postgres.wait_answers, machine.name, server))
+        yield Step(title, partial(postgres.wait_answers, machine.name, server, folder))
 
 
-def _wait(decide: Callable[[], Next], what: str) -> None:
-    wait_until_decided(decide, what=what)
+def _wait(groups: Groups, decide: Callable[[], Next], what: str) -> None:
+    wait_until_decided(decide, what=what, progress=work.of_groups(groups))
 
 
 def _disturbs(changed: Mapping[str, OnChange]) -> bool:

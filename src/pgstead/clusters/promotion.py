@@ -8,7 +8,7 @@ say, so a second run continues an interrupted one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -17,10 +17,12 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, Protocol
 
+from pgstead.agent.common.progress import Amount
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni.skipped_timelines import SKIPPED
 from pgstead.agent.rebuild.conditions import LEADER_WAL_QUERY, LeaderWal
 from pgstead.clients.postgres import Login, PostgresClient, connect
+from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rebuild_steps import Data
@@ -30,12 +32,15 @@ from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import STANDBY_CLUSTER, is_following
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
+from pgstead.reach.work import Counters
 from pgstead.waiting import wait
 
 NEAR = 16 * 2**20
 """Bytes of lag below which writes may be stopped: they are replayed within about a second."""
 
 CATCH_UP_SECONDS = 300.0
+"""Seconds in which the lag must shrink."""
+
 CHANGE_SECONDS = 90.0
 """For a demotion or a promotion; also for a stream to time out (`wal_receiver_timeout`)."""
 
@@ -300,7 +305,13 @@ def settled(site: Site) -> Seen:
 def wait_leading(here: Site) -> None:
     """Return once it takes writes. Raises `NotReady`."""
     what = f"{here.name} to take writes"
-    wait(lambda: here.look().leads, deadline=CHANGE_SECONDS, what=what, interval=QUICKLY)
+    wait(
+        lambda: here.look().leads,
+        deadline=CHANGE_SECONDS,
+        what=what,
+        interval=QUICKLY,
+        progress=_work_of(here),
+    )
 
 
 def wait_following(other: Site, here: Site, seconds: float | None = None) -> None:
@@ -311,7 +322,28 @@ def wait_following(other: Site, here: Site, seconds: float | None = None) -> Non
         return seen.is_demoted and seen.streams and seen.timeline == here.look().timeline
 
     what = f"{other.name} to follow {here.name}"
-    wait(follows, deadline=seconds or FOLLOW_SECONDS, what=what, interval=(0.2, 1.0))
+    wait(
+        follows,
+        deadline=seconds or FOLLOW_SECONDS,
+        what=what,
+        interval=(0.2, 1.0),
+        progress=_work_of(other),
+    )
+
+
+def _work_of(site: Site) -> Callable[[], Iterable[Amount]]:
+    return work.of_scope(site.scope) if isinstance(site, PatroniSite) else tuple
+
+
+def catching_up(lag: Callable[[], int | None]) -> Callable[[], Iterable[Amount]]:
+    """The progress of a wait for a lag, in bytes, to shrink; None is one that is not known."""
+    counters = Counters()
+
+    def progress() -> Iterable[Amount]:
+        if (left := lag()) is not None:
+            yield Amount("catching up", *counters.countdown("lag", left))
+
+    return progress
 
 
 def _wait_near(here: Site, other: Site) -> None:
@@ -320,7 +352,12 @@ def _wait_near(here: Site, other: Site) -> None:
         on_its_timeline = theirs.leads and ours.streams and ours.timeline == theirs.timeline
         return on_its_timeline and theirs.end[1] - ours.end[1] < NEAR
 
-    wait(is_near, deadline=CATCH_UP_SECONDS, what=f"{here.name} to catch up with {other.name}")
+    def lag() -> int | None:
+        theirs, ours = other.look().lead, here.look().lead
+        return theirs.position - ours.position if theirs and ours else None
+
+    what = f"{here.name} to catch up with {other.name}"
+    wait(is_near, deadline=CATCH_UP_SECONDS, what=what, progress=catching_up(lag))
 
 
 def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
@@ -345,7 +382,13 @@ def _wait_last_record(here: Site, other: Site, *, was_leading: bool) -> None:
 
     try:
         what = f"{other.name} to be demoted"
-        last = wait(last_record, deadline=CHANGE_SECONDS, what=what, interval=QUICKLY)
+        last = wait(
+            last_record,
+            deadline=CHANGE_SECONDS,
+            what=what,
+            interval=QUICKLY,
+            progress=_work_of(other),
+        )
         what = f"the last record of {other.name}"
         wait(has_all, deadline=LAST_RECORD_SECONDS, what=what, interval=QUICKLY)
     except NotReady as error:

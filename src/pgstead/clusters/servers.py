@@ -44,7 +44,7 @@ class Servers:
 
 def every_server(session: StackView) -> tuple[Servers, ...]:
     """Every Patroni cluster and standalone server of the stack."""
-    groups = group(session.machines)
+    groups = group(session.machines, platform=session.platform)
     return (
         *(Servers(one.name, tuple(one.members), scope=one) for one in groups.patroni.values()),
         *(Servers(machine, (machine,), server=one) for machine, one in groups.standalone.items()),

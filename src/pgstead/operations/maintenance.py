@@ -12,6 +12,7 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
+from pgstead.clusters import work
 from pgstead.clusters.decisions import decided
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.stop import stop_machine
@@ -71,7 +72,7 @@ def begin(
                 f"pgstead runs on {host} itself, and would end with it",
                 hint=f"run `pgstead maintenance {file} {host}`, reboot, then run it with --end",
             )
-        groups = group(session.machines, session.materials.server_passwords)
+        groups = group(session.machines, session.materials.server_passwords, session.platform)
         _check(groups, machines)
         planned = Resting(host, machines, _leading(groups, machines))
         if not accept(planned):
@@ -193,7 +194,9 @@ def _leading(groups: Groups, machines: tuple[str, ...]) -> tuple[str, ...]:
 def _stop(session: Session, groups: Groups, host: str, machines: tuple[str, ...]) -> Steps:
     """Load balancers first, so that their clients reconnect just before the leader changes."""
     for name, decide in _decisions(groups, machines).items():
-        yield from decided(decide, what=f"stopping {name}", hint=HINT)
+        yield from decided(
+            decide, what=f"stopping {name}", hint=HINT, progress=work.of_groups(groups)
+        )
     yield Step(f"note that {host} is in maintenance", partial(_note, session, host))
     for layer in reversed(layers(groups.machines[name] for name in machines)):
         for scope in groups.patroni.values():

@@ -10,6 +10,7 @@ from pathlib import Path
 from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.groups import group, layers
 from pgstead.clusters.patroni import slots
+from pgstead.clusters.work import stop_cleanly
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.interruption import Tell, nobody, stoppable
@@ -36,14 +37,20 @@ def stop(
         if not accept(names):
             return ()
         session.hold_agents("stop")
-        groups = group(session.machines, session.materials.server_passwords)
+        groups = group(session.machines, session.materials.server_passwords, session.platform)
         for scope in groups.patroni.values():
             if session.platform.kind != "memory" and scope.members.keys() & names:
                 with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
                     for step in slots.keep(scope):
                         step.run()
         order = reversed(_layers(session, names))
-        act = partial(stop_machine, session.platform, groups) if machine else session.platform.stop
+
+        def act(name: str) -> None:
+            if machine:
+                stop_machine(session.platform, groups, name)
+            else:
+                stop_cleanly(groups, name, partial(session.platform.stop, name))
+
         _stoppable(lambda: _in_order(act, order), names, tell)
         return names
 
@@ -96,7 +103,9 @@ def stop_servers(session: Session, machine: str, *services: str) -> None:
     if session.platform.kind == "local":
         session.platform.stop(machine)
     else:
-        _systemctl(session, machine, "stop", services)
+        groups = group(session.machines, platform=session.platform)
+        stop = partial(_systemctl, session, machine, "stop", services)
+        stop_cleanly(groups, machine, stop, checkpoint=False)
 
 
 def start_servers(session: Session, machine: str, *services: str) -> None:

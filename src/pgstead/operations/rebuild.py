@@ -82,7 +82,7 @@ def rebuild(
 def _scope(session: Session, machine: str) -> PatroniScope:
     """The Patroni cluster of that machine. Raises `SpecError` if it is in none."""
     name = session.machine(machine).name
-    scopes = group(session.machines).patroni.values()
+    scopes = group(session.machines, platform=session.platform).patroni.values()
     for scope in scopes:
         if name in scope.members:
             return scope

@@ -10,7 +10,7 @@ from pgstead.agent.common.units import format_size
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.clusters import agents, promotion
 from pgstead.clusters.groups import group
-from pgstead.clusters.patroni.rebuild_steps import LONGEST, Data
+from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.promotion import PatroniSite, Seen
 from pgstead.engine.resource import Step, Steps
@@ -49,8 +49,7 @@ def steps(pair: Pair, *, new_copy: bool) -> Steps:
         # pg_rewind reads the source's timeline from its last checkpoint.
         yield Step(f"write a checkpoint in {pair.here.name}", pair.here.checkpoint)
         yield Step(f"demote {other.name}, and rewind it", other.follow)
-    seconds = LONGEST if new_copy else None
-    yield Step(f"wait until {other.name} follows", partial(wait_following, pair, seconds))
+    yield Step(f"wait until {other.name} follows", partial(wait_following, pair))
     yield Step(f"wait for the standbys of {other.name}", partial(_wait_standbys, other))
 
 

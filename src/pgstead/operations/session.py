@@ -680,7 +680,7 @@ def _providers(session: Session) -> Mapping[str, Provider]:
     platform, digest = session.platform, session.materials.digest
     machines, recorded = session.machines, session.state.recorded()
     previous = session.materials.server_passwords
-    groups = group(machines, previous)
+    groups = group(machines, previous, platform)
     return {
         "machine": MachineProvider(
             platform, machines, digest, recorded=recorded, previous=previous

@@ -99,7 +99,9 @@ def open_other(session: Session, command: str | None = None) -> Iterator[Session
 
 def scope_of(session: Session) -> PatroniScope:
     """The Patroni cluster of a stack with `cluster`."""
-    return group(session.machines, session.materials.server_passwords).patroni[session.stack.name]
+    return group(session.machines, session.materials.server_passwords, session.platform).patroni[
+        session.stack.name
+    ]
 
 
 def is_new(session: Session) -> bool:

@@ -33,7 +33,7 @@ from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.patroni import ClusterView
 from pgstead.clients.postgres import Login, answers
-from pgstead.clusters import balancer, certificates, condition
+from pgstead.clusters import balancer, certificates, condition, work
 from pgstead.clusters.condition import Condition, Problem, about
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import Groups, api, group, status_of, those_made, was_made
@@ -72,7 +72,7 @@ PRIMARY = "primary"
 """HAProxy's proxy that must have exactly one server up."""
 
 SERVING = 90.0
-"""Seconds for running machines to become healthy members of their clusters."""
+"""Seconds without progress in which running machines must become healthy members."""
 
 _OUTDATED_SECONDS = 5.0
 
@@ -580,7 +580,13 @@ def await_serving(session: Session, names: Collection[str]) -> None:
         named = (one for one in seen[0].members if one.machine in names)
         return any(one.state in _AWAY for one in others) or all(one.healthy for one in named)
 
-    wait(serve, deadline=SERVING, what="the stack to be healthy", error=lambda: _why(session, seen))
+    wait(
+        serve,
+        deadline=SERVING,
+        what="the stack to be healthy",
+        error=lambda: _why(session, seen),
+        progress=work.of_groups(group(session.machines, platform=session.platform)),
+    )
 
 
 def _why(session: Session, seen: Collection[Status]) -> str:

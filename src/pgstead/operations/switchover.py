@@ -13,7 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pgstead.clients.http import Unreachable
-from pgstead.clients.patroni import HANDING_OVER, ClusterMember, ClusterView
+from pgstead.clients.patroni import GOES_ON, HANDING_OVER, ClusterMember, ClusterView
+from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni.view import awaits_promotion
@@ -47,7 +48,9 @@ def switchover(
         members = patroni_members(session)
         view = view_of(members)
         leader = view.leader
-        scopes = group(session.machines, session.materials.server_passwords).patroni
+        scopes = group(
+            session.machines, session.materials.server_passwords, session.platform
+        ).patroni
         scope = scopes.get(view.scope) or scopes[members[0].scope]
         if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")
@@ -154,12 +157,19 @@ def _switch(
 
     for step in slots.keep(scope):
         step.run()
+    if machine := scope.machine_of(leader):
+        work.write_checkpoint(machine, by_name[leader], scope.folders.get(machine))
     slots.wait_copied(scope)
     with paused(scope):
         began = time.monotonic()
         with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
-            api(by_name[leader]).switchover(leader, named)
-        after = wait(successor, deadline=DEADLINE, what=f"{named or 'another member'} to lead")
+            try:
+                api(by_name[leader]).switchover(leader, named)
+            except ClientError as error:
+                if GOES_ON not in error.message:
+                    raise
+        what = f"{named or 'another member'} to lead"
+        after = wait(successor, deadline=DEADLINE, what=what, progress=work.of_scope(scope))
         seconds = time.monotonic() - began
     slots.after_switchover(scope, leader)
     for balancer in balancers:

@@ -350,6 +350,11 @@ class Host:
         """Connect it again."""
         self._set_links("up")
 
+    def throttle(self, rate: str) -> None:
+        """Limit what it receives, such as to `2mbit`."""
+        shape = 'tc qdisc replace dev "$1" root tbf rate "$2" burst 32k latency 100ms'
+        self._beside(shape, self.name, rate)
+
     def _set_links(self, state: str) -> None:
         for link in (self.name, f"{self.name}-2")[: 1 + self.lab.options.more_networks]:
             self._beside('ip link set "$1" "$2"', link, state)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import time
@@ -12,6 +13,16 @@ import pytest
 from pgstead.modules.parts.scripts import script
 
 pytestmark = pytest.mark.backups
+
+
+def script_in(folder: Path) -> str:
+    pgbackrest, fenced = folder / "pgbackrest", folder / "fenced"
+    places = ("python", "program", "program_settings", "conf", "notes", "data", "programs")
+    values = dict.fromkeys(places, folder) | {"folders": [""], "queue": 1, "processes": 1}
+    values |= {"paired": False, "second_conf": None}
+    return script(
+        "backups/pgbackrest.sh.j2", pgbackrest=pgbackrest, fenced=fenced, **values
+    ).content
 
 
 @pytest.mark.parametrize(
@@ -36,16 +47,36 @@ def test_only_a_standby_in_a_failover_does_without_the_archive(
     if fenced_ago is not None:
         fenced.touch()
         os.utime(fenced, (time.time() - fenced_ago,) * 2)
-    places = ("python", "program", "program_settings", "conf", "notes", "data", "programs")
-    values = dict.fromkeys(places, tmp_path) | {"folders": [""], "queue": 1, "processes": 1}
-    values |= {"paired": False, "second_conf": None}
-    text = script(
-        "backups/pgbackrest.sh.j2", pgbackrest=pgbackrest, fenced=fenced, **values
-    ).content
     done = subprocess.run(
-        ["/bin/sh", "-c", text, "script", "get", "0" * 23 + "1", "segment"],
+        ["/bin/sh", "-c", script_in(tmp_path), "script", "get", "0" * 23 + "1", "segment"],
         cwd=tmp_path,
         env={**os.environ, "strict": strict},
         check=False,
     )
     assert (done.returncode, (tmp_path / "asked").exists()) == (1, asks)
+
+
+def test_pg_rewind_gets_its_segment_although_the_repository_was_slow(tmp_path: Path) -> None:
+    """It calls from another folder, and Patroni would remove the data if it failed."""
+    pgbackrest = tmp_path / "pgbackrest"
+    pgbackrest.write_text(f'#!/bin/sh\n[ "$3" = --pg1-path={tmp_path} ] && touch "$6"\n')
+    pgbackrest.chmod(0o755)
+    (tmp_path / "hangs").touch()
+    argv = ["get", "0" * 23 + "1", tmp_path / "RECOVERYXLOG"]
+    subprocess.run(["/bin/sh", "-c", script_in(tmp_path), "script", *argv], cwd="/", check=True)
+    assert (tmp_path / "RECOVERYXLOG").exists()
+
+
+def test_late_answers_that_postgresql_has_passed_are_dropped(tmp_path: Path) -> None:
+    answers = tmp_path / f"base/pgsql_tmp/pgsql_tmp.{tmp_path.name}"
+    answers.mkdir(parents=True)
+    passed, wanted, ahead = (f"{1:08X}{0:08X}{number:08X}" for number in (9, 10, 11))
+    for name in (passed, f"{passed}.said", ahead, f"{ahead}.said", f"{wanted}.lock"):
+        (answers / name).touch()
+    (tmp_path / "hangs").touch()
+    with (answers / f"{wanted}.lock").open() as under_way:
+        fcntl.flock(under_way, fcntl.LOCK_EX)
+        argv = ["/bin/sh", "-c", script_in(tmp_path), "script", "get", wanted, "segment"]
+        done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, "has not answered yet" in done.stderr) == (1, True)
+    assert {file.stem for file in answers.iterdir()} == {wanted, ahead}

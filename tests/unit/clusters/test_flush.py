@@ -32,7 +32,7 @@ class Machines:
     def reach(self, machine: str) -> "Machines":
         return Machines(self.ran, machine)
 
-    def run(self, argv: list[str]) -> Finished:
+    def run(self, argv: list[str], *, timeout: float) -> Finished:
         self.ran.append((self.machine, argv))
         return Finished(tuple(argv), 0, "", "")
 

@@ -21,6 +21,7 @@ from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wa
 from pgstead.agent.backups.check import check
 from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
+from pgstead.agent.backups.lost_segment import is_segment_lost
 from pgstead.agent.backups.member import copy_member, prepare_standby, standby_room
 from pgstead.agent.backups.preview import open_preview
 from pgstead.agent.backups.relay import relay_duty
@@ -80,6 +81,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "info": read_stanza,
     "keep": keep_state,
     "look": look_at_schedule,
+    "lost": is_segment_lost,
     "missed": archive_missed,
     "moment": find_moment,
     "point": find_point,

@@ -14,12 +14,13 @@ NEW_STARTS = 2
 class Amount(NamedTuple):
     """The bytes that one `stage` of the work has done, of a `total` that is 0 if unknown.
 
-    A stage is a few words such as "copying". One without a name counts, but is not shown.
+    A stage is a few words such as "copying". A counter that only shows activity is not shown.
     """
 
     stage: str
     done: int
     total: int = 0
+    is_shown: bool = True
 
 
 def progress_text(done: float, total: float = 0, rate: float = 0) -> str:
@@ -50,13 +51,13 @@ class Progress:
     def note(self, now: float, amounts: Iterable[Amount]) -> None:
         """Take the amounts of this moment. A new stage is progress, and so is one that grows."""
         texts = []
-        for name, done, total in amounts:
+        for name, done, total, is_shown in amounts:
             if name not in self._stages:
                 self._stages[name], self.moved = _Stage(now, done), now
             stage = self._stages[name]
             if done < stage.last:
+                stage.new_starts += stage.last > stage.first
                 stage.began, stage.first = now, done
-                stage.new_starts += 1
                 if stage.new_starts <= NEW_STARTS:
                     stage.most = done
             if done > stage.most:
@@ -64,6 +65,6 @@ class Progress:
             stage.last = done
             rate = (done - stage.first) / (now - stage.began) if now > stage.began else 0
             attempt = f" (attempt {stage.new_starts + 1})" if stage.new_starts else ""
-            if name:
+            if is_shown:
                 texts.append(f"{name}{attempt}: {progress_text(done, total, rate)}")
         self.text = "; ".join(texts)

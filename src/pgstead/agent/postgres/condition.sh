@@ -20,5 +20,5 @@ done
 [ -r "$folder/current_logfiles" ] || exit 0
 log=$(sed -n 's/^stderr //p' "$folder/current_logfiles" 2>/dev/null)
 case $log in '') exit 0;; /*) ;; *) log=$folder/$log;; esac
-tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):|LOG: +(database system is ready|started streaming)' | sed 's/^/log /'
+tail -n "$2" -- "$log" 2>/dev/null | grep -aE '(FATAL|PANIC):|LOG: +(database system is ready|started streaming)|^the archive does not give' | sed 's/^/log /'
 exit 0

@@ -50,11 +50,16 @@ REBUILD_COMMAND = "pgstead rebuild"
 """The command for a standby that `up` leaves to the user."""
 
 
+BROKEN_FILE = r"(No such file or directory|Input/output error|read \d+ of \d+)"
+"""Why a file cannot be read, if the cause is the file itself, and not a permission or a limit."""
+
+_REMOVED_SEGMENT = re.compile(r"requested WAL segment (\w+) has already been removed")
+
 DAMAGE_WORDS = re.compile(
     r"could not locate (a valid|required) checkpoint record"
     r"|could not find redo location referenced by checkpoint record"
     r"|incorrect checksum in control file"
-    r'|could not (open|read) (file|directory) "(base|global|pg_[a-z]+)/'
+    rf'|could not (open|read) (file|directory) "(base|global|pg_[a-z]+)/.*: {BROKEN_FILE}'
     r'|relation mapping file ".*" contains'
     r"|invalid page in block"
     r"|references to invalid pages"
@@ -62,9 +67,12 @@ DAMAGE_WORDS = re.compile(
     r"|is not a valid data directory"
     r"|requested timeline \d+ (is not a child of|does not contain)"
     r"|WAL ends before (end of online backup|consistent recovery point)"
-    r"|requested WAL segment \w+ has already been removed"
+    rf"|{_REMOVED_SEGMENT.pattern}"
 )
-"""PostgreSQL's messages that mean damaged data: more space, memory or settings do not help."""
+"""PostgreSQL's messages that mean damaged data: more space, memory or settings do not help.
+
+Where there is an archive, a `removed_segment` is damage only if every repository lacks it.
+"""
 
 
 class Rebuild(str, Enum):
@@ -201,6 +209,12 @@ def damage_in(lines: Iterable[str]) -> str:
     """
     own = [line for line in lines if not line.startswith(SESSION_ENDS)]
     return next((line for line in reversed(own) if DAMAGE_WORDS.search(line)), "")
+
+
+def removed_segment(line: str) -> str:
+    """The WAL segment that the leader no longer has for a standby, if the line says so."""
+    match = _REMOVED_SEGMENT.search(line)
+    return match[1] if match else ""
 
 
 def holds_more(said: Iterable[str]) -> bool | None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from contextlib import suppress
 
 from pgstead.agent.common.process import start_program
 from pgstead.agent.common.wal import WAL_FILE_NAME, format_lsn
-from pgstead.agent.rebuild.conditions import LeaderWal, holds_more
+from pgstead.agent.rebuild.conditions import BROKEN_FILE, LeaderWal, holds_more
 
 
 def control_file_damage(programs: str, data: str) -> str:
@@ -16,7 +17,8 @@ def control_file_damage(programs: str, data: str) -> str:
     with suppress(OSError):
         if os.listdir(data):
             code, said = _read_with(f"{programs}/pg_controldata", data)
-            wrong = said[-1:] if code else [line for line in said if "does not match" in line]
+            damage = f"pg_control.*: {BROKEN_FILE}" if code else "does not match"
+            wrong = [line for line in said if re.search(damage, line)]
             return "".join(wrong[:1]).removeprefix("pg_controldata: error: ")
     return ""
 

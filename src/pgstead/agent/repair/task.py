@@ -44,6 +44,7 @@ from pgstead.agent.rebuild.conditions import (
     damage_in,
     decide_rebuild,
     is_serving,
+    removed_segment,
 )
 from pgstead.agent.rebuild.data_folder import control_file_damage, is_ahead
 from pgstead.agent.repair.decision import (
@@ -72,6 +73,9 @@ _ANSWER_SECONDS = 60
 
 _ROOM_SECONDS = 600
 """For one run of the backup program, whose repository may hang. The next run continues."""
+
+_REPOSITORY_SECONDS = 280
+"""For each of two repositories to say whether it has a segment."""
 
 _RESTARTS_WITHIN = 10.0
 """Seconds within which systemd starts a server that has failed, with time to spare."""
@@ -128,7 +132,18 @@ class _Repairs:
         if self._state() in PASSING_STATES:
             return False
         damage = control_file_damage(self.member.programs, self.member.data) or self._logged()
-        return self._rebuild(damage) if damage else True
+        return self._rebuild(damage) if damage and self._is_proven(damage) else True
+
+    def _is_proven(self, damage: str) -> bool:
+        """WAL that the leader has removed is no damage while a repository may have it."""
+        segment = removed_segment(damage)
+        if not segment or not self.settings["backups"]:
+            return True
+        said = self._backup_program("lost", segment=segment, seconds=_REPOSITORY_SECONDS)
+        if "error" in said:
+            words = f"is behind, and keeps its data: the leader has removed WAL segment {segment}"
+            self._say("behind", f"{words}, and the archive may have it: {said['error']}")
+        return said.get("answer") is True
 
     def _recovered(self) -> None:
         if self.note.get("began_on") or self.note.get("said"):

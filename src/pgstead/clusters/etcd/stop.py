@@ -13,9 +13,11 @@ from __future__ import annotations
 import signal
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups
+from pgstead.clusters.work import stop_cleanly
 from pgstead.engine.resource import EVERY_SERVICE, Step
 from pgstead.errors import ClientError, PlatformError
 from pgstead.membership import EtcdMember
@@ -31,7 +33,7 @@ def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
     member = groups.machines[machine].membership
     if isinstance(member, EtcdMember):
         _kill(platform, groups.etcd[member.cluster], machine)
-    platform.stop(machine)
+    stop_cleanly(groups, machine, partial(platform.stop, machine))
 
 
 def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) -> Step:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import posixpath
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -29,10 +29,12 @@ from pgstead.agent.rebuild.conditions import (
     damage_in,
     decide_rebuild,
     is_serving,
+    removed_segment,
 )
 from pgstead.clients.patroni import LEADER, NodeStatus
 from pgstead.clients.postgres import Login, connect
-from pgstead.clusters import condition
+from pgstead.clusters import condition, work
+from pgstead.clusters.backups import calls
 from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
@@ -41,16 +43,14 @@ from pgstead.errors import NotReady, PgsteadError, PlatformError
 from pgstead.membership import PatroniMember
 from pgstead.platforms.base import KEPT, Platform, stamp
 from pgstead.reach.base import Finished, Reach, as_user, real_path
+from pgstead.reach.work import DELETING, run_patiently
 from pgstead.waiting import wait
 
 SILENCE = 600.0
-"""Seconds for a member to start copying, and to serve once it has copied all data."""
+"""Seconds without progress after which the wait for a new copy ends."""
 
-LONGEST = 7 * 24 * 3600.0
-"""Seconds for copying: while it makes progress, it is not given up."""
-
-KEEP_SECONDS = 900.0
-"""For counting and linking every file of a large data folder."""
+_REPOSITORY_SECONDS = 30
+"""For a repository to say whether it has a segment. Without an answer, nothing is copied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,13 +132,24 @@ def _looked_into(
     damage, ahead = "", None
     with suppress(PgsteadError):
         data = Data.of(reach)
-        damage = data.damage()
+        damage = _proven_damage(platform, machine, data)
         status = status_of(scope.members[machine])
         if status and status.state in PASSING_STATES:  # it began to copy, or to start, meanwhile
             return RebuildCandidate(standby.name, copying=status.state == COPYING)
         if damage or status is None or named:
             ahead = data.ahead(_timelines(scope, leader))
     return RebuildCandidate(standby.name, damage=damage, ahead=ahead)
+
+
+def _proven_damage(platform: Platform, machine: str, data: Data) -> str:
+    """WAL that the leader has removed is no damage while a repository may have it."""
+    damage = data.damage()
+    if not data.has_archive or not (segment := removed_segment(damage)):
+        return damage
+    with suppress(PgsteadError):
+        if calls.ask(platform, machine, "lost", segment=segment, seconds=_REPOSITORY_SECONDS):
+            return damage
+    return ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +159,7 @@ class Data:
     reach: Reach
     folder: str
     programs: str
+    has_archive: bool = False
 
     @classmethod
     def of(cls, reach: Reach) -> Data:
@@ -162,6 +174,7 @@ class Data:
                 reach,
                 settings["postgresql"]["data_dir"],
                 settings["postgresql"].get("bin_dir") or "",
+                "recovery_conf" in settings["postgresql"],
             )
         except (KeyError, TypeError):
             raise PlatformError(f"{real_path(reach, file)} names no data folder") from None
@@ -186,7 +199,7 @@ class Data:
         """
         aside = f"{self.folder}{KEPT}{stamp()}"
         words = agent.command("rebuild/keep-data.sh", self.folder, aside, KEPT)
-        done = self._run(words, timeout=KEEP_SECONDS)
+        done = self._run(words, "to be kept")
         if done.code != 0:
             raise PlatformError(
                 f"the old data in {self.folder} cannot be kept: {done.stderr.strip()}",
@@ -196,14 +209,16 @@ class Data:
 
     def remove(self) -> None:
         """Remove the folder of a member whose Patroni is down; its files are kept elsewhere."""
-        done = self._run(agent.command("rebuild/remove-data.sh", self.folder), timeout=KEEP_SECONDS)
+        words = agent.command("rebuild/remove-data.sh", self.folder)
+        done = self._run(words, "to be removed", DELETING)
         if done.code != 0:
             raise PlatformError(f"{self.folder} cannot be removed: {done.stderr.strip()}")
 
     def shut_down_at(self) -> tuple[int, int] | None:
         """Timeline and position of the last checkpoint, if it is a primary's clean shutdown."""
         program = posixpath.join(self.programs, "pg_controldata")
-        done = self._run(["env", "LC_ALL=C", program, self.folder], timeout=3)
+        argv = as_user("postgres", ["env", "LC_ALL=C", program, self.folder])
+        done = self.reach.run(argv, timeout=3)
         said = parse_controldata(done.stdout)
         if "WARNING" in said or said.get("Database cluster state") != "shut down":
             return None
@@ -213,17 +228,19 @@ class Data:
     def empty_tablespaces(self) -> None:
         """Delete their files, while Patroni is down: a new copy needs empty folders."""
         words = agent.command("rebuild/empty-tablespaces.sh", self.folder)
-        if (done := self._run(words, timeout=KEEP_SECONDS)).code != 0:
+        if (done := self._run(words, "to lose its tablespaces")).code != 0:
             reason = done.stderr.strip()
             raise PlatformError(f"the tablespaces of {self.folder} cannot be emptied: {reason}")
 
-    def _run(self, argv: Sequence[str], *, timeout: float = 60.0) -> Finished:
-        """Not as root: the user postgres can change the data, and the file that names programs."""
-        return self.reach.run(as_user("postgres", argv), timeout=timeout)
-
     def _examine(self, *leader: str) -> Any:
-        done = self._run(agent.command("rebuild/main.py", self.programs, self.folder, *leader))
+        words = agent.command("rebuild/main.py", self.programs, self.folder, *leader)
+        done = self._run(words, "to be examined")
         return json.loads(done.stdout) if done.code == 0 else None
+
+    def _run(self, argv: list[str], purpose: str, stage: str = "") -> Finished:
+        """Not as root: the user postgres can change the data, and the file that names programs."""
+        what, argv = f"{self.folder} {purpose}", as_user("postgres", argv)
+        return run_patiently(self.reach, argv, self.folder, what=what, stage=stage)
 
 
 def _timelines(scope: PatroniScope, leader: str) -> LeaderWal:
@@ -280,27 +297,23 @@ def _copy(platform: Platform, found: Examined) -> None:
 
 
 def wait_copied(scope: PatroniScope, member: PatroniMember, words: Callable[[], str]) -> None:
-    """Wait while it copies; before and after that for `SILENCE` seconds at most."""
-    copied = [time.monotonic()]
+    """Wait until it serves, for as long as the copy and its replay make progress."""
     state = [""]
 
     def serves() -> bool:
         status = status_of(member)
         state[:] = [status.state if status else "Patroni does not answer"]
-        if state[0] == COPYING:
-            copied[:] = [time.monotonic()]
-        elif time.monotonic() - copied[0] > SILENCE:
-            raise NotReady(f"{member.name} does not serve: {state[0]}", hint="see its log")
         view = patroni_view.look(scope)
         node = view.node(member.name) if view else None
         return node is not None and node.serving
 
     wait(
         serves,
-        deadline=LONGEST,
+        deadline=SILENCE,
         what=f"{member.name} to serve",
         error=lambda: "; ".join(filter(None, (state[0], words()))),
         interval=(0.2, 1.0),
+        progress=work.of_scope(scope),
     )
 
 

@@ -5,11 +5,11 @@ Whether it follows is a fact of its dynamic configuration. Nothing here adds or 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from pgstead.clusters import work
 from pgstead.clusters.groups import PatroniScope, patch_config, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, LOOKS
@@ -25,10 +25,6 @@ from pgstead.waiting import wait
 __all__ = ["attributes", "correct", "follows", "is_following", "values", "wait_copied"]
 
 SOURCE = "other_site"
-COPY_SECONDS = 7 * 24 * 3600.0
-"""For the first copy, as long as a member is at it."""
-
-_COPYING = ("creating replica", "starting")
 _FAILED = "pg_basebackup: error"
 _ATTEMPTS = 3
 """Patroni tries twice in each of its attempts."""
@@ -74,7 +70,7 @@ def correct(scope: PatroniScope) -> Steps:
 def wait_copied(platform: Platform, scope: PatroniScope) -> None:
     """Return once all members of a new cluster have the data, and stream.
 
-    Raises `NotReady` with the servers' words if copies fail, or if nobody makes one.
+    Raises `NotReady` with the servers' words if copies fail, or if none makes progress.
     """
     names = {name: name for name in scope.members}
     read = partial(server_log.read, platform, service="patroni")
@@ -87,22 +83,28 @@ def wait_copied(platform: Platform, scope: PatroniScope) -> None:
         logs = together(read, names).values()
         return [line for log in logs for line in log if _FAILED in line]
 
-    known, busy = len(failures()), time.monotonic()
+    known = len(failures())
 
     def copied() -> bool:
-        nonlocal busy, known
+        nonlocal known
         answers = together(status_of, scope.members).values()
         if all(one and one.streams for one in answers) or follows(scope) is False:
             return True
-        if any(one and one.state in _COPYING for one in answers):
-            busy = time.monotonic()
         failed = failures()
         known = min(known, len(failed))
         if len(failed) >= known + _ATTEMPTS:
-            raise NotReady(f"the copy for {scope.name} fails: {failed[-1].strip()}", hint=hint)
-        if time.monotonic() > busy + FIRST_START_SECONDS:
-            raise NotReady(f"{scope.name} does not stream from the other site", hint=hint)
+            raise NotReady(f"the copy for {scope.name} fails: {failed[-1].strip()}")
         return False
 
     what = f"{scope.name} to copy the other site's data"
-    wait(copied, deadline=COPY_SECONDS, what=what, interval=(0.5, LOOKS))
+    progress = work.of_scope(scope)
+    try:
+        wait(
+            copied,
+            deadline=FIRST_START_SECONDS,
+            what=what,
+            interval=(0.5, LOOKS),
+            progress=progress,
+        )
+    except NotReady as error:
+        raise NotReady(error.message, hint=hint) from None

@@ -10,7 +10,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
-from pgstead.clients.patroni import NodeStatus, PatroniClient
+from pgstead.clients.patroni import GOES_ON, NodeStatus, PatroniClient
+from pgstead.clusters import work
 from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
 from pgstead.clusters.patroni import rolling_restart, settings, slots
@@ -25,6 +26,7 @@ from pgstead.membership import PatroniMember
 from pgstead.parallel import together
 from pgstead.platforms.base import Platform
 from pgstead.reach.base import as_user, real_path
+from pgstead.reach.work import WRITING, run_patiently
 from pgstead.waiting import wait
 
 BOOTSTRAP_SECONDS = 180.0
@@ -32,7 +34,7 @@ BOOTSTRAP_INTERVAL = (0.3, 0.3)
 """Seconds between two looks at a new cluster: each look slows down the machines that start."""
 
 STREAM_SECONDS = 600.0
-"""A new member first copies all data."""
+"""Seconds without progress for a new member, which first copies all data."""
 
 RESTART_SECONDS = 60
 START_SECONDS = 10.0
@@ -89,6 +91,7 @@ def wait_ready(
         deadline=deadline,
         interval=BOOTSTRAP_INTERVAL,
         words=words,
+        progress=work.of_scope(scope),
     )
 
 
@@ -159,7 +162,9 @@ def wait_serving(
         )
 
     what = f"{name} of Patroni cluster {scope.name}"
-    wait_until_decided(decide, what=what, deadline=deadline, words=words)
+    wait_until_decided(
+        decide, what=what, deadline=deadline, words=words, progress=work.of_scope(scope)
+    )
 
 
 def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
@@ -168,16 +173,23 @@ def switch_over(scope: PatroniScope, leader: str, candidate: str) -> None:
     Without a `candidate`, Patroni chooses. Its answer may be an error although it has switched
     over: what counts is who leads.
     """
+
+    def has_switched() -> bool:
+        view = patroni_view.look(scope)
+        return bool(view and view.leader and view.leader.name != leader)
+
     machine = scope.machine_of(leader) or next(iter(scope.members))
+    work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
     slots.wait_copied(scope)
     with paused(scope):
         try:
             api(scope.members[machine]).switchover(leader, candidate or None)
         except ClientError as error:
-            view = patroni_view.look(scope)
-            node = view.node(leader) if view else None
-            if view is None or view.leader is None or (node and node.leader):
-                raise error from None
+            if GOES_ON in error.message:
+                what, progress = f"{leader} to hand over", work.of_scope(scope)
+                wait(has_switched, deadline=BOOTSTRAP_SECONDS, what=what, progress=progress)
+            elif not has_switched():
+                raise
     _wait_back(scope, leader)
     slots.after_switchover(scope, leader)
 
@@ -193,6 +205,8 @@ def restart_member(scope: PatroniScope, name: str) -> None:
         start_failed(scope, name)
         return
     if status.pending_restart:
+        machine = scope.machine_of(name) or name
+        work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
         try:
             client.restart(timeout=RESTART_SECONDS, only_pending=True)
         except ClientError:
@@ -220,7 +234,13 @@ def start_failed(scope: PatroniScope, name: str) -> None:
         return node is not None and node.serving
 
     with suppress(NotReady):
-        wait(again, deadline=deadline, what=f"{name} to start", interval=(0.5, 1.0))
+        wait(
+            again,
+            deadline=deadline,
+            what=f"{name} to start",
+            interval=(0.5, 1.0),
+            progress=work.of_scope(scope),
+        )
 
 
 def wait_back(scope: PatroniScope, name: str, words: Callable[[], str]) -> None:
@@ -262,7 +282,7 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
     yield from slots.keep(scope)
     while True:
         decide = partial(_roll, scope, joining, done)
-        following = yield from decided(decide, what=what, hint=HINT)
+        following = yield from decided(decide, what=what, hint=HINT, progress=work.of_scope(scope))
         if following.do is rolling_restart.Do.DONE:
             return
         if following.do is rolling_restart.Do.UNDO:
@@ -364,7 +384,7 @@ def make_gone(
 def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling_restart.Next]) -> Steps:
     yield from slots.keep(scope)
     while True:
-        following = yield from decided(decide, what=what, hint=HINT)
+        following = yield from decided(decide, what=what, hint=HINT, progress=work.of_scope(scope))
         if following.do is rolling_restart.Do.GO:
             return
         yield _step(scope, following)
@@ -397,7 +417,8 @@ def flush(platform: Platform, members: Mapping[str, PatroniMember], title: str) 
 def _sync(platform: Platform, folders: Mapping[str, str]) -> None:
     for machine, folder in folders.items():
         reach = platform.reach(machine)
-        done = reach.run(as_user("postgres", ["sync", "-f", path(folder)]))
+        argv, what = as_user("postgres", ["sync", "-f", path(folder)]), f"the data of {machine}"
+        done = run_patiently(reach, argv, path(folder), what=what, stage=WRITING)
         if done.code != 0:
             there = real_path(reach, folder)
             raise NotReady(f"{machine}: `sync -f {there}`: {done.stderr.strip()}")

@@ -20,7 +20,7 @@ from pgstead.clients.postgres import (
     prepare,
 )
 from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import Groups, PatroniScope, api, those_made
+from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, api, those_made
 from pgstead.clusters.patroni import own_settings, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -28,6 +28,7 @@ from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
 from pgstead.clusters.postgres import content, grants, lost_password, obstacles, server_log
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.provider import ClusterProvider
+from pgstead.clusters.work import ServerWork
 from pgstead.engine.resource import (
     Observed,
     Present,
@@ -74,6 +75,7 @@ class Target:
     parameters: Mapping[str, object]
     scope: PatroniScope | None = None
     logical: bool = False
+    folders: Mapping[str, DataFolder] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def service(self) -> str:
@@ -104,7 +106,10 @@ class Looked:
 def targets(groups: Groups) -> dict[str, Target]:
     """The Patroni clusters and standalone servers of a stack, by resource address."""
     found = [of_scope(scope) for scope in groups.patroni.values()]
-    found += [_of_server(name, server) for name, server in groups.standalone.items()]
+    found += [
+        _of_server(name, server, groups.folders.get(name))
+        for name, server in groups.standalone.items()
+    ]
     return {target.address: target for target in found}
 
 
@@ -113,14 +118,16 @@ def of_scope(scope: PatroniScope) -> Target:
     servers = {name: _server(member) for name, member in scope.members.items()}
     parameters = settings.parameters(scope.first.settings)
     logical = slots.possible(scope.first.settings)
-    return Target(scope.postgres_address, scope.access, servers, parameters, scope, logical)
+    return Target(
+        scope.postgres_address, scope.access, servers, parameters, scope, logical, scope.folders
+    )
 
 
 def _server(member: PatroniMember) -> tuple[str, int, str]:
     return (member.address, member.port, member.operator.ca)
 
 
-def _of_server(machine: str, server: StandaloneServer) -> Target:
+def _of_server(machine: str, server: StandaloneServer, folder: DataFolder | None) -> Target:
     place = (server.address, server.port, server.ca)
     return Target(
         f"postgres.{server.name}",
@@ -128,6 +135,7 @@ def _of_server(machine: str, server: StandaloneServer) -> Target:
         {machine: place},
         server.parameters,
         logical=server.logical,
+        folders={machine: folder} if folder else {},
     )
 
 
@@ -587,12 +595,13 @@ def wait_primary(target: Target, attempts: Attempts | None = None) -> str:
         deadline=SERVER_SECONDS if attempts is None else FIRST_START_SECONDS,
         what=f"the primary of {target.address}",
         interval=(0.15, 0.15),
+        progress=ServerWork(target.folders),
     )
 
 
-def wait_answers(machine: str, server: StandaloneServer) -> None:
+def wait_answers(machine: str, server: StandaloneServer, folder: DataFolder | None = None) -> None:
     """Return once that server accepts connections."""
-    wait_primary(_of_server(machine, server))
+    wait_primary(_of_server(machine, server, folder))
 
 
 def _led(target: Target) -> str | None:

@@ -134,10 +134,24 @@ class Shutdown:
                 is_past = ours.timeline == timeline and ours.end[1] > checkpoint
                 return ours.streams and is_past and end - ours.end[1] < promotion.NEAR
 
+            def lag() -> int | None:
+                ours = self.here.look().lead
+                return server.rows(_POSITIONS)[0][2] - ours.position if ours else None
+
             what = f"{self.here.name} to catch up with {host}"
-            wait(is_near, deadline=promotion.CATCH_UP_SECONDS, what=what)
+            wait(
+                is_near,
+                deadline=promotion.CATCH_UP_SECONDS,
+                what=what,
+                progress=promotion.catching_up(lag),
+            )
             self.here.checkpoint()
-            wait(is_near, deadline=promotion.CATCH_UP_SECONDS, what=what)
+            wait(
+                is_near,
+                deadline=promotion.CATCH_UP_SECONDS,
+                what=what,
+                progress=promotion.catching_up(lag),
+            )
 
     def _stop_primary(self, host: str, writes_stop: Callable[[], None]) -> None:
         with source_server.session(self.url, host) as server:

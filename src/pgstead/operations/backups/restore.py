@@ -16,13 +16,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.common.progress import Progress
 from pgstead.agent.common.sql import quote_literal
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.agent.failover.observation import LastLeader
 from pgstead.agent.postgres.log_settings import SILENCE_SESSION
 from pgstead.clients import scram
 from pgstead.clients.etcd import EtcdClient
-from pgstead.clusters import condition
+from pgstead.clusters import condition, work
 from pgstead.clusters.backups import calls
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.backups.timelines import shown
@@ -58,7 +59,7 @@ from pgstead.operations.site_refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
-from pgstead.waiting import pause, wait, waiting_for
+from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
 
 FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
 """Keys of Patroni's that name a leader, or a position, which nobody has any more."""
@@ -303,6 +304,7 @@ def lead(session: Session, target: Servers, machine: str) -> None:
             lambda: patroni_view.leader(scope) is not None,
             deadline=FOLLOWS,
             what=f"a member of {scope.name} to lead",
+            progress=work.of_scope(scope),
         )
 
 
@@ -335,6 +337,7 @@ def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]
     A member that was rewound may wait for one more record than an idle leader writes: `write` does.
     """
     seen, since = ("", 0), time.monotonic()
+    amounts, progress, measured = work.of_scope(scope), Progress(since), since
     with waiting_for(f"{member.name} to follow", LONGEST) as shown:
         while True:
             view = patroni_view.look(scope)
@@ -345,6 +348,9 @@ def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]
             now = (status.state, status.position) if status else ("", 0)
             if now != seen:
                 seen, since, shown.reason = now, time.monotonic(), now[0]
+            if time.monotonic() - measured > WORDS_EVERY:  # Patroni tells nothing of a rewind
+                progress.note(measured := time.monotonic(), amounts())
+                since, shown.reason = max(since, progress.moved), progress.text or now[0]
             started = seen[0] in ("starting", "running")
             if time.monotonic() - since > (STARTS if started else REWINDS):
                 return True
@@ -438,7 +444,7 @@ def _password(role: Role) -> str:
 
 def postgres_of(session: Session, target: Servers) -> postgres.Target:
     """Its servers, and the roles that they should have."""
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = group(session.machines, session.materials.server_passwords, session.platform)
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 

@@ -17,6 +17,7 @@ from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
 from pgstead.clusters.upgrades.versions import HAPROXY, PGBACKREST, PGBOUNCER, Program
+from pgstead.clusters.work import of_groups
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
@@ -109,7 +110,8 @@ class _Upgrade:
 
     @cached_property
     def groups(self) -> Groups:
-        return group(self.machines.values(), self.session.materials.server_passwords)
+        previous = self.session.materials.server_passwords
+        return group(self.machines.values(), previous, self.session.platform)
 
     @property
     def proxy(self) -> str | None:
@@ -179,6 +181,7 @@ class _Upgrade:
                 partial(self._decide, seen),
                 what="all servers to serve",
                 hint="see `pgstead status`",
+                progress=of_groups(self.groups),
             )
             if following.do is Do.DONE:
                 return

@@ -26,10 +26,10 @@ from pgstead.platforms.hosts.places import CARD, Places, recorded_places
 from pgstead.platforms.hosts.processes import KILL_SECONDS, Processes
 from pgstead.reach.base import Finished
 from pgstead.reach.guest import GuestReach
+from pgstead.reach.work import DELETING, run_patiently
 from pgstead.waiting import wait
 
 STOP_SECONDS = 300.0
-REMOVE_SECONDS = 600.0
 
 
 def create(deployment: Deployment, resource: Resource, bindings: Mapping[str, str]) -> Steps:
@@ -167,7 +167,7 @@ def _remove(way: GuestReach, places: Places, folders: list[str], data: Data) -> 
         way, agent.command("hosts/remove-command.sh", CARDS, places.stack, places.machine, COMMAND)
     )
     words = [data.value, KEPT, places.folder, aside, *folders]
-    _run(way, agent.command("hosts/remove_machine.py", *words), REMOVE_SECONDS)
+    _remove_from(way, places.folder, agent.command("hosts/remove_machine.py", *words))
 
 
 def kept(deployment: Deployment) -> tuple[Path, ...]:
@@ -194,14 +194,22 @@ def _on_all(deployment: Deployment, script: str, *words: str) -> tuple[Path, ...
     def ask(host: str) -> list[Path]:
         way = deployment.on_host(deployment.login(host))
         argv = agent.command(script, base, deployment.stack, CARD, ASIDE, KEPT, *words)
-        said = _run(way, argv, REMOVE_SECONDS).stdout
+        said = _remove_from(way, base, argv).stdout
         return [Path(f"{host}:{line}") for line in said.splitlines()]
 
     return tuple(one for each in side_by_side(ask, hosts) for one in each)
 
 
 def _run(way: GuestReach, argv: list[str], seconds: float = 60.0) -> Finished:
-    done = way.run(argv, timeout=seconds)
+    return _checked(way, way.run(argv, timeout=seconds))
+
+
+def _remove_from(way: GuestReach, folder: str, argv: list[str]) -> Finished:
+    what = f"the files in {folder} on {way.transport.machine}"
+    return _checked(way, run_patiently(way, argv, folder, what=what, stage=DELETING))
+
+
+def _checked(way: GuestReach, done: Finished) -> Finished:
     if done.code != 0:
         host = way.transport.machine
         raise PlatformError(f"host {host}: {done.stderr.strip() or f'exit code {done.code}'}")
