@@ -14,6 +14,7 @@ import pytest
 from pgstead.errors import SpecError
 from pgstead.machine import File, Machine, OnChange, binary, path, replace_tokens
 from pgstead.modules.parts.containers import qualified
+from support.webhook import webhook
 
 Tree = dict[str, Any]
 Make = Callable[..., Machine]
@@ -484,3 +485,19 @@ def test_a_first_start_that_fails_leaves_no_data_folder(
     assert initialize("exit 0").returncode == 0
     assert data.stat().st_ino != before
     assert [one.name for one in data.parent.iterdir()] == ["data"]
+
+
+def test_the_login_of_a_download_is_in_a_private_file_of_curl(
+    make: Make, etcd: Tree, tmp_path: Path
+) -> None:
+    download = {"url": "https://me:made%21up@mirror.local/etcd.tar.gz", "sha256": "ab" * 32}
+    machine = make({**etcd, "etcd_download": download}, platform="memory")
+    (command,) = (step for step in machine.software.setup if step.name == "download-etcd")
+    assert "https://mirror.local/etcd.tar.gz" in command.argv
+    assert f"CURL_HOME={path('/opt/etcd')}" in command.argv
+    settings = _file(machine, "/opt/etcd/.curlrc")
+    assert settings.mode == 0o600
+    (tmp_path / ".curlrc").write_text(settings.content)
+    with webhook() as mirror:
+        subprocess.run(["/usr/bin/curl", "-s", mirror.url], env={"CURL_HOME": tmp_path}, check=True)
+    assert mirror.logins == [f"Basic {base64.b64encode(b'me:made!up').decode()}"]

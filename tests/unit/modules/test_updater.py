@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from pgstead.agent.logs import fluentbit_updater as updater
+from support.webhook import webhook
 
 Settings = dict[str, Any]
 Write = Callable[[Settings], Path]
@@ -258,6 +259,21 @@ def test_a_folder_of_a_branch_is_followed(
     assert _run(from_git, tmp_path, "--once") == 0
     assert _current(from_git)["index.conf"] == "4\n"
     assert _reloads(tmp_path) == 2
+
+
+@needs_git
+def test_git_logs_in_without_the_password_in_its_arguments(
+    from_git: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("GIT_TRACE", str(tmp_path / "commands"))
+    monkeypatch.setenv("no_proxy", "*")
+    with webhook() as server:
+        server.status = 403
+        from_git["git"]["repo"] = server.url.replace("//", "//me:made%21up@") + "/logs.git"
+        assert _run(from_git, tmp_path, "--once") == 1
+    assert server.logins == [f"Basic {base64.b64encode(b'me:made!up').decode()}"]
+    assert f"{server.url}/logs.git" in (tmp_path / "commands").read_text()
+    assert "made" not in (tmp_path / "commands").read_text()
 
 
 @needs_git
