@@ -26,7 +26,7 @@ ANY = "*"
 """In a path: any name in a mapping."""
 
 _STARTED = "started by pgstead: "
-_URL_KEY = re.compile(r"(.*_)?(url|uri|endpoint|repo|proxy|webhook|heartbeat)")
+_URL_KEY = re.compile(r"(.*_)?(url|uri|endpoint|repo|proxy|webhook|heartbeat|alertmanager)")
 
 
 @dataclass(frozen=True)
@@ -128,7 +128,7 @@ def open_files(*folders: Path) -> dict[str, str]:
     texts = {}
     for file in (file for folder in folders for file in folder.rglob("*")):
         with suppress(FileNotFoundError):  # the servers run meanwhile
-            is_kept = file.suffix in (".log", ".db", ".plan") or file.name == "pgss_query_texts.stat"
+            is_kept = file.name.endswith((".log", ".db", ".plan", "pgss_query_texts.stat"))
             if file.is_file() and (is_kept or file.stat().st_mode & 0o004):
                 texts[str(file)] = file.read_bytes().decode("latin-1")
     return texts

@@ -65,7 +65,7 @@ MALFORMED_URLS = (
 def stacks(port: int) -> dict[str, dict[str, Any]]:
     """Stack files without their secrets. `MARK` stands for one in a text of another form.
 
-    Every server in them is that port.
+    None keeps a key out that excludes another one. Every server in them is that port.
     """
     authority = make_authority("planted", "test")
     request = CertificateRequest("db", "given", "db", "test", ("127.0.0.1",), client=True)
@@ -146,7 +146,7 @@ def stacks(port: int) -> dict[str, dict[str, Any]]:
             **memory,
             "cluster": cluster,
             "passwords": {"superuser": {}},
-            "alerts": {},
+            "alerts": {"alertmanager": None},
             "backup": {"repository": {"s3": {"bucket": "backups"}}},
         },
         "hosts": {
@@ -157,7 +157,7 @@ def stacks(port: int) -> dict[str, dict[str, Any]]:
                 "ssh_config": "ssh_config",
             },
             "cluster": cluster,
-            "alerts": {},
+            "alerts": {"webhook": None},
             "backup": {"repository": {"sftp": sftp}},
         },
         "state": {**memory, "cluster": cluster, "state": {"url": url}},
@@ -190,6 +190,9 @@ def plant(tree: dict[str, Any], port: int) -> dict[str, str]:
         usual = f"https://me:MARK%21@127.0.0.1:{port}/x" if place.is_url else "MARK"
         for section in sections(tree, place):
             text = section.setdefault(place.key, usual)
+            if text is None:
+                del section[place.key]
+                continue
             is_key = "PRIVATE KEY" in text
             mark = text.splitlines()[-3][-24:] if is_key else new_mark()
             marks.setdefault(str(place), mark)

@@ -43,6 +43,21 @@ RULES = {
             "redaction.py": "it lists the forms in which a secret may be shown",
         },
     ),
+    "parse_url": (
+        r'(urlsplit|urlparse|make_url|conninfo_to_dict)\(|(partition|split)\("://"|rpartition\("@"',
+        ".",
+        {
+            "agent/daemon/web.py": "the URLs of the cluster's own servers",
+            "agent/failover/observation.py": "the URLs that Patroni publishes",
+            "agent/failover/watch.py": "the URL of Patroni's API",
+            "agent/logs/fluentbit_updater.py": "git's user@host:path, which is no URL",
+            "agent/repair/task.py": "the URLs that Patroni publishes",
+            "clusters/etcd/view.py": "the URLs that etcd publishes",
+            "console/server.py": "the requests of a browser",
+            "drills/wire.py": "a connection string that pgstead has made",
+            "spec/source_url.py": "libpq reads its parameters, once the URL has passed",
+        },
+    ),
     "parse_lsn": (r"16\) << 32|>> 32:", ".", {}),
     "format_size": (r"(>> \d0|:\.\df)\} [kKMGT]i?B", ".", {"spec/loader.py": "a fixed limit"}),
 }
