@@ -46,7 +46,9 @@ def test_a_machine_without_debian_s_sources_is_told_so(listed: str) -> None:
 
 def test_a_password_never_gets_into_an_image() -> None:
     listed = "https://me:geheim@mirror.example.org/debian/|bookworm|main||Debian\n"
-    with pytest.raises(PlatformError, match=r"https://\*\*\*@mirror\.example\.org/debian/ has a password") as raised:
+    with pytest.raises(
+        PlatformError, match=r"https://\*\*\*@mirror\.example\.org/debian/ has a password"
+    ) as raised:
         parse_targets(listed)
     assert "geheim" not in raised.value.message
 
