@@ -23,7 +23,7 @@ CLUSTER = "cluster: {postgres: {members: 2, synchronous: {strict: true}, paramet
 
 def shop(content: str = CLUSTER % "", alerts: str = "{command: cat}") -> Stack:
     text = f"name: shop\nalerts: {alerts}\nbackup: {{keep: 30d}}\n{content}\n"
-    return loads(text, folder=FILE.parent, environ={"URL": "https://me:secret@b"})
+    return loads(text, folder=FILE.parent, environ={"URL": "https://me:w0rd-x@b"})
 
 
 def machine(stack: Stack) -> Machine:
@@ -65,8 +65,8 @@ def test_it_knows_only_the_password_of_the_superuser_and_ignores_changed_setting
     ("given", "urls"),
     [
         ("'http://a:9093'", ("http://a:9093",)),
-        ("'${env:URL}'", ("https://me:secret@b",)),
-        ("['http://a:9093', '${env:URL}']", ("http://a:9093", "https://me:secret@b")),
+        ("'${env:URL}'", ("https://me:w0rd-x@b",)),
+        ("['http://a:9093', '${env:URL}']", ("http://a:9093", "https://me:w0rd-x@b")),
     ],
 )
 def test_alertmanager_is_one_server_or_several(given: str, urls: tuple[str, ...]) -> None:
