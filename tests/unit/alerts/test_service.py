@@ -72,7 +72,7 @@ def test_it_knows_only_the_password_of_the_superuser_and_ignores_changed_setting
 def test_alertmanager_is_one_server_or_several(given: str, urls: tuple[str, ...]) -> None:
     stack = shop(alerts=f"{{alertmanager: {given}}}")
     assert recipient_of(stack).alertmanagers == urls
-    assert "secret" not in f"{stack.alerts!r} {recipient_of(stack)!r} {recipient_of(stack)}"
+    assert "w0rd-x" not in f"{stack.alerts!r} {recipient_of(stack)!r} {recipient_of(stack)}"
 
 
 def test_a_file_that_cannot_be_read_says_what_to_do(tmp_path: Path) -> None:
