@@ -8,10 +8,16 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from pgstead.agent.alerts.findings import backup_findings, by_subject
+from pgstead.agent.metrics.exporter import of_backups
 from pgstead.clusters.backups.calls import Failed
+from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS
+from pgstead.spec.backup import Backup, backup_limits
 from pgstead.waiting import wait
 from support.backup_server import USER, BackupServer, backup_server, held_archiver
 
@@ -72,6 +78,23 @@ def notes(server: BackupServer, name: str) -> Path:
     return server.notes if name == "first" else server.notes / name
 
 
+def waiting_in_metrics(server: BackupServer, name: str) -> float:
+    samples = of_backups(notes(server, name), server.data)
+    return next(sample.value for sample in samples if sample.name.endswith("wal_waiting_files"))
+
+
+def alerts(server: BackupServer) -> dict[str, str]:
+    """What its agent would report, by subject."""
+    program, limits = (
+        [str(server.place(PROGRAM)), str(server.place(PROGRAM_SETTINGS))],
+        backup_limits(Backup()),
+    )
+    agent: Any = SimpleNamespace(member=SimpleNamespace(cluster="main"))
+    return by_subject(
+        backup_findings(agent, {"program": program, "limits": limits, "second": limits})
+    )
+
+
 @contextmanager
 def hanging(server: BackupServer, name: str) -> Iterator[None]:
     """Whoever reads its archive waits, as on a mount whose server is gone."""
@@ -110,6 +133,8 @@ def test_while_one_hangs_the_other_gets_all_and_afterwards_both_have_it(
         state = server.ask("state", server={"repository": working})
         assert (state["waiting"], state["holes"], len(state["stanza"]["taken"])) == (0, [], 1)
         assert waiting(server) >= len(segments)
+        assert waiting_in_metrics(server, working) == 0
+        assert waiting_in_metrics(server, broken) >= len(segments)
     assert server.ask("flush", server={"repository": broken}) is True
     assert archived(server, broken) == archived(server, working)
     assert not list(server.notes.rglob("hole"))
@@ -128,6 +153,9 @@ def test_wal_is_dropped_only_for_the_one_that_stays_unavailable(
     wait(lambda: waiting(server) == 0, deadline=90, what="the backlog to be dropped")
     assert segments <= archived(server, working)
     assert list(server.notes.rglob("hole")) == [notes(server, broken) / "hole"]
+    subject = "main backups" if broken == "first" else "main backups-second"
+    assert set(alerts(server)) == {subject, f"{subject} hole"}
+    assert f"in the {broken} repository cannot be listed" in alerts(server)[subject]
 
     # The two change places: what is noted of the one that failed must not hit the other.
     server.install(**settings(server.root.parent, "second", "first"))

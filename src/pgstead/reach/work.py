@@ -20,7 +20,7 @@ T = TypeVar("T")
 PATIENCE = 600.0
 """Seconds without progress after which a command is given up."""
 
-LONGEST = 7 * 24 * 3600.0
+LONGEST = 365 * 24 * 3600.0
 """Every command on a machine has a time limit; this one is not meant to be reached."""
 
 ANSWER_SECONDS = 15.0

@@ -20,9 +20,9 @@ _URI = re.compile(r"[a-z][a-z0-9+.-]*://\S*")
 def _uri(value: str) -> str:
     if not _URI.fullmatch(value):
         raise ValueError("must be a libvirt URI such as qemu+ssh://root@host/system")
-    if parse_url(value).password:
-        raise ValueError("must not have a password, which libvirt does not take from a URI")
-    return value
+    # libvirt takes no password from a URI, and messages show the URI.
+    login = parse_url(value).login
+    return value.replace(login, login.partition(":")[0], 1)
 
 
 def _subnet(value: str) -> str:

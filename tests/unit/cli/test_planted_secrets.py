@@ -38,8 +38,8 @@ from support.stack import Stack
 PLACES = list(places())
 
 NOT_PLANTED = {
-    "spec.libvirt.LibvirtPlatform.uri": "a password is refused",
-    "spec.libvirt.LibvirtHost.uri": "a password is refused",
+    "spec.libvirt.LibvirtPlatform.uri": "a password is left out",
+    "spec.libvirt.LibvirtHost.uri": "a password is left out",
     "modules.parts.containers.ContainerRegistry.url": "a password is refused",
     "spec.machines.TimeSource.url": "it is the name of a host",
 }

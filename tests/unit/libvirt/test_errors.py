@@ -17,6 +17,12 @@ from pgstead.platforms.libvirt.errors import (
     TOO_LARGE,
     explained,
 )
+from pgstead.spec.libvirt import LibvirtHost
+
+
+def test_a_password_in_the_uri_reaches_no_message() -> None:
+    host = LibvirtHost.model_validate({"uri": "qemu+ssh://root:unused@host/system"})
+    assert host.uri == "qemu+ssh://root@host/system"
 
 
 def raised(text: str, code: int = libvirt.VIR_ERR_INTERNAL_ERROR) -> PlatformError:

@@ -97,7 +97,8 @@ def read_stanza(server: Server, seconds: float = INFO_SECONDS) -> Stanza:
 
 def backup_details(server: Server, label: str) -> BackupDetails:
     """What the manifest of that backup tells."""
-    return read_details(server.backrest("--output=json", f"--set={label}", "info", seconds=60))
+    words = ("--output=json", f"--set={label}", "info")
+    return read_details(server.backrest(*words, seconds=server.patience))
 
 
 def list_timelines(server: Server) -> tuple[Timeline, ...]:

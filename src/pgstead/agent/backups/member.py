@@ -75,7 +75,10 @@ def copy_member(server: Server) -> str:
         os.makedirs(folder, 0o700, exist_ok=True)
     server.touch("copying")
     maps = (f"--tablespace-map={oid}={homes[oid]}" for oid in backed_up)
-    server.backrest("--type=standby", f"--set={backup.label}", *maps, "restore")
+    words = server.backrest_words("--type=standby", f"--set={backup.label}", *maps, "restore")
+    done = Watch(server).run(words, server.environment(), lambda: f"restoring {backup.label}")
+    if done.returncode != 0:
+        raise Failure(reason_of(done))
     write_durably(f"{server.data}/{COPIED_AT}", f"{timeline} {parse_lsn(at)}\n")
     if disk := _wal_folder_for_copy(server, own, details.links.get(PG_WAL)):
         wal = f"{server.data}/pg_wal"

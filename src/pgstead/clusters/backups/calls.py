@@ -18,11 +18,12 @@ from pgstead.modules.base import Facts
 from pgstead.modules.parts.programs import sent_program
 from pgstead.modules.parts.scripts import python
 from pgstead.platforms.base import Platform
+from pgstead.reach import work
 from pgstead.reach.base import Finished
 from pgstead.waiting import pause, waiting_for
 
-LONGEST = 7 * 24 * 3600.0
-"""Seconds for a copy of all data."""
+LONGEST = work.LONGEST
+"""Seconds for a verb that ends by itself when it makes no progress."""
 
 SENT = PROGRAM.replace(".py", "-sent.py")
 """Today's program on a machine that has another one installed, since `up` has not run yet."""
@@ -115,7 +116,7 @@ def follow(
     answer: Future[Any] = Future()
     answered = threading.Event()
 
-    def work() -> None:
+    def call() -> None:
         own = {**(server or {}), "job": job}
         try:
             answer.set_result(ask(platform, machine, verb, timeout=LONGEST, server=own, **request))
@@ -123,7 +124,7 @@ def follow(
             answer.set_exception(error)
         answered.set()
 
-    threading.Thread(target=work, name=verb, daemon=True).start()
+    threading.Thread(target=call, name=verb, daemon=True).start()
     try:
         with waiting_for(what, LONGEST) as shown:
             while not _within(answered, _PROGRESS_SECONDS):

@@ -27,7 +27,7 @@ from pgstead.platforms.base import Platform
 from pgstead.waiting import wait
 
 LONGEST = 24 * 3600.0
-"""Seconds for all that waits on a server to be archived."""
+"""Unused, and kept for programs that import it: room is made for as long as that gets on."""
 
 LEADER_SECONDS = 60.0
 

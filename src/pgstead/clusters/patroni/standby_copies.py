@@ -21,10 +21,8 @@ from pgstead.clusters.patroni.slots import as_superuser
 from pgstead.engine.resource import EVERY_SERVICE, Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import PatroniMember, is_following
+from pgstead.reach.work import LONGEST
 from pgstead.waiting import wait
-
-_LONGEST = 24 * 3600.0
-"""Seconds for a standby that keeps making progress."""
 
 
 class StandbyCopies:
@@ -92,7 +90,7 @@ class StandbyCopies:
 
         wait(
             has_caught_up,
-            deadline=_LONGEST,
+            deadline=LONGEST,
             what=self._what,
             error=lambda: self._reason,
             interval=(0.1, 1.0),

@@ -268,7 +268,7 @@ def _check_room(
         )
         needs = {"sizes": found["sizes"], "homes": found["homes"]}
         others = {one: one for one in target.machines if one != planned.machine}
-        together(lambda one: calls.ask(session, one, "standby-room", **needs), others)
+        together(lambda one: calls.follow(session, one, "standby-room", what=what, **needs), others)
     except calls.Failed as error:
         hint = error.hint or "nothing was stopped; `pgstead backups` shows what can be restored"
         if error.kind == "no room":
