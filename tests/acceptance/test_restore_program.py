@@ -250,11 +250,19 @@ def test_a_page_that_was_damaged_before_the_backup_is_a_finding(server: BackupSe
     assert found["lost_commits"] == 0
 
 
+# The second table is a role's: an update would run that role's constraints and triggers.
+JOBS = """
+CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT true AS active;
+CREATE SCHEMA pgagent; CREATE TABLE pgagent.pga_job AS SELECT true AS jobenabled;
+CREATE ROLE app; ALTER TABLE pgagent.pga_job OWNER TO app"""
+
+
 def test_a_second_stack_uses_nothing_of_the_originals(
     server: BackupServer, memory_folder: Path
 ) -> None:
     server.sql(f"ALTER SYSTEM SET log_directory = '{server.root}/disks'")
     server.sql("ALTER SYSTEM SET work_mem = '7MB'")
+    server.sql(JOBS)
     label = back_up(server)
     server.sql(f"CREATE TABLESPACE late LOCATION '{server.folder('/disks/late')}'")
     server.sql("CREATE TABLE later TABLESPACE late AS SELECT 1 AS id")
@@ -277,6 +285,8 @@ def test_a_second_stack_uses_nothing_of_the_originals(
             assert other.sql("SELECT count(*) FROM precious, later") == 1000
             assert all(other.root in one.parents for one in links(other.data))
             assert other.sql("SHOW work_mem") == "7MB"
+            assert not (apart and other.sql("SELECT active FROM cron.job"))
+            assert other.sql("SELECT jobenabled FROM pgagent.pga_job")
             assert (other.sql("SHOW log_directory") == "log") == apart
         assert files(server.place("/disks")) == before
 

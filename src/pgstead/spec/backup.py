@@ -279,7 +279,7 @@ class Backup(Model):
     incremental: Pause = Field("1d", description="How often an incremental backup is taken.")
     verify: PauseOrNever = Field(
         "7d",
-        description="How often the newest backup is restored beside the leader's data and checked; "
+        description="How often the newest backup is restored beside a member's data and checked; "
         "false for never.",
     )
     queue: Annotated[int, Field(ge=64, le=1 << 20)] = Field(

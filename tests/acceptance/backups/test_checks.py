@@ -1,5 +1,6 @@
 """A backup is checked by restoring it, and a repository that cannot be used is refused."""
 
+import json
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -17,8 +18,13 @@ from support.stack import SMALL, Stack, stack_in
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 
 
-def configuration(stack: Stack) -> Path:
-    return stack.machine(stack.leader()) / "etc/pgbackrest/pgbackrest.conf"
+def configuration(stack: Stack, machine: str | None = None) -> Path:
+    return stack.machine(machine or stack.leader()) / "etc/pgbackrest/pgbackrest.conf"
+
+
+def standby(stack: Stack) -> str:
+    (name,) = {"postgres-1", "postgres-2"} - {stack.leader()}
+    return name
 
 
 @contextmanager
@@ -49,7 +55,10 @@ def test_a_backup_is_tried_and_a_damaged_one_is_told(stack: Stack, uri: str) -> 
         assert newest["kind"] == "full"
         assert newest["begin"] > before - 1
         a_damaged_file_is_named(stack, newest["label"])
-        (backups,) = stack.json("backup", "verify", str(stack.file))
+        done = stack.run("backup", "verify", str(stack.file), "--format", "json")
+    assert f"beside the data of {standby(stack)}" in done.stderr
+    assert f"beside the data of {stack.leader()}" not in done.stderr
+    (backups,) = json.loads(done.stdout)
     check = backups["verified"]
     assert check["ok"], check
     assert (check["tables"], check["rows"]) == (1, 100)
@@ -63,7 +72,7 @@ def a_damaged_file_is_named(stack: Stack, label: str) -> None:
     bundle, whole = max(contents(folder).items(), key=lambda item: len(item[1]))
     bundle.write_bytes(whole[:100] + b"damaged" + whole[107:])
     # pgBackRest would wait 15 s before it reads the damaged file again.
-    with edited(configuration(stack), lambda text: f"{text}job-retry=0\n"):
+    with edited(configuration(stack, standby(stack)), lambda text: f"{text}job-retry=0\n"):
         (backups,) = stack.json("backup", str(stack.file), "--verify", code=1)
     assert not backups["verified"]["ok"]
     assert f"invalid checksum '{label}/" in backups["verified"]["said"]

@@ -12,8 +12,11 @@ from pgstead.agent.backups.due import (
     OWED,
     FailedBackup,
     Situation,
+    Turn,
     backup_due,
     check_due,
+    expiry_due,
+    next_turn,
     retry_pause,
     was_restored,
 )
@@ -92,6 +95,30 @@ def test_a_failed_check_is_repeated_in_a_day_or_with_the_next_full_backup() -> N
 def test_a_check_without_a_result_is_repeated_in_an_hour() -> None:
     assert not check_due(replace(after(HOUR), check_began=START + 60))
     assert check_due(replace(after(2 * HOUR), check_began=START + 60))
+
+
+def test_a_failed_expiry_is_tried_again_and_asks_for_no_backup() -> None:
+    failed = FailedBackup(START + 10, "no", "expiry")
+    assert not expiry_due(after(HOUR))
+    assert not expiry_due(replace(after(11), failed_expiry=failed))
+    assert expiry_due(replace(after(HOUR), failed_expiry=failed))
+    assert backup_due(replace(after(HOUR), failed_expiry=failed)) is None
+
+
+def test_each_standby_has_one_turn_at_a_check_and_then_the_leader() -> None:
+    def following(turn: Turn, now: float, answered: float | None = None) -> Turn:
+        return next_turn(turn, ["b", "c"], answered, now, patience=300)
+
+    first = following(Turn(), START)
+    assert first.member == "b"
+    assert following(first, START + 299, answered=START - DAY) == first
+    assert following(first, START + 300).member == "c"
+    at_work = replace(first, seen=START + DAY)
+    assert following(at_work, START + DAY + 30) == at_work
+    second = following(first, START + 60, answered=first.asked)
+    assert second.member == "c"
+    assert following(second, START + 90, answered=second.asked).member == ""
+    assert next_turn(Turn(), [], None, START, 300).member == ""
 
 
 def test_a_restore_asks_for_a_backup_and_a_failover_does_not() -> None:

@@ -7,6 +7,7 @@ import random
 import signal
 import struct
 import subprocess
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -15,9 +16,10 @@ import pytest
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy, parse_manifest
 from pgstead.agent.backups.disks import aside, check_free_space, free_bytes, server_files
+from pgstead.agent.backups.recovery import available_memory
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records
-from pgstead.agent.backups.watch import Watch
+from pgstead.agent.backups.watch import RESERVE, Watch, reserve_of
 
 PAGE, PAGES = 2048, 3
 TABLESPACE, HEAP, XLOG = 5, 10, 0
@@ -160,3 +162,33 @@ def test_room_is_reserved_only_for_a_server_that_runs(tmp_path: Path) -> None:
     watch.looked -= 1
     with pytest.raises(Failure, match="the disk of /proc is nearly full"):
         watch.look(str, str)
+
+
+def test_a_check_leaves_room_for_the_wal_of_the_running_server(tmp_path: Path) -> None:
+    server = Server(str(tmp_path), "", "", "", "", str(tmp_path), "", "", "", "")
+    (tmp_path / "postmaster.pid").touch()
+    (tmp_path / "pg_wal").mkdir()
+    checked = replace(server, max_wal_size=1 << 50)
+    assert reserve_of(checked, "/proc") == reserve_of(server, str(tmp_path)) == RESERVE
+    before = reserve_of(checked, str(tmp_path))
+    (tmp_path / "pg_wal/segment").write_bytes(bytes(1000))
+    assert reserve_of(checked, str(tmp_path)) == before - 1000
+    watch = Watch(checked, [str(tmp_path)])
+    watch.looked -= 1
+    with pytest.raises(Failure, match="is nearly full"):
+        watch.look(str, str)
+
+
+def test_a_copy_gets_no_more_memory_than_any_of_its_cgroups_has_left(tmp_path: Path) -> None:
+    files = {
+        "proc/meminfo": "MemTotal: 9000 kB\nMemAvailable:   8000 kB\n",
+        "proc/self/cgroup": "0::/slice/unit\n",
+        "sys/fs/cgroup/slice/unit/memory.max": "max\n",
+        "sys/fs/cgroup/slice/memory.stat": "anon 100\nfile 4000\nshmem 20\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert available_memory(str(tmp_path)) == 8000 * 1024
+    (tmp_path / "sys/fs/cgroup/slice/memory.max").write_text("5000\n")
+    assert available_memory(str(tmp_path)) == 4880

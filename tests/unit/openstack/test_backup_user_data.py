@@ -136,4 +136,5 @@ def test_the_backup_program_has_all_that_a_machine_calls_by_itself() -> None:
     called = {*re.findall(r"\b(?:program|hand_over) (\w+)", code)}
     called |= {"look", *re.findall(r'verb="(\w+)', text)}
     table = joined_files(text)["pgstead.agent.backups.main"].partition("VERBS")[2].partition("}")[0]
-    assert called - {"verify"} == {*OWN_VERBS, "relay"} == set(re.findall(r'"([\w-]+)":', table))
+    called -= {"verify", "tidy"}  # user data has no room for checks
+    assert called == {*OWN_VERBS, "relay"} == set(re.findall(r'"([\w-]+)":', table))

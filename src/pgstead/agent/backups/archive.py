@@ -61,7 +61,8 @@ def _push_segment(server: Server, name: str) -> None:
     server.backrest("archive-push", f"{server.data}/pg_wal/{name}")
 
 
-def _is_archived(server: Server, name: str) -> bool:
+def is_archived(server: Server, name: str) -> bool:
+    """Whether the repository has that segment."""
     whole = f"--filter=^{name}-[0-9a-f]{{40}}([.][a-z0-9]+)?$"
     return any(
         server.backrest(
@@ -123,7 +124,7 @@ def flush_archive(server: Server) -> bool:
     if not wait_for_zero(left, FLUSH_PATIENCE, 0.05):
         check_answers(server)
         raise Failure(f"no WAL was archived for {FLUSH_PATIENCE:g} s: {_refusal(server)}")
-    if not _is_archived(server, last):
+    if not is_archived(server, last):
         raise Failure(f"the WAL segment {last} was dropped, and is not in the archive")
     return True
 
@@ -190,7 +191,7 @@ def _archived_in(working: list[Server], name: str, *, pushes: bool) -> bool | No
         try:
             if pushes:
                 _push_segment(server, name)
-            has_it = has_it or pushes or _is_archived(server, name)
+            has_it = has_it or pushes or is_archived(server, name)
         except Failure:
             if not os.path.exists(f"{server.data}/pg_wal/{name}"):
                 return None

@@ -2,39 +2,43 @@
 
 from __future__ import annotations
 
-import json
-import os
+import errno
 import re
 import time
 from calendar import timegm
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from pgstead.agent.backups.copies import alone, throwaway_copy
-from pgstead.agent.backups.listing import read_stanza
+from pgstead.agent.backups.checksums import verify_checksums
+from pgstead.agent.backups.copies import Copy, alone, throwaway_copy
+from pgstead.agent.backups.damaged_pages import printable
+from pgstead.agent.backups.disks import bytes_in
+from pgstead.agent.backups.listing import GLANCE, list_archive, read_stanza
 from pgstead.agent.backups.recovery import HandStarted, Replay, settings_for
+from pgstead.agent.backups.repository import check_answers
 from pgstead.agent.backups.server import Failure, Server, run_tool
-from pgstead.agent.backups.watch import Watch
+from pgstead.agent.backups.tables import TableFindings, check_tables
+from pgstead.agent.backups.timelines import TakenBackup
+from pgstead.agent.backups.turns import CHECK_COPY
+from pgstead.agent.backups.watch import Watch, with_time_left
 from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.sql import quote_literal
-from pgstead.agent.common.units import counted, format_size
+from pgstead.agent.common.units import counted, format_size, some
 
-_ANY_WAL = 1 << 62
-"""How much WAL follows is not looked up: the copy will be about as large as the data."""
+_DEFAULT_MAX_WAL_SIZE = 1 << 30
 
-_USER_TABLES = """
-relkind = 'r' AND relpersistence <> 't'
-AND relnamespace::regnamespace::text NOT IN ('pg_catalog', 'information_schema')"""
+_NO_ROOM = re.compile(r"No space left on device|Disk quota exceeded")
 
-# Each line is JSON: a name may hold anything. A table that cannot be read gives no line.
-_COUNT_ROWS = f"""
-SELECT format('SELECT json_build_array(%L, count(*)) FROM ONLY %1$s', oid::regclass)
-FROM pg_class WHERE {_USER_TABLES} \\gexec
-"""
+_NO_MEMORY = re.compile(r"Cannot allocate memory|out of memory|terminated by signal 9")
 
 _NAME_OF_FILE = """
 SELECT coalesce(owner.oid, c.oid)::regclass::text FROM pg_class c
 LEFT JOIN pg_class owner ON owner.reltoastrelid = c.oid WHERE pg_relation_filepath(c.oid) = {}"""
+
+_OWN_POSITION = """
+SELECT pg_last_wal_replay_lsn() AS at, to_hex(received_tli) AS timeline FROM pg_stat_wal_receiver
+UNION ALL SELECT pg_current_wal_flush_lsn(), left(pg_walfile_name(pg_current_wal_flush_lsn()), 8)
+WHERE NOT pg_is_in_recovery()"""
 
 
 @dataclass
@@ -43,7 +47,11 @@ class CheckResult:
 
     `ok` tells that the backup was restored and recovered. `damaged` names the tables and indexes
     of the copy that are corrupt, as DATABASE.SCHEMA.NAME: pgBackRest and the WAL have checksums of
-    their own, so the server had them so. `said` is all of it in words, the worst last.
+    their own, so the server had them so. Those that were `not_checked` in full have the reason.
+    `said` is all of it in words, the worst last.
+
+    A check that was `skipped` could not be made, and has found nothing against the backup. Then
+    `intact` tells that the checksums in the repository are right.
     """
 
     ok: bool = False
@@ -56,63 +64,148 @@ class CheckResult:
     tables: int | None = None
     rows: int | None = None
     damaged: list[str] = field(default_factory=list)
+    not_checked: list[str] = field(default_factory=list)
+    skipped: bool = False
+    intact: bool = False
 
 
-def check(server: Server, *, label: str = "") -> CheckResult:
+def check(server: Server, *, label: str = "", last: bool = True) -> CheckResult:
     """Check a backup, by default the newest. Nothing that the copy writes gets into the archive.
 
-    Raises `Failure` only if the repository does not answer, or has no backup.
+    Raises `Failure` if the repository does not answer or has no backup; and if the check cannot be
+    made here, unless this is the `last` member to try.
     """
     with alone(server, "checking", patient=True):
-        result = CheckResult(label=label or _newest_label(server))
+        server = replace(server, max_wal_size=_max_wal_size(server))
+        backup, wal = _backup_and_wal(server, label)
+        result, findings = CheckResult(label=backup.label), TableFindings()
         said: list[str] = []
         try:
-            _check_copy(server, result, said)
+            _check_copy(server, wal, result, findings, said)
             result.ok = True
-        except Failure as error:
-            files = _damaged_files(server, result.label) if error.kind in ("damaged", "wal") else []
-            said += (error.message, *files)
+        except (Failure, OSError) as error:
+            failure = _failure_of(error)
+            if findings.damaged:
+                result.ok = True
+                said.append(f"the rest was not checked: {failure.message}")
+            elif result.recovery_seconds is None and _is_backups_fault(server, failure):
+                said += (failure.message, *_damaged_files(server, backup, failure))
+            elif last:
+                return _without_copy(server, backup, failure)
+            else:
+                raise failure from None
+        result.damaged = sorted(findings.damaged)
+        partly = sorted(findings.not_checked.keys() - findings.damaged)
+        result.not_checked = [f"{name} ({findings.not_checked[name]})" for name in partly]
+        if result.not_checked:
+            said.append(f"not checked in full: {some(result.not_checked, 3)}")
+        if result.damaged:
+            names = ", ".join(result.damaged)
+            said.append(f"corrupt, as on the server when it was backed up: {names}")
         result.said = "\n".join(said)
         return result
 
 
-def _newest_label(server: Server) -> str:
-    taken = read_stanza(server, seconds=60).taken
-    if not taken:
-        raise Failure("there is no backup yet")
-    return taken[-1].label
+def remove_leftover(server: Server) -> None:
+    """Remove the copy of a check that was killed: the next check may be another member's."""
+    with alone(server, "checking", patient=True):
+        Copy.of(server, CHECK_COPY).remove()
 
 
-def _check_copy(server: Server, result: CheckResult, said: list[str]) -> None:
+def _max_wal_size(server: Server) -> int:
+    with suppress(Failure):
+        return int(server.sql("SELECT pg_size_bytes(current_setting('max_wal_size'))"))
+    return _DEFAULT_MAX_WAL_SIZE
+
+
+def _backup_and_wal(server: Server, label: str) -> tuple[TakenBackup, int]:
+    """The backup, and about how many bytes of WAL follow it."""
+    stanza = read_stanza(server, server.patience)
+    backups = [taken for taken in stanza.taken if label in ("", taken.label)]
+    if not backups:
+        raise Failure(f"there is no backup {label or 'yet'}")
+    timelines = list_archive(server, stanza, GLANCE).timelines
+    end = max((row.end for line in timelines for row in line.archived), default=0)
+    return backups[-1], max(0, end - backups[-1].first)
+
+
+def _failure_of(error: Failure | OSError) -> Failure:
+    """With the kind `no room` for a full disk, whichever program has met it."""
+    if isinstance(error, OSError):
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        return Failure(str(error), kind="no room" if is_full else "machine")
+    return Failure(error.message, kind="no room") if _NO_ROOM.search(error.message) else error
+
+
+def _is_backups_fault(server: Server, failure: Failure) -> bool:
+    """Whether a restore has failed neither for this machine's sake nor for the network's."""
+    if failure.kind not in ("damaged", "wal", "server", "") or _NO_MEMORY.search(failure.message):
+        return False
+    with suppress(Failure):
+        check_answers(server)
+        return True
+    return False
+
+
+def _without_copy(server: Server, backup: TakenBackup, failure: Failure) -> CheckResult:
+    """The result of a check that could not be made. Checksums can be verified without room."""
+    skipped = CheckResult(said=failure.message, label=backup.label, skipped=True)
+    if failure.kind != "no room":
+        return skipped
+    try:
+        damage = verify_checksums(server, backup)
+    except Failure as error:
+        words = f"the repository could not be verified either: {error.message}"
+        return replace(skipped, said=f"{failure.message}; {words}")
+    if damage.needed:
+        return CheckResult(said="\n".join(_in_repository(damage.needed)), label=backup.label)
+    words = "in the repository, the checksums of the newest backup and of its WAL are right"
+    if damage.earlier:
+        words += f", but earlier ones are damaged: {some(damage.earlier, 3)}"
+    return replace(skipped, said=f"{failure.message}; {words}", intact=True)
+
+
+def _check_copy(
+    server: Server, wal: int, result: CheckResult, findings: TableFindings, said: list[str]
+) -> None:
     began = time.monotonic()
-    made = throwaway_copy(server, ".verify", [result.label], "latest", _ANY_WAL)
+    made = throwaway_copy(server, CHECK_COPY, [result.label], "latest", wal)
     with made as (copy, _), HandStarted(server, copy, settings_for(server, copy)) as postgres:
         postgres.settings["fsync"] = "off"
-        Replay(postgres).run("latest", {})
+        Replay(postgres, wal).run("latest", {})
         result.recovery_seconds = round(time.monotonic() - began)
         said.append(f"ready after {result.recovery_seconds} s")
         said += [one[6:] for one in postgres.log() if "last completed transaction" in one][-1:]
         said += _lacking(server, postgres.sql("SELECT pg_last_wal_replay_lsn()").strip(), result)
-        damaged = _count_rows(postgres, result) | _check_structure(postgres)
+        unread = None
+        try:
+            check_tables(postgres, findings)
+        except Failure as error:
+            if error.kind in ("no room", "stalled"):
+                raise
+            unread = error  # a damaged page may be the reason
         postgres.stop()
-        damaged |= _check_pages(postgres)
-    said.append(
-        f"has {counted(result.rows or 0, 'row')} in {counted(result.tables or 0, 'table')}"
-        f" of {counted(result.databases or 0, 'database')}"
+        findings.damaged |= _check_pages(postgres)
+    if unread:
+        raise unread
+    result.databases, result.tables, result.rows = (
+        findings.databases,
+        findings.tables,
+        findings.rows,
     )
-    result.damaged = sorted(damaged)
-    if damaged:
-        said.append(f"corrupt, as on the server when it was backed up: {', '.join(result.damaged)}")
+    said.append(
+        f"has {counted(findings.rows, 'row')} in {counted(findings.tables, 'table')}"
+        f" of {counted(findings.databases, 'database')}"
+    )
 
 
 def _lacking(server: Server, reached: str, result: CheckResult) -> list[str]:
     """What losing all servers now would cost: this server's commits after the copy's end."""
     try:
         end, timeline, behind = server.sql(
-            f"SELECT at, left(pg_walfile_name(at), 8), at - {quote_literal(reached)}"
-            " FROM pg_current_wal_flush_lsn() AS at"
+            f"SELECT at, timeline, at - {quote_literal(reached)} FROM ({_OWN_POSITION}) AS own"
         ).split("|")
-    except Failure:  # it no longer leads
+    except (Failure, ValueError):  # it is down, or neither leads nor streams
         return []
     now, commits = time.time(), []
     if int(behind) > 0:
@@ -129,44 +222,15 @@ def _lacking(server: Server, reached: str, result: CheckResult) -> list[str]:
     return [f"lacks {counted(len(commits), 'commit')} of the last {result.lost_seconds} s"]
 
 
-def _count_rows(postgres: HandStarted, result: CheckResult) -> set[str]:
-    """Count the rows of all tables but PostgreSQL's own. Gives those that cannot be read."""
-    databases = postgres.databases("NOT datistemplate")
-    unreadable: set[str] = set()
-    tables = rows = 0
-    for database in databases:
-        query = f"SELECT oid::regclass::text FROM pg_class WHERE {_USER_TABLES}"
-        names = postgres.column(query, database)
-        doing = f"counting the rows of {database}"
-        done = postgres.client(["psql", "-XqAtw"], doing, database=database, stdin=_COUNT_ROWS)
-        if done.returncode != 0:
-            raise Failure(reason_of(done))
-        counts = dict(json.loads(line) for line in done.stdout.split("\n") if line)
-        unreadable |= {f"{database}.{name}" for name in names if name not in counts}
-        tables, rows = tables + len(names), rows + sum(counts.values())
-    result.databases, result.tables, result.rows = len(databases), tables, rows
-    return unreadable
-
-
-def _check_structure(postgres: HandStarted) -> set[str]:
-    """The tables and indexes in which pg_amcheck finds faults. PostgreSQL 13 does not have it."""
-    if not os.path.exists(postgres.server.program("pg_amcheck")):
-        return set()
-    words = ["pg_amcheck", "--all", "--install-missing", "--heapallindexed"]
-    done = postgres.client(words, "checking tables and indexes")
-    found = set(re.findall(r'^(?:heap table|btree index) "(.*)"[:,]', done.stdout, re.MULTILINE))
-    if done.returncode != 0 and not found:
-        raise Failure(reason_of(done))
-    return found
-
-
 def _check_pages(postgres: HandStarted) -> set[str]:
     """The tables and indexes with a wrong checksum. The copy's server must be stopped."""
     server, data = postgres.server, postgres.data
     if server.control(data).get("Data page checksum version") == "0":
         return set()
     words = [server.program("pg_checksums"), "--check", "-D", data]
-    done = Watch(server).run(words, server.environment(), lambda: "checking checksums")
+    watch = Watch(server, postgres.copy.folders)
+    progress = with_time_left("checking checksums", sum(map(bytes_in, postgres.copy.folders)))
+    done = watch.run(words, server.environment(), lambda: progress(watch.read))
     pattern = rf'verification failed in file "{re.escape(data)}/([\w/]*\d)(?:_[a-z]+)?[.\d]*"'
     files = set(re.findall(pattern, done.stderr))
     if done.returncode != 0 and not files:
@@ -181,16 +245,17 @@ def _name_of_file(postgres: HandStarted, file: str) -> str:
     with suppress(Failure, IndexError):
         database = postgres.databases(f"oid = {folder}" if folder.isdigit() else "true")[0]
         query = _NAME_OF_FILE.format(quote_literal(file))
-        return f"{database}.{postgres.column(query, database)[0]}"
+        return printable(f"{database}.{postgres.column(query, database)[0]}")
     return file
 
 
-def _damaged_files(server: Server, label: str) -> list[str]:
+def _damaged_files(server: Server, backup: TakenBackup, failure: Failure) -> list[str]:
     """Which files of the repository are damaged: a restore that fails at one may not name it."""
-    words = server.backrest_words("--log-level-console=info", "verify")
-    with suppress(Failure):
-        done = Watch(server).run(words, server.environment(), lambda: f"verifying {label}")
-        pattern = r": ((?:file missing|invalid (?:checksum|size|result)) .*)"
-        found = re.findall(pattern, done.stdout + done.stderr)
-        return [f"in the repository: {one}" for one in dict.fromkeys(found)][-5:]
+    if failure.kind in ("damaged", "wal"):
+        with suppress(Failure):
+            return _in_repository(verify_checksums(server, backup).needed)
     return []
+
+
+def _in_repository(faults: list[str]) -> list[str]:
+    return [f"in the repository: {fault}" for fault in faults[-5:]]

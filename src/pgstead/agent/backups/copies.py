@@ -21,6 +21,7 @@ from pgstead.agent.backups.disks import (
     aside,
     bytes_in,
     check_free_space,
+    disk_of,
     link_path,
     links_of,
     names_in,
@@ -31,18 +32,17 @@ from pgstead.agent.backups.disks import (
 from pgstead.agent.backups.repository import check_answers
 from pgstead.agent.backups.repository_names import IN_OTHER_REPOSITORY
 from pgstead.agent.backups.server import Failure, Server
-from pgstead.agent.backups.watch import RESERVE, Watch
+from pgstead.agent.backups.watch import RESERVE, Watch, reserve_of, with_time_left
 from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.process import reason_of, send_signal
-from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import attempts
 
 DATA_KEY = "data"
 """Stands for the data folder itself, beside the keys of its links."""
 
 _REPLAYED_WAL = 1 << 30
-"""Bytes of WAL that a recovery keeps at most: PostgreSQL's default for max_wal_size."""
+"""Bytes of WAL that a recovery keeps: what lies between two checkpoints, by default."""
 
 
 @dataclass(frozen=True)
@@ -65,12 +65,11 @@ def read_manifest(server: Server, label: str) -> Manifest:
     server, folder = _holder_of(server, label)
     file = f"backup/{server.stanza()}/{folder}/backup.manifest"
     for name in (file, f"{file}.copy"):
-        try:
-            return parse_manifest(label, server.backrest("repo-get", name, seconds=server.patience))
-        except Failure as error:
-            reason = error.message
-        except ValueError:
-            reason = "it is not a manifest"
+        words = server.backrest_words("repo-get", name)
+        done = Watch(server).run(words, server.environment(), lambda: f"reading {file}")
+        with suppress(ValueError):
+            return parse_manifest(label, done.stdout)
+        reason = reason_of(done) if done.returncode else "it is not a manifest"
     check_answers(server)
     raise Failure(f"{file} cannot be read: {reason}", kind="damaged")
 
@@ -98,7 +97,7 @@ def expected_sizes(server: Server, manifest: Manifest, wal: int) -> dict[str, in
         sizes[key] = max(sizes[key], min(inside, sizes[key] + wal))
     sizes = {key: size + size // 10 for key, size in sizes.items()}
     sizes[DATA_KEY] += RESERVE
-    return {**sizes, PG_WAL: min(wal, _REPLAYED_WAL) + RESERVE}
+    return {**sizes, PG_WAL: min(wal, server.max_wal_size or _REPLAYED_WAL) + RESERVE}
 
 
 @dataclass
@@ -231,12 +230,8 @@ def restore_files(server: Server, copy: Copy, manifest: Manifest, timeline: str)
         "restore",
     )
     watch, total = Watch(server, copy.folders), sum(manifest.sizes.values())
-
-    def progress() -> str:
-        done = min(watch.written, total)
-        return f"restoring {manifest.label}, {format_size(done)} of {format_size(total)}"
-
-    done = watch.run(words, copy.environment(server), progress)
+    progress = with_time_left(f"restoring {manifest.label}", total)
+    done = watch.run(words, copy.environment(server), lambda: progress(min(watch.written, total)))
     if done.returncode != 0:
         check_answers(server)
         full = "No space left on device" in done.stderr
@@ -268,11 +263,24 @@ def passing_copy(server: Server, suffix: str, manifest: Manifest, wal: int) -> C
     Copy.of(server, suffix).remove()
     copy, sizes = Copy.of(server, suffix), expected_sizes(server, manifest, wal)
     try:
-        copy.check_room(sizes)
+        _check_room_beside(server, copy, sizes)
     except Failure:
         copy.elsewhere = {key: aside(one, suffix) for key, one in links_of(server.data).items()}
-        copy.check_room(sizes)
+        _check_room_beside(server, copy, sizes)
     return copy
+
+
+def _check_room_beside(server: Server, copy: Copy, sizes: Mapping[str, int]) -> None:
+    """Raise `Failure` unless the copy fits, and for a check also the reserve of each disk."""
+    copy.check_room(sizes)
+    if server.max_wal_size:
+        folders = {disk_of(folder): folder for folder in map(copy.folder, sizes)}.values()
+        reserves = {f"{folder}/reserve": -reserve_of(server, folder) for folder in folders}
+        try:
+            copy.check_room(sizes, reserves)
+        except Failure as error:
+            words = f"with what must stay free for the running server, {error.message}"
+            raise Failure(words, kind=error.kind) from None
 
 
 @contextmanager
@@ -340,6 +348,7 @@ def alone(server: Server, name: str, *, patient: bool = False) -> Iterator[None]
     """
     with open(server.note(name), "a+", encoding="utf-8") as lock:
         for _ in attempts(math.inf if patient else server.patience, 0.2):
+            server.touch("watched")
             with suppress(BlockingIOError):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break

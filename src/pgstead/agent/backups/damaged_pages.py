@@ -78,16 +78,16 @@ def _with_table(server: Server, damaged: DamagedFile) -> DamagedFile:
         if not rows:
             return unnamed
         database = rows[0]["datname"]
-        unnamed = replace(unnamed, database=_printable(database))
+        unnamed = replace(unnamed, database=printable(database))
         if not rows[0]["datallowconn"]:
             return unnamed
     # The OIDs of pg_default and pg_global.
     query = _OWNER_OF_FILE.format(tablespace=tablespace or (1663 if oid else 1664), node=node)
     for row in server.rows(query, database=database, seconds=5):
-        return replace(unnamed, table=_printable(row["table"]), part=_printable(row["part"]))
+        return replace(unnamed, table=printable(row["table"]), part=printable(row["part"]))
     return unnamed
 
 
-def _printable(name: str) -> str:
+def printable(name: str) -> str:
     """A name may hold line breaks, or bytes of another encoding."""
     return "".join(one if one.isprintable() else "?" for one in name)

@@ -145,6 +145,16 @@ def bytes_in(folder: str, prefix: str = "") -> int:
     return sum(sum(sizes(f"{folder}/{name}")) for name in server_files(folder, prefix))
 
 
+def disk_of(folder: str) -> int:
+    """The number of the file system where a folder is, or would be."""
+    return os.stat(_nearest(folder)).st_dev
+
+
+def disk_bytes(folder: str) -> int:
+    """The size of that file system."""
+    return shutil.disk_usage(_nearest(folder)).total
+
+
 def free_bytes(folder: str) -> int:
     """The free space where a folder is, or would be."""
     return shutil.disk_usage(_nearest(folder)).free
@@ -154,7 +164,7 @@ def check_free_space(needs: Mapping[str, int]) -> None:
     """Raise `Failure` unless each file system has room for the bytes that its folders need."""
     systems: dict[int, list[str]] = {}
     for folder in needs:
-        systems.setdefault(os.stat(_nearest(folder)).st_dev, []).append(folder)
+        systems.setdefault(disk_of(folder), []).append(folder)
     for folders in systems.values():
         need, free = sum(needs[one] for one in folders), free_bytes(folders[0])
         if need > free:

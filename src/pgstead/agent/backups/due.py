@@ -1,4 +1,4 @@
-"""Decides which backup is due, and whether a check is. Pure."""
+"""Decides which backup is due, whether a check is, and whose turn that is. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ OWED = ("gap", "restore", "repair")
 
 @dataclass(frozen=True)
 class FailedBackup:
-    """A backup of that `kind` that failed after `took` seconds, the last of `count` in a row."""
+    """A backup of that `kind`, or an `expiry`, that failed after `took` seconds.
+
+    It is the last of `count` in a row.
+    """
 
     at: float
     said: str
@@ -30,7 +33,7 @@ class Situation:
 
     `owed` is the first of `OWED` that holds, and `repeats` counts the last backups in a row that
     were taken for that reason. `checked` is the time of the last check's result, `check_began` that
-    of the last try. 0 is never.
+    of the last try. 0 is never. Unless `check_ok`, that result leaves the backup in doubt.
     """
 
     now: float
@@ -44,6 +47,20 @@ class Situation:
     checked: float = 0
     check_ok: bool = True
     check_began: float = 0
+    failed_expiry: FailedBackup | None = None
+
+
+@dataclass(frozen=True)
+class Turn:
+    """The standby that the leader has `asked` for a check at that time; no `member` is the leader.
+
+    It was last `seen` at work then. Those that have `passed` gave no result.
+    """
+
+    member: str = ""
+    asked: float = 0
+    seen: float = 0
+    passed: Sequence[str] = ()
 
 
 def backup_due(seen: Situation) -> tuple[str, str] | None:
@@ -70,6 +87,12 @@ def retry_pause(failed: FailedBackup) -> float:
     return min(_doubled(30, failed.count), max(120, 10 * failed.took), 6 * _HOUR)
 
 
+def expiry_due(seen: Situation) -> bool:
+    """Whether to try a failed expiry again. Otherwise each backup is followed by one."""
+    failed = seen.failed_expiry
+    return failed is not None and seen.now >= failed.at + retry_pause(failed)
+
+
 def check_due(seen: Situation) -> bool:
     """Whether to restore the newest backup now, as a test."""
     if not seen.verify or not seen.taken or seen.owed in ("gap", "restore") or backup_due(seen):
@@ -79,6 +102,19 @@ def check_due(seen: Situation) -> bool:
     if seen.check_ok:
         return seen.now - seen.checked >= seen.verify
     return seen.now - seen.checked >= min(_DAY, seen.verify) or _last_full(seen) > seen.checked
+
+
+def next_turn(
+    turn: Turn, standbys: Sequence[str], answered: float | None, now: float, patience: float
+) -> Turn:
+    """Whose turn it is while a check is due and none runs.
+
+    `answered` is when the last request was made that the standby of this `turn` has taken up.
+    """
+    if turn.member and answered != turn.asked and now - turn.seen < patience:
+        return turn
+    passed = [*turn.passed, turn.member]
+    return next((Turn(name, now, now, passed) for name in standbys if name not in passed), Turn())
 
 
 def was_restored(newest: TakenBackup, timelines: Sequence[Timeline]) -> bool:

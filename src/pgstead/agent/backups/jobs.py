@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from pgstead.agent.backups.peers import PeerExchange
 from pgstead.agent.backups.repository_names import FIRST, REPOSITORY_VARIABLE, SECOND
 from pgstead.agent.common.pgdata import read_postmaster
 from pgstead.agent.common.process import Child, send_signal, start_program
@@ -86,13 +87,13 @@ def run_backup_schedule(agent: Agent, settings: Mapping[str, Any]) -> None:
     jobs = _BACKUP_JOBS[settings.get("repository", FIRST)]
     with jobs.lock:  # jobs outlive a reload
         jobs.running = jobs.running or agent.note(jobs.note) or {}
-    server, due, retry = "", 0.0, 1.0
+    server, due, retry, peers = "", 0.0, 1.0, PeerExchange(agent, jobs.repository)
     while True:
         before, server = server, _ready_postmaster(agent.member.data)
         if server and server != before:
             due, retry = 0.0, 1.0
         if time.monotonic() >= due:
-            found = _look_and_start(agent, jobs, settings["program"])
+            found = _look_and_start(agent, jobs, peers, settings["program"])
             silent = server and not found["answers"]
             due = time.monotonic() + min(found["pause"], retry if silent else found["pause"])
             retry = min(2 * retry, found["pause"]) if silent else 1.0
@@ -105,13 +106,15 @@ def _ready_postmaster(data: str) -> str:
     return f"{postmaster.pid} {postmaster.started}" if postmaster.status == "ready" else ""
 
 
-def _look_and_start(agent: Agent, jobs: _BackupJobs, program: list[str]) -> Any:
+def _look_and_start(
+    agent: Agent, jobs: _BackupJobs, peers: PeerExchange, program: list[str]
+) -> Any:
     """The answer of `schedule.look_at_schedule`, whose job has been started."""
     python = [sys.executable, "-IS"]
     ended = jobs.ended()
     for verb, job in ended.items():
         agent.log(f"{verb} ended with exit code {job['code']}")
-    request = json.dumps({"running": jobs.running, "ended": ended})
+    request = json.dumps({"running": jobs.running, "ended": ended, **peers.read()})
     words = [*python, *program, "look", request]
     look = jobs.start("look", words, {})
     try:
@@ -132,6 +135,7 @@ def _look_and_start(agent: Agent, jobs: _BackupJobs, program: list[str]) -> Any:
         words = [*python, *program, verb, json.dumps(found["request"])]
         words = ["nice", "-n", "19", *words] if verb == "verify" else words
         jobs.start(verb, words, found["request"], stdout=subprocess.DEVNULL, stderr=None)
+    peers.share(found["shared"])
     if verb or ended:
         with suppress(OSError):  # the disk may be full
             agent.keep(jobs.note, jobs.running)

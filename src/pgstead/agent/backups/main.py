@@ -18,7 +18,7 @@ from dataclasses import asdict, fields, is_dataclass, replace
 from typing import Any, NoReturn
 
 from pgstead.agent.backups.archive import archive_missed, flush_archive, free_wal, is_wal_full
-from pgstead.agent.backups.check import check
+from pgstead.agent.backups.check import check, remove_leftover
 from pgstead.agent.backups.goal import find_moment, find_point
 from pgstead.agent.backups.listing import is_superseded, list_timelines, read_stanza
 from pgstead.agent.backups.lost_segment import is_segment_lost
@@ -42,7 +42,8 @@ from pgstead.agent.backups.server import Ended, Failure, Server
 from pgstead.agent.backups.stack_folder import keep_state, probe_repository, survey_repository
 from pgstead.agent.backups.storage import repository_options
 from pgstead.agent.backups.survey import backups_state
-from pgstead.agent.backups.take import take_backup, verify_backup
+from pgstead.agent.backups.take import expire, record_check, take_backup, verify_backup
+from pgstead.agent.backups.turns import fit_standbys
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import become_user, send_signal
 from pgstead.agent.common.wait import wait_until
@@ -76,6 +77,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "confirm": confirm_restore,
     "copy": copy_member,
     "end": end_job,
+    "expire": expire,
     "flush": flush_archive,
     "full": is_wal_full,
     "info": read_stanza,
@@ -88,6 +90,7 @@ VERBS: dict[str, Callable[..., Any]] = {
     "preview": open_preview,
     "probe": probe_repository,
     "ready": prepare_stanza,
+    "record": record_check,
     "recover": recover_copy,
     "relay": relay_duty,
     "replace": replace_data,
@@ -95,9 +98,11 @@ VERBS: dict[str, Callable[..., Any]] = {
     "room": restore_room,
     "standby-folders": prepare_standby,
     "standby-room": standby_room,
+    "standbys": fit_standbys,
     "stanza": Server.stanza,
     "state": backups_state,
     "survey": survey_repository,
+    "tidy": remove_leftover,
     "timelines": list_timelines,
     "unfill": free_wal,
     "verify": verify_backup,

@@ -5,6 +5,7 @@ It can write nowhere but in the copy, by several rules:
 - It reads none of the original's settings, which may name files, commands and other servers.
 - No link in the copy leads outside, and it cannot make one: pg_tblspc is read-only.
 - It runs no background workers: no subscriptions, no scheduled jobs.
+- Sessions load no libraries of a role or a database, and fire no login triggers.
 - It neither archives nor fetches WAL itself. This program hands it each file.
 - Where the kernel has Landlock, that forbids all other writes.
 """
@@ -25,15 +26,14 @@ from typing import Any
 
 from pgstead.agent.backups.confinement import confine
 from pgstead.agent.backups.copies import Copy
-from pgstead.agent.backups.disks import PG_WAL, names_in, remove_path
+from pgstead.agent.backups.disks import PG_WAL, bytes_in, names_in, remove_path
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.tablespace_records import flipped, tablespace_records, wal_page_size
-from pgstead.agent.backups.watch import Watch
+from pgstead.agent.backups.watch import Watch, with_time_left
 from pgstead.agent.common.files import read_text, write_durably
 from pgstead.agent.common.pgdata import data_version, read_postmaster
 from pgstead.agent.common.process import Child, Completed, has_ended, reason_of, start_program
 from pgstead.agent.common.sql import PSQL_SCRIPT
-from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wal import WAL_FILE_NAME, segment_begin
 
 _FETCH = "echo %f %p > ../asked && read -r status < ../answered && exit $status; exit 126"
@@ -51,6 +51,9 @@ _IN_CONTROL_FILE = {
 _ASKED_IN_VAIN = 8
 """How often a standby fetches one segment before it is taken for damaged; thrice is usual."""
 
+_LEAST_BUFFERS = 128
+"""MB of shared_buffers, as PostgreSQL has by default."""
+
 
 def limits_of(server: Server, data: str) -> dict[str, str]:
     """The settings that the WAL records, as a data folder had them last; none if it is lost."""
@@ -66,7 +69,7 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
     With hot_standby, recovery would pause wherever the WAL raises a limit. The limits are those of
     the present data: they are written to the WAL, and larger ones would pause its standbys.
     """
-    major = data_version(copy.data)
+    major, buffers = data_version(copy.data), _buffers_for(server, copy)
     return {
         **(limits_of(server, server.data) or limits_of(server, copy.data)),
         "hot_standby": "off",
@@ -76,8 +79,10 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
         "max_replication_slots": "1000",  # also the limit for replication origins, before 18
         **({"max_active_replication_origins": "1000"} if major >= 18 else {}),  # noqa: PLR2004
         **({"archive_library": ""} if major >= 15 else {}),  # noqa: PLR2004
+        **({"event_triggers": "off"} if major >= 17 else {}),  # noqa: PLR2004
         "shared_preload_libraries": ",".join(_preloaded(server, copy)),
-        "shared_buffers": "128MB",
+        "shared_buffers": f"{buffers}MB",
+        "maintenance_work_mem": f"{min(buffers // 2, 1024)}MB",  # for amcheck's Bloom filter
         "huge_pages": "off",
         "dynamic_shared_memory_type": "mmap",  # in the data folder, not in /dev/shm
         "autovacuum": "off",
@@ -92,6 +97,27 @@ def settings_for(server: Server, copy: Copy) -> dict[str, str]:
         "log_line_prefix": "",
         "lc_messages": "C",
     }
+
+
+def _buffers_for(server: Server, copy: Copy) -> int:
+    """MB of shared_buffers: a quarter of the available memory, or for a check an eighth."""
+    share = available_memory() // (8 if server.max_wal_size else 4)
+    return max(_LEAST_BUFFERS, min(share, sum(map(bytes_in, copy.folders))) >> 20)
+
+
+def available_memory(root: str = "") -> int:
+    """The bytes that new programs can get, within the limits of this one's cgroup (version 2)."""
+    available = re.findall(r"MemAvailable: *(\d+)", read_text(f"{root}/proc/meminfo") or "")
+    amounts = [int(available[0]) << 10 if available else 0]
+    groups = re.findall(r"^0::(.*)", read_text(f"{root}/proc/self/cgroup") or "", re.MULTILINE)
+    folder = f"{root}/sys/fs/cgroup"
+    for name in "".join(groups).split("/"):
+        folder += f"/{name}"
+        if (limit := (read_text(f"{folder}/memory.max") or "").strip()).isdigit():
+            stat = read_text(f"{folder}/memory.stat") or ""
+            used = re.findall(r"^(?:anon|shmem) (\d+)", stat, re.MULTILINE)
+            amounts.append(int(limit) - sum(map(int, used)))
+    return min(amounts)
 
 
 def _preloaded(server: Server, copy: Copy) -> list[str]:
@@ -206,7 +232,9 @@ class HandStarted:
     ) -> Completed:
         """Run one of PostgreSQL's clients on it. `doing` is the progress that is shown."""
         environment = self.server.environment()
-        environment["PGOPTIONS"] += " -c session_replication_role=replica"  # no triggers
+        # As a replica it fires no triggers, but those that a table's owner has enabled for that.
+        environment["PGOPTIONS"] += " -c session_replication_role=replica"
+        environment["PGOPTIONS"] += " -c session_preload_libraries="
         environment |= {"PGHOST": "/proc/self/cwd", "PGPORT": self.settings["port"]}
         environment |= {"PGUSER": self.server.role, "PGDATABASE": database}
         environment.pop("PGCONNECT_TIMEOUT")
@@ -254,7 +282,8 @@ class Replay:
     """Hands a copy's server the files of the archive that it asks for."""
 
     def __init__(self, postgres: HandStarted, wal: int = 0) -> None:
-        self.postgres, self.copy, self.expected = postgres, postgres.copy, wal
+        self.postgres, self.copy = postgres, postgres.copy
+        self.progress = with_time_left("replaying WAL", wal)
         self.served: Counter[str] = Counter()
         self.missed: Counter[str] = Counter()
         self.last_pages: dict[int, bytes] = {}
@@ -320,8 +349,17 @@ class Replay:
         return None
 
     def _corrected(self, words: str) -> bool:
-        """Leave out a library that is gone; make room for the transactions of an earlier limit."""
+        """Leave out a library that is gone; make room for the transactions of an earlier limit.
+
+        A kernel that does not overcommit may also refuse memory that is available.
+        """
         settings = self.postgres.settings
+        if (
+            "could not map anonymous" in words
+            and settings["shared_buffers"] != f"{_LEAST_BUFFERS}MB"
+        ):
+            settings["shared_buffers"] = f"{_LEAST_BUFFERS}MB"
+            return True
         libraries = settings["shared_preload_libraries"].split(",")
         left = [one for one in libraries if 'access file "' + one.strip('"') + '"' not in words]
         settings["shared_preload_libraries"] = ",".join(left)
@@ -346,9 +384,7 @@ class Replay:
                 os.close(number)
 
     def _progress(self) -> str:
-        done = len(self.served) * self.segment_size
-        of = f" of up to {format_size(self.expected)}" if self.expected >= done > 0 else ""
-        return f"replaying WAL, {format_size(done)}{of}"
+        return self.progress(len(self.served) * self.segment_size)
 
     def _damaged(self, name: str) -> Failure:
         about = re.compile(r"record|invalid|unexpected|incorrect|out-of-sequence")

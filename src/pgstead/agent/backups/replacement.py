@@ -67,16 +67,18 @@ _RESTORING, _DISCARDED = ".restoring", ".replaced"
 # How far a restore is. From _KEEPING on, the server's own folders have changed.
 _BEGUN, _RESTORED, _PAUSED, _RECOVERED, _KEEPING, _FILLING, _PLACED, _CONFIRMED = range(8)
 
+# ALTER SUBSCRIPTION would fire event triggers. The owner of a database can make a table with any of
+# these names, and an update would run its triggers and constraints as the superuser.
 _SILENCE_JOBS = """
-SELECT format('ALTER SUBSCRIPTION %I DISABLE', subname) FROM pg_subscription
-WHERE subenabled AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-\\gexec
-SELECT format('UPDATE %s SET %s', name, change) FROM (VALUES
+UPDATE pg_subscription SET subenabled = false;
+SELECT format('UPDATE ONLY %s SET %s', name, change) FROM (VALUES
   ('cron.job', 'active = false'),
   ('pgagent.pga_job', 'jobenabled = false'),
   ('_timescaledb_config.bgw_job', 'scheduled = false'),
   ('_timescaledb_catalog.bgw_job', 'scheduled = false')
-) AS jobs (name, change) WHERE to_regclass(name) IS NOT NULL \\gexec
+) AS jobs (name, change)
+JOIN pg_class ON pg_class.oid = to_regclass(name) JOIN pg_roles ON pg_roles.oid = relowner
+WHERE relkind = 'r' AND rolsuper \\gexec
 """
 
 _REACHES_OUT = re.compile(

@@ -7,29 +7,52 @@ import signal
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from itertools import takewhile
+from math import inf
 from typing import Any
 
 from pgstead.agent.backups.damaged_pages import was_repaired
-from pgstead.agent.backups.disks import remember_disks
-from pgstead.agent.backups.due import FailedBackup, Situation, backup_due, check_due, was_restored
+from pgstead.agent.backups.disks import aside, remember_disks
+from pgstead.agent.backups.due import (
+    FailedBackup,
+    Situation,
+    backup_due,
+    check_due,
+    expiry_due,
+    was_restored,
+)
 from pgstead.agent.backups.listing import ROUTINE, THOROUGH, read_note, write_note
-from pgstead.agent.backups.records import is_clean, note_record, store_records, take_over_old_check
+from pgstead.agent.backups.records import (
+    adopt_records,
+    is_clean,
+    note_record,
+    store_records,
+    take_over_old_check,
+)
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.survey import Survey, survey
 from pgstead.agent.backups.take import record_failed_backup
 from pgstead.agent.backups.timelines import Stanza, is_cut_off
+from pgstead.agent.backups.turns import (
+    CHECK_COPY,
+    HUNG_CHECK,
+    Peers,
+    accept_turn,
+    is_checking,
+    is_leaders_turn,
+    shared_facts,
+)
+from pgstead.agent.common.process import send_signal
 from pgstead.agent.common.wal import timeline_of
 
 _FORMER_NOTES = ("begun", "failed", "restored", "searched", "timelines", "verifying", "written")
 """What the shell script of earlier releases left, and nothing reads."""
 
-_LONGEST_CHECK = 24 * 3600.0
-"""Seconds after which a check is ended and has failed, unless `verify` is longer."""
+_LISTING_SECONDS = 30
+"""For the repository to list its backups. Nobody waits for a look, so a slow one has its time."""
 
-_CLEANING_UP = 120
-"""Seconds for which such a check may clean up before it is killed."""
+_CHECKING = "restoring the newest backup as a test"
 
 _NUDGE = """
 SET synchronous_commit = local;
@@ -44,44 +67,73 @@ comes, which an idle leader never writes. 40 bytes are the header of a segment w
 class Look:
     """The `verb` and `request` of the job to start, if any, and what is `said` in the log.
 
-    `answers` is whether PostgreSQL does, and `pause` are the seconds until the next look.
+    `answers` is whether PostgreSQL does, and `pause` are the seconds until the next look. `shared`
+    is for the other members (`turns.py`).
     """
 
     pause: float
     answers: bool = True
     said: str = ""
     verb: str = ""
-    request: dict[str, str] = field(default_factory=dict)
+    request: dict[str, Any] = field(default_factory=dict)
+    shared: dict[str, Any] = field(default_factory=dict)
 
 
 def look_at_schedule(
-    server: Server, *, running: Mapping[str, Any], ended: Mapping[str, Any]
+    server: Server,
+    *,
+    running: Mapping[str, Any],
+    ended: Mapping[str, Any],
+    member: str = "",
+    peers: Peers | None = None,
+    records: Mapping[str, dict[str, Any]] | None = None,
 ) -> Look:
-    """What is due beside the jobs that are `running`, after those that have `ended`."""
+    """What is due on this `member` beside the jobs that are `running`, after those that `ended`.
+
+    `records` are the newest results of its `peers`' checks.
+    """
     server.touch("looked")
     server.forget(*_FORMER_NOTES)
     try:
         _follow_jobs(server, running, ended)
-        return _look_once(server, running)
+        adopt_records(server, records or {})
+        look = _look_once(server, running, member, peers or {})
     except (Failure, OSError) as error:
-        return Look(server.pause, said=f"cannot tell what is due: {error}")
+        look = Look(server.pause, said=f"cannot tell what is due: {error}")
+    if server.verify:
+        checking = look.verb == "verify" or _is_checking(server, running)
+        look.shared = shared_facts(server, checking=checking)
+        is_idle = not (look.verb or checking or "tidy" in running)
+        if is_idle and os.path.exists(aside(os.path.realpath(server.data), CHECK_COPY)):
+            return replace(look, said="removing the copy of a check that was killed", verb="tidy")
+    return look
 
 
 def _follow_jobs(server: Server, running: Mapping[str, Any], ended: Mapping[str, Any]) -> None:
     """Record what a job could not record itself: that it was killed, or that it hangs."""
-    job = ended.get("backup")
-    if job and job["code"] != 0 and read_note(server, "failed.json").get("at", 0) < job["began"]:
-        said = f"its process ended with exit code {job['code']}"
-        record_failed_backup(server, job["request"]["kind"], said, job["began"])
-    longest = max(_LONGEST_CHECK, server.verify)
-    if (job := running.get("verify")) and (late := time.time() - job["began"] - longest) > 0:
-        os.kill(job["pid"], signal.SIGKILL if late > _CLEANING_UP else signal.SIGTERM)
-        said = f"the check did not end within {longest / 3600:.0f} hours"
-        note_record(server, "check", {"at": time.time(), "ok": False, "said": said})
+    if (job := ended.get("backup")) and job["code"] != 0:
+        is_done = (server.age("backed-up") or inf) < time.time() - job["began"]
+        if not is_done and read_note(server, "failed.json").get("at", 0) < job["began"]:
+            said = f"its process ended with exit code {job['code']}"
+            record_failed_backup(server, job["request"]["kind"], said, job["began"])
+    if (job := running.get("verify")) and _hangs(server, job):
+        send_signal(job["pid"], signal.SIGKILL)
+        if job["request"].get("last", True):
+            said = f"the check made no progress for {HUNG_CHECK / 60:.0f} minutes"
+            skipped = {"at": time.time(), "said": said, "label": "", "intact": False}
+            note_record(server, "not-checked", skipped)
 
 
-def _look_once(server: Server, running: Mapping[str, Any]) -> Look:
-    """Only on the leader is anything due."""
+def _hangs(server: Server, check: Mapping[str, Any]) -> bool:
+    return bool(min(time.time() - check["began"], server.age("watched") or inf) > HUNG_CHECK)
+
+
+def _is_checking(server: Server, running: Mapping[str, Any]) -> bool:
+    return ("verify" in running and not _hangs(server, running["verify"])) or is_checking(server)
+
+
+def _look_once(server: Server, running: Mapping[str, Any], member: str, peers: Peers) -> Look:
+    """The leader decides what is due. A standby only makes the checks that it is asked for."""
     if not os.path.exists(f"{server.data}/postmaster.pid"):
         return Look(server.pause, answers=False)
     query = (
@@ -99,17 +151,19 @@ def _look_once(server: Server, running: Mapping[str, Any]) -> Look:
     if own["segment"]:
         with suppress(Failure):
             server.sql(_NUDGE, seconds=20)
-        return _due_on_leader(server, running, timeline_of(own["segment"]))
-    server.forget("summary.json")
+        return _due_on_leader(server, running, peers, timeline_of(own["segment"]))
+    server.forget("summary.json", "turn.json")
+    if "verify" not in running and accept_turn(server, member, peers):
+        return Look(server.pause, said=_CHECKING, verb="verify", request={"last": False})
     return Look(server.pause)
 
 
-def _due_on_leader(server: Server, running: Mapping[str, Any], timeline: int) -> Look:
-    began = time.time()
-    found = survey(server, ROUTINE)
+def _due_on_leader(server: Server, running: Mapping[str, Any], peers: Peers, timeline: int) -> Look:
+    began, checking = time.time(), _is_checking(server, running)
+    found = survey(server, ROUTINE, _LISTING_SECONDS)
     if found.stanza and is_cut_off(found.stanza.taken, found.listing.timelines, timeline):
         server.touch("looked")
-        found = survey(server, THOROUGH)  # before a full backup: files may have come back
+        found = survey(server, THOROUGH, _LISTING_SECONDS)  # files may have come back
     if found.stanza is None:
         raise Failure(found.error)
     seen = _situation(server, found, found.stanza, timeline)
@@ -117,15 +171,19 @@ def _due_on_leader(server: Server, running: Mapping[str, Any], timeline: int) ->
     settled = found.listing.caught_up and seen.owed != "gap"
     if settled and (server.age("hole") or 0) > time.time() - began:
         server.forget("hole")
-    if "backup" in running or found.stanza.busy:
+    if "backup" in running or "expire" in running or found.stanza.busy:
         return Look(server.pause)
     store_records(server, found.stanza)
     if due := backup_due(seen):
         said, request = f"taking a backup: {due[0]} ({due[1]})", {"kind": due[0], "reason": due[1]}
         return Look(server.pause, said=said, verb="backup", request=request)
-    if "verify" not in running and check_due(seen):
+    if not check_due(seen):
+        server.forget("turn.json")
+    elif is_leaders_turn(server, peers, checking=checking) and "verify" not in running:
         write_note(server, "check-began.json", {"at": time.time()})
-        return Look(server.pause, said="restoring the newest backup as a test", verb="verify")
+        return Look(server.pause, said=_CHECKING, verb="verify")
+    if expiry_due(seen):
+        return Look(server.pause, said="trying again to remove old backups", verb="expire")
     return Look(server.pause)
 
 
@@ -139,7 +197,7 @@ def _situation(server: Server, found: Survey, stanza: Stanza, timeline: int) -> 
     elif was_repaired(server, found.damaged):
         owed = "repair"
     reasons = (stanza.annotations[one.label].get("pgstead-reason") for one in stanza.taken[::-1])
-    failed = {one.name: found.failed[one.name] for one in fields(FailedBackup) if found.failed}
+    check_ok = not found.check or is_clean(found.check)
     return Situation(
         now=time.time(),
         taken=stanza.taken,
@@ -148,8 +206,13 @@ def _situation(server: Server, found: Survey, stanza: Stanza, timeline: int) -> 
         verify=server.verify,
         owed=owed,
         repeats=len(list(takewhile(lambda one: one == owed, reasons))),
-        failed=FailedBackup(**failed) if failed else None,
-        checked=found.check.get("at", 0),
-        check_ok=not found.check or is_clean(found.check),
+        failed=_failure_in(found.failed),
+        checked=(found.not_checked or found.check).get("at", 0),
+        check_ok=check_ok and found.not_checked.get("intact", True),
         check_began=read_note(server, "check-began.json").get("at", 0),
+        failed_expiry=_failure_in(found.expiry),
     )
+
+
+def _failure_in(record: Mapping[str, Any]) -> FailedBackup | None:
+    return FailedBackup(*(record[one.name] for one in fields(FailedBackup))) if record else None

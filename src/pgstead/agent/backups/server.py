@@ -77,6 +77,8 @@ class Server:
     job: str = ""
     patience: float = 600.0
     """Seconds without progress after which a restore or a recovery is given up."""
+    max_wal_size: int = 0
+    """The running server's, in bytes. Only a check sets it, and leaves that much room."""
     repository: str = FIRST
     other: Mapping[str, Any] = field(default_factory=dict)
 

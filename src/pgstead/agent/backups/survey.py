@@ -22,7 +22,7 @@ from pgstead.agent.backups.listing import (
     waiting_files,
     write_note,
 )
-from pgstead.agent.backups.records import is_clean, last_record
+from pgstead.agent.backups.records import is_clean, last_checks, last_record
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.backups.timelines import Hole, Stanza, holes
 from pgstead.agent.common.files import read_text
@@ -32,9 +32,9 @@ from pgstead.agent.common.files import read_text
 class Survey:
     """What is known. If the repository cannot be read, `error` says why, and `stanza` is None.
 
-    `dropped` tells that this machine dropped WAL. `check` and `failed` are records. `schedule_idle`
-    are the seconds since the schedule last looked, `backup_idle` those since a running backup last
-    made progress.
+    `dropped` tells that this machine dropped WAL. `check`, `not_checked`, `failed` and `expiry` are
+    records, the last two of failures. `schedule_idle` are the seconds since the schedule last
+    looked, `backup_idle` those since a running backup last made progress.
     """
 
     waiting: int
@@ -49,6 +49,8 @@ class Survey:
     listing: Listing = field(default_factory=Listing)
     holes: tuple[Hole, ...] = ()
     damaged: tuple[DamagedFile, ...] = ()
+    not_checked: dict[str, Any] = field(default_factory=dict)
+    expiry: dict[str, Any] = field(default_factory=dict)
 
 
 def backups_state(
@@ -87,9 +89,13 @@ def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Sur
             holes=holes(stanza.taken, listing.timelines),
             damaged=damaged_files(server, stanza),
         )
+    check, not_checked = last_checks(server, found.stanza)
+    expiry = last_record(server, found.stanza, "expiry")
     found = replace(
         found,
-        check=last_record(server, found.stanza, "check"),
+        check=check,
+        not_checked=not_checked,
+        expiry=expiry if expiry.get("said") else {},
         failed=last_record(server, found.stanza, "failed"),
     )
     if found.stanza and runs_as_leader(server):
@@ -100,7 +106,9 @@ def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Sur
 def _summary(found: Survey, stanza: Stanza) -> dict[str, Any]:
     return {
         "check": {"at": found.check["at"], "ok": is_clean(found.check)} if found.check else {},
+        "not_checked": bool(found.not_checked),
         "failed": bool(found.failed),
+        "expiry_failed": bool(found.expiry),
         "gap": bool(found.holes) and found.holes[-1].end is None,
         "damaged": bool(stanza.taken) and stanza.taken[-1].damaged,
         "newest": max((one.end for one in stanza.taken), default=None),

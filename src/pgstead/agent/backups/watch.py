@@ -12,13 +12,38 @@ from contextlib import suppress
 from functools import partial
 
 from pgstead.agent.backups.confinement import confine
-from pgstead.agent.backups.disks import free_bytes, names_in
+from pgstead.agent.backups.disks import PG_WAL, bytes_in, disk_bytes, disk_of, free_bytes, names_in
 from pgstead.agent.backups.server import Failure, Server
 from pgstead.agent.common.files import read_text
 from pgstead.agent.common.process import Completed, end_process, start_program
+from pgstead.agent.common.progress import progress_text
 
 RESERVE = 64 << 20
 """Bytes that a copy leaves free on each disk: the running server needs them for its WAL."""
+
+_HEADROOM = 2 << 30
+"""The most that a check leaves free for growing tables, and again for a backlog of WAL."""
+
+
+def reserve_of(server: Server, folder: str) -> int:
+    """The bytes that a copy leaves free on that disk. A check is never urgent, and leaves more."""
+    if not server.max_wal_size:
+        return RESERVE
+    reserve = max(RESERVE, min(disk_bytes(folder) // 10, _HEADROOM))
+    wal = f"{server.data}/{PG_WAL}"
+    if disk_of(folder) == disk_of(wal):
+        reserve += max(0, server.max_wal_size - bytes_in(wal)) + min(server.max_wal_size, _HEADROOM)
+    return reserve
+
+
+def with_time_left(doing: str, total: int) -> Callable[[int], str]:
+    """For work that begins now: its progress in words, from the bytes that are done."""
+    began = time.monotonic()
+
+    def words(done: int) -> str:
+        return f"{doing}, {progress_text(done, total, done / max(time.monotonic() - began, 1))}"
+
+    return words
 
 
 class Watch:
@@ -31,15 +56,16 @@ class Watch:
     def __init__(self, server: Server, folders: Sequence[str] = ()) -> None:
         self.server, self.folders = server, folders
         self.looked = self.moved = time.monotonic()
-        self.work, self.written = 0.0, 0
+        self.work, self.read, self.written = 0.0, 0, 0
 
     def look(self, progress: Callable[[], str], last_words: Callable[[], str]) -> None:
         """Call this often: it looks once a second."""
         now = time.monotonic()
         if now - self.looked < 1:
             return
-        work, written = _work_of_children()
-        self.looked, self.written = now, max(self.written, written)
+        work, read, written = _work_of_children()
+        self.looked, self.read, self.written = now, max(self.read, read), max(self.written, written)
+        self.server.touch("watched")
         if abs(work - self.work) >= 1:
             self.work, self.moved = work, now
         self.server.report(progress())
@@ -48,7 +74,7 @@ class Watch:
             raise Failure("; ".join(filter(None, (words, last_words()))), kind="stalled")
         # A restore that overwrites a stopped server's data may use the last of the room.
         for folder in self.folders if os.path.exists(f"{self.server.data}/postmaster.pid") else ():
-            if free_bytes(folder) < RESERVE:
+            if free_bytes(folder) < reserve_of(self.server, folder):
                 raise Failure(f"the disk of {folder} is nearly full", kind="no room")
 
     def run(
@@ -84,19 +110,19 @@ def _last_line(output: bytes | None) -> str:
     return os.fsdecode(output or b"").strip().rpartition("\n")[2]
 
 
-def _work_of_children() -> tuple[float, int]:
-    """MiB of input and output plus seconds of a processor, and the bytes that were written."""
+def _work_of_children() -> tuple[float, int, int]:
+    """MiB of input and output plus seconds of a processor, and the bytes read and written."""
     children: dict[str, list[tuple[str, int]]] = {}
     for pid in filter(str.isdigit, names_in("/proc")):
         # See proc(5): the parent, and four kinds of processor time.
         if stat := (read_text(f"/proc/{pid}/stat") or "").rpartition(")")[2].split():
             children.setdefault(stat[1], []).append((pid, sum(map(int, stat[11:15]))))
-    work, written = 0.0, 0
+    seconds, read, written = 0.0, 0, 0
     family = list(children.get(str(os.getpid()), ()))
     for pid, ticks in family:
         family.extend(children.get(pid, ()))
-        work += ticks / os.sysconf("SC_CLK_TCK")
+        seconds += ticks / os.sysconf("SC_CLK_TCK")
         with suppress(ValueError):
-            read, wrote = map(int, (read_text(f"/proc/{pid}/io") or "").split()[1:4:2])
-            work, written = work + (read + wrote) / (1 << 20), written + wrote
-    return work, written
+            got, wrote = map(int, (read_text(f"/proc/{pid}/io") or "").split()[1:4:2])
+            read, written = read + got, written + wrote
+    return seconds + (read + written) / (1 << 20), read, written

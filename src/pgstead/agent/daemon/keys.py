@@ -35,6 +35,9 @@ WAL_REPORT_KEYS = f"{AGENT_KEYS}wal-reports/"
 REPAIR_KEY = f"{AGENT_KEYS}repair"
 """On a lease of its own, with the name of the one member that is being repaired."""
 
+BACKUP_CHECK_KEYS = f"{AGENT_KEYS}backup-checks/"
+"""For each repository and member, on its agent's lease: its part in the checks of backups."""
+
 ALERT_NOTES_KEY = f"{AGENT_KEYS}alerts/notes"
 """Which alerts were sent, and which machine sends the next (`alerts.notifier.Notes`)."""
 

@@ -11,13 +11,13 @@ from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults.damage import Struck, ending, strike
 from pgstead.errors import NotReady
 
-LONGEST = 24 * 3600.0
+LONGEST = calls.LONGEST
 """Seconds for a copy of all data."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """What `pgstead backup --verify` does."""
+    """What `pgstead backup --verify` does where no standby can."""
 
     name: str = "restore"
     title: str = "a backup restored and checked beside the leader's data"
@@ -34,6 +34,8 @@ class Restore:
         def verify() -> None:
             found = calls.ask(cluster.platform, cluster.leader, "verify", timeout=LONGEST)
             said.extend(line for line in found["said"].splitlines() if line.strip())
+            if found["skipped"]:
+                raise NotReady(f"the newest backup was not checked: {found['said']}")
             if not found["ok"]:
                 raise NotReady(f"the newest backup could not be restored: {''.join(said[-1:])}")
             if found.get("damaged"):

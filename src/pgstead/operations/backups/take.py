@@ -11,7 +11,7 @@ from typing import TypeVar
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clients.postgres import connect
 from pgstead.clusters.backups import etcd_snapshots
-from pgstead.clusters.backups.calls import follow
+from pgstead.clusters.backups.calls import ask, follow
 from pgstead.clusters.backups.catalog import (
     Backups,
     everything,
@@ -23,7 +23,7 @@ from pgstead.clusters.backups.etcd_snapshots import Snapshots
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.servers import Servers, leading, login_to
-from pgstead.errors import NotReady, SpecError
+from pgstead.errors import NotReady, PlatformError, SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.site_refusals import refuse_following
@@ -161,9 +161,10 @@ def verify(
     tell: Tell = nobody,
     repository: str | None = None,
 ) -> tuple[Backups, ...]:
-    """Restore the newest backup beside the leader's data, check every page and index, remove it.
+    """Restore the newest backup beside a member's data, check every page and index, remove it.
 
-    The result says whether it was whole. Raises `NotReady` if the check could not begin.
+    That is a standby, or the leader if none can. The result says whether the backup was whole, or
+    why it was not checked. Raises `NotReady` if the check could not begin.
     """
     return _on_each(
         file,
@@ -180,11 +181,31 @@ def verify(
 def _tried(
     session: Session, target: Servers, repository: str, *, say: Callable[[str], None]
 ) -> Backups:
-    machine = leading(target)
     title, server = backups_title(target.name, repository), {"repository": repository}
-    say(f"{title}: restoring the newest backup beside the data of {machine}")
-    follow(session, machine, "verify", what=f"the copy of {title} to be checked", server=server)
+
+    def check_on(machine: str, *, last: bool) -> object:
+        say(f"{title}: restoring the newest backup beside the data of {machine}")
+        what = f"the copy of {title} to be checked"
+        return follow(session, machine, "verify", what=what, server=server, last=last)
+
+    for machine in _fit_standbys(session, target):
+        try:
+            result = check_on(machine, last=False)
+        except (NotReady, PlatformError) as error:
+            say(f"{title}: {error.message}")
+        else:
+            ask(session, leading(target), "record", server=server, result=result)
+            break
+    else:
+        check_on(leading(target), last=True)
     return look(session, target, repository)
+
+
+def _fit_standbys(session: Session, target: Servers) -> list[str]:
+    if target.scope is None:
+        return []
+    machines = map(target.scope.machine_of, ask(session, leading(target), "standbys"))
+    return [machine for machine in machines if machine]
 
 
 def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]:
