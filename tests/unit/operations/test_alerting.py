@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from pgstead.agent.alerts.notifier import Teller
+from pgstead.agent.alerts.notifier import Notes, Teller
 from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import Watched
 from pgstead.clusters.condition import Condition, Disk, Problem, about
@@ -15,11 +15,12 @@ from pgstead.clusters.groups import group
 from pgstead.errors import ClientError, PlatformError
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
-from pgstead.operations import alerting, status
+from pgstead.operations import alerting, alerts, status
 from pgstead.operations.alerting import ALONE, ActiveSentinel, Agents, Conditions, View
 from pgstead.operations.results import MemberStatus
 from pgstead.sentinel.observation import Dcs
 from pgstead.sentinel.store import Store
+from pgstead.spec import loads
 
 GB = 2**30
 
@@ -111,6 +112,26 @@ def test_nothing_ends_the_loop(
     said = capsys.readouterr().err
     assert "ValueError: a defect" in said
     assert "could not check the stack: no answer" in said
+
+
+@pytest.mark.parametrize(
+    ("notes", "start"),
+    [
+        (Notes(missed="refused"), "not every server gets the alerts"),
+        (Notes(missed="refused", failure="refused", failing=1), "alerts cannot be sent since"),
+    ],
+)
+def test_status_tells_once_of_an_alertmanager_that_refuses(
+    notes: Notes, start: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = "name: shop\ncluster: {}\nalerts: {alertmanager: 'http://alerts.example.org'}\n"
+    stack, platform = loads(text, folder=tmp_path, environ={}), SimpleNamespace(kind="hosts")
+    session: Any = SimpleNamespace(stack=stack, platform=platform, client_folder=tmp_path)
+    monkeypatch.setattr(alerts, "_senders", lambda _: [])
+    alerts.notes_of(session).write_text(notes.text)
+    (problem,) = alerts.condition(session)[1]
+    assert problem.startswith(start)
+    assert problem.endswith(": refused")
 
 
 def test_a_sentinel_adds_only_what_no_agent_can_see(view: View) -> None:
