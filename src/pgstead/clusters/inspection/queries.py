@@ -21,11 +21,18 @@ LONGEST = 10_000
 """Characters of a statement."""
 
 EXTENSION = """
-select extnamespace::regnamespace::text, proargnames,
-       to_regprocedure(extnamespace::regnamespace || '.pg_stat_statements_info()') is not null
-  from pg_extension join pg_proc on pronamespace = extnamespace and proname = extname
- where extname = 'pg_stat_statements' and proargtypes = '16'
+with functions as (
+  select p.* from pg_extension as e
+    join pg_depend on (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e')
+    join pg_proc as p on (p.tableoid, p.oid) = (classid, objid)
+    join pg_language as l on l.oid = prolang
+   where extname = 'pg_stat_statements' and lanname = 'c')
+select pronamespace::regnamespace::text, proargnames, exists (
+         select from functions where (pronamespace, proname, pronargs)
+           = (main.pronamespace, 'pg_stat_statements_info', 0))
+  from functions as main where proname = 'pg_stat_statements' and proargtypes = '16'
 """
+"""Only the extension's own functions count: the schema's owner can add any that a version lacks."""
 
 TIMES = ("total_time", "total_exec_time", "total_plan_time")
 IO_TIMES = tuple(
