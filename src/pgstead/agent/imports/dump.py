@@ -20,6 +20,7 @@ from typing import IO, Any
 from pgstead.agent.common.process import become_user, run_program
 from pgstead.agent.common.wait import attempts
 from pgstead.agent.postgres.log_settings import SILENT
+from pgstead.agent.postgres.pgoptions import pgoptions
 
 JOBS = str(min(max(os.cpu_count() or 1, 2), 4))
 
@@ -71,7 +72,9 @@ class Dump:
     def look(self) -> dict[str, Any]:
         """Free bytes, and the identity of the server that this machine reaches as the source."""
         asked = "SELECT extract(epoch FROM pg_postmaster_start_time())::int8"
-        started = self._run("psql", "-XAtc", asked, "-d", self.options["source"])
+        started = self._run(
+            "psql", "-XAtc", asked, "-d", self.options["source"], settings=pgoptions()
+        )
         return {"free": shutil.disk_usage(self.options["data"]).free, "started": int(started)}
 
     def dump(self) -> dict[str, Any]:
@@ -91,9 +94,15 @@ class Dump:
         return {}
 
     def load(self) -> dict[str, Any]:
-        """Restore the rows, then indexes and constraints."""
+        """Restore the rows."""
         with self.take_over():
-            self._restore("--section=data", "--section=post-data", "--jobs", JOBS)
+            self._restore("--section=data", "--jobs", JOBS)
+        return {}
+
+    def index(self) -> dict[str, Any]:
+        """Restore indexes and constraints, and remove the dump."""
+        with self.take_over():
+            self._restore("--section=post-data", "--jobs", JOBS)
             shutil.rmtree(self.folder)
         return {}
 

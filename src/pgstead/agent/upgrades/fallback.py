@@ -25,6 +25,7 @@ from typing import Any
 from pgstead.agent.common.files import sync_folder, write_durably
 from pgstead.agent.common.sql import conninfo
 from pgstead.agent.common.wait import attempts
+from pgstead.agent.postgres.role_code import SHADOWS, search_path
 from pgstead.agent.upgrades.major import PORT, ROOM, Failed, Upgrade, main, version_of
 
 NAME = "pgstead_way_back"
@@ -58,18 +59,29 @@ WHERE relkind = 'r' AND relrewrite = 0 AND pg_relation_is_publishable(c.oid)) AS
 # fail on the follower, which preloads no library.
 UNSEEN = "SET session_replication_role = replica;"
 
-TABLES = f"""{UNSEEN}
-CREATE FUNCTION pg_temp.comparable(one regclass) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
-  EXECUTE format('EXPLAIN SELECT DISTINCT * FROM ONLY %s', one);
-  RETURN true;
-EXCEPTION WHEN undefined_function THEN RETURN false;
-END $$;
+# Whether each column of a published table has an equality operator, down to the elements of arrays
+# and the fields of rows. Asking the planner would run the functions of the table's indexes.
+COMPARABLE = """NOT EXISTS (
+  WITH RECURSIVE parts (id) AS (
+    SELECT atttypid FROM pg_attribute WHERE attrelid = published.oid AND attnum > 0
+    UNION SELECT part FROM parts JOIN pg_type ON oid = id, LATERAL (
+      SELECT typbasetype UNION ALL SELECT typelem WHERE typlen = -1
+      UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+    ) AS within (part))
+  SELECT FROM parts JOIN pg_type ON oid = id
+  WHERE typtype = 'b' AND NOT (typlen = -1 AND typelem <> 0) AND NOT EXISTS (
+    SELECT FROM pg_opclass JOIN pg_am a ON a.oid = opcmethod
+    WHERE opcdefault AND amname IN ('btree', 'hash') AND (opcintype = id OR opcintype IN (
+      SELECT casttarget FROM pg_cast
+      WHERE castsource = id AND castmethod = 'b' AND castcontext = 'i'))))"""
+
+TABLES = f"""SET jit = off;
 SELECT coalesce(json_object_agg(kind, names), json_build_object()) FROM (
   SELECT kind, array_agg(oid::regclass::text ORDER BY oid) AS names FROM (
     SELECT oid, CASE
       WHEN generates_key THEN 'generated_key'
       WHEN key IS NULL AND generates THEN 'hopeless'
-      WHEN key IS NULL THEN CASE WHEN pg_temp.comparable(oid) THEN 'keyless' ELSE 'hopeless' END
+      WHEN key IS NULL THEN CASE WHEN {COMPARABLE} THEN 'keyless' ELSE 'hopeless' END
       WHEN identity IS NULL AND generates AND :new >= 18 THEN 'generated_identity'
     END AS kind FROM {PUBLISHED}
     UNION ALL SELECT oid, 'apart' FROM pg_class
@@ -162,9 +174,13 @@ FROM unnest(ARRAY['sql_drop', 'ddl_command_end']) AS event \gexec
 SELECT pg_create_logical_replication_slot(:'slot', 'pgoutput');
 """
 
+# Any database's owner can make a schema of that name, with views that call its functions.
+HAS_OWN_SCHEMA = """EXISTS (SELECT FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner
+  WHERE nspname = 'pgstead_way_back' AND rolsuper)"""
+
 # An earlier pgstead made no `overridden`.
 UNPUBLISH = rf"""{UNSEEN}
-SELECT to_regnamespace('pgstead_way_back') IS NOT NULL AS published \gset
+SELECT {HAS_OWN_SCHEMA} AS published \gset
 \if :published
 SET lock_timeout = '2s';
 BEGIN;
@@ -184,24 +200,25 @@ DROP SCHEMA pgstead_way_back CASCADE;
 # The source has checked each row and run its triggers. A subscription's worker would do so again:
 # as the table's owner (since 16), later, and with an empty search path. So the follower's tables
 # lose their checks, triggers and limits on the owner until it takes over. That is done in the
-# catalog, since adding a check again would read the whole table while nobody can write. Functions,
-# which indexes, domains and generated columns still call, get a search path.
+# catalog, since adding a check again would read the whole table while nobody can write. A domain's
+# checks get a kind that PostgreSQL passes over. Functions, which indexes and generated columns
+# still call, get a search path.
 RELAX_RELATIONS = """
 CREATE TABLE pgstead_way_back.relations AS
 SELECT oid AS id, relchecks, relhastriggers, relforcerowsecurity, relacl FROM pg_class
-WHERE relkind = 'r' AND pg_relation_is_publishable(oid)
+WHERE relkind = 'r' AND oid >= 16384 AND relpersistence <> 't'
   AND (relchecks > 0 OR relhastriggers OR relforcerowsecurity OR relacl IS NOT NULL);
 UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl) = (0, 'f', 'f', NULL)
 WHERE oid IN (SELECT id FROM pgstead_way_back.relations);
+UPDATE pg_constraint SET contype = 'C' WHERE contype = 'c' AND contypid >= 16384;
 """
-RELAX_FUNCTIONS = """
+RELAX_FUNCTIONS = f"""
 CREATE TABLE pgstead_way_back.functions AS
 SELECT p.oid AS id, proconfig FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 WHERE p.oid >= 16384 AND lanname NOT IN ('c', 'internal')
   AND NOT EXISTS (SELECT FROM unnest(proconfig) AS one WHERE starts_with(one, 'search_path='));
-UPDATE pg_proc SET proconfig = proconfig || format('search_path=%s, %s', pronamespace::regnamespace,
-  (SELECT string_agg(name, ', ') FROM (SELECT quote_ident(nspname) AS name FROM pg_namespace
-    WHERE nspname !~ '^pg_' ORDER BY nspname <> 'public', oid LIMIT 100) AS schemas))
+WITH {SHADOWS} UPDATE pg_proc SET proconfig = proconfig || (
+  'search_path=' || {search_path("proowner", first="pronamespace")})
 WHERE oid IN (SELECT id FROM pgstead_way_back.functions);
 """
 RELAX = f"CREATE SCHEMA pgstead_way_back;{RELAX_RELATIONS}{RELAX_FUNCTIONS}"
@@ -209,6 +226,7 @@ RESTORE_RELATIONS = """
 UPDATE pg_class SET (relchecks, relhastriggers, relforcerowsecurity, relacl)
   = (was.relchecks, was.relhastriggers, was.relforcerowsecurity, was.relacl)
 FROM pgstead_way_back.relations AS was WHERE oid = id;
+UPDATE pg_constraint SET contype = 'c' WHERE contype = 'C';
 """
 RESTORE_FUNCTIONS = """
 UPDATE pg_proc SET proconfig = was.proconfig FROM pgstead_way_back.functions AS was WHERE oid = id;
@@ -325,6 +343,7 @@ class WayBack(Upgrade):
             "large": [name for name, one in found.items() if one["large"]],
             "problems": problems,
             "databases": databases,
+            "code": self._exposed_code(subscriber=version_of(self.data)),
         }
 
     def _tables(self, databases: Iterable[str], port: str = "") -> dict[str, list[str]]:

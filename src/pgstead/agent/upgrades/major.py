@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,7 @@ from pgstead.agent.common.sql import PSQL_SCRIPT, conninfo, quote_literal, quote
 from pgstead.agent.common.units import format_size
 from pgstead.agent.common.wait import wait_for_zero, wait_until
 from pgstead.agent.postgres.pgoptions import UNCONVERTED, pgoptions
+from pgstead.agent.postgres.role_code import EXPOSED, PLANNING, exposed
 from pgstead.agent.upgrades.folders import (
     OLD_WAL,
     Failed,
@@ -54,7 +55,9 @@ __all__ = ["Failed", "Upgrade", "main", "version_of"]
 PORT = "50432"
 """Of the servers that run for a moment, on a socket alone; pg_upgrade's own usual port."""
 
-START_SECONDS = 600
+START_SECONDS, LEAST_WORK = 300, 16 << 20
+"""A server that starts or stops is waited for while it moves so many bytes in so many seconds."""
+
 PATIENCE = 30
 """Seconds without progress, after which a standby or the archive is no longer waited for."""
 
@@ -207,29 +210,53 @@ class Upgrade:
         }
 
     def prepare(self) -> dict[str, Any]:
-        """Make an empty cluster of the new version, and try the upgrade on the schema."""
-        found = self.inspect()
-        carried = f"carried={{{','.join(CARRIED)}}}"
-        facts = json.loads(self._ask(FACTS, "-v", carried))
+        """Make an empty cluster of the new version, and try the upgrade on the schema.
+
+        The trial is left to `confirm` if it may run a role's `code`, of which the user is to know.
+        """
+        found, facts = self.inspect(), self._facts()
         problems = [*found["problems"], *self._hindrances(facts)]
         problems += list(self._unread_slots()) or self._slow_subscribers()
         if not problems:
             self._initialise(facts)
             problems += [*self._checked(), *self._without_backups()]
-        seconds = 0.0
-        outdated: list[str] = []
-        if not problems:
-            seconds, problems = self._rehearsed()
-            outdated = [] if problems else self._rehearsed_updates()
-            shutil.rmtree(self.fresh)
-            self._initialise(facts)
+        code = self._exposed_code()
+        write_durably(self.work / "code", json.dumps(code))
+        untried = {"problems": problems, "seconds": 0.0, "outdated": []}
         return {
             **found,
             **{key: facts[key] for key in ("subscriptions", "longest", "altered")},
-            "problems": problems,
-            "seconds": seconds,
-            "outdated": outdated,
+            **(untried if problems or code else self._trial(facts)),
+            "code": code,
         }
+
+    def confirm(self) -> dict[str, Any]:
+        """Tell the problems that remain once the user has agreed to the `code` of `prepare`."""
+        agreed = json.loads((self.work / "code").read_text("utf-8"))
+        if added := [name for name in self._exposed_code() if name not in agreed]:
+            return {"problems": [f"since the check, roles have added code: {', '.join(added)}"]}
+        return self._trial(self._facts()) if agreed else {"problems": []}
+
+    def _facts(self) -> dict[str, Any]:
+        return dict(json.loads(self._ask(FACTS, "-v", f"carried={{{','.join(CARRIED)}}}")))
+
+    def _exposed_code(self, subscriber: int = 0) -> list[str]:
+        """The objects whose code pg_upgrade, or a `subscriber` of that version, may run."""
+        return [
+            f"{database}: {name}"
+            for database in self._databases()
+            for name in exposed(
+                json.loads(self._ask(f"SET jit = off; {EXPOSED}", database=database)),
+                subscriber=subscriber,
+            )
+        ]
+
+    def _trial(self, facts: dict[str, Any]) -> dict[str, Any]:
+        seconds, problems = self._rehearsed()
+        outdated = [] if problems else self._rehearsed_updates()
+        shutil.rmtree(self.fresh)
+        self._initialise(facts)
+        return {"problems": problems, "seconds": seconds, "outdated": outdated}
 
     def _hindrances(self, facts: dict[str, Any]) -> Iterator[str]:
         for name in facts["invalid"]:
@@ -369,6 +396,8 @@ class Upgrade:
         try:
             self._run([programs / "pg_ctl", "-D", folder, *start])
         except Failed as error:
+            if _gets_there(folder, lambda: _is_ready(folder)):
+                return
             version = self._major(programs)
             raise Failed(f"PostgreSQL {version} does not start: {error}\n{_tail(log)}") from None
 
@@ -464,8 +493,8 @@ class Upgrade:
         A standby is given time to replay what the leader wrote last, which ends at `until`.
         """
         if until := self.options.get("until"):
-            replayed = f"SELECT pg_last_wal_replay_lsn() > {quote_literal(until)}"
-            wait_until(lambda: not _is_running(self.data) or self._ask(replayed) == "t", 60, 0.05)
+            behind = f"SELECT {quote_literal(until)} - pg_last_wal_replay_lsn() + 1"
+            wait_for_zero(lambda: int(self._ask(behind)) if _is_running(self.data) else 0, 60, 0.05)
         self._stop(self.old, self.data)
         control = self._control(self.old, self.data)
         if not control["Database cluster state"].startswith("shut down"):
@@ -685,7 +714,11 @@ class Upgrade:
         if _is_running(folder):
             seconds = str(START_SECONDS)
             stop = ("stop", "-s", "-w", "-m", "fast", "-t", seconds)
-            self._run([programs / "pg_ctl", "-D", folder, *stop])
+            try:
+                self._run([programs / "pg_ctl", "-D", folder, *stop])
+            except Failed:
+                if not _gets_there(folder, lambda: not _is_running(folder)):
+                    raise
 
     def _control(self, programs: Path, folder: Path) -> dict[str, Any]:
         return parse_controldata(self._run([programs / "pg_controldata", folder]))
@@ -705,7 +738,8 @@ class Upgrade:
         return ("-h", self.sockets, "-p", port or self.port, "-U", self.user)
 
     def _databases(self, port: str = "") -> list[str]:
-        return self._list("SELECT datname FROM pg_database WHERE datallowconn", port=port)
+        asked = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2"
+        return self._list(asked, port=port)
 
     def _list(self, sql: str, database: str = "postgres", port: str = "") -> list[str]:
         """The values of a query's one column, whatever characters they have."""
@@ -721,7 +755,7 @@ class Upgrade:
 
     def _started(self, words: list[Any], said: str = "", session: str = "") -> Completed:
         """Servers that it starts keep neither our output nor the lock open."""
-        session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED)
+        session = session or pgoptions(self._version_at(), client_encoding=UNCONVERTED, **PLANNING)
         with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
             options: dict[str, Any] = {"stdout": output, "stderr": errors, "cwd": self.work}
             done = run_program(words, {**os.environ, "PGOPTIONS": session}, None, said, **options)
@@ -737,6 +771,30 @@ def _is_running(folder: Path) -> bool:
         pid = read_postmaster(str(folder)).pid
         return bool(pid) and folder.samefile(f"/proc/{pid}/cwd")
     return False
+
+
+def _is_ready(folder: Path) -> bool:
+    return _is_running(folder) and read_postmaster(str(folder)).status == "ready"
+
+
+def _gets_there(folder: Path, is_there: Callable[[], bool]) -> bool:
+    """Wait on while the server works: recovery and the last checkpoint grow with the data."""
+    while _is_running(folder):
+        before = _bytes_moved(folder)
+        ended = wait_until(lambda: is_there() or not _is_running(folder), START_SECONDS)
+        if ended or _bytes_moved(folder) - before < LEAST_WORK:
+            break
+    return is_there()
+
+
+def _bytes_moved(folder: Path) -> int:
+    """What the server's processes, which work in that folder, have read and written."""
+    moved = 0
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if folder.samefile(process / "cwd"):
+                moved += sum(map(int, (process / "io").read_text("ascii").split()[1:4:2]))
+    return moved
 
 
 def _unread(slot: str) -> str:

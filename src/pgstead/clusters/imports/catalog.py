@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pgstead.agent.upgrades.fallback import PUBLISHED
-from pgstead.clusters.imports.sides import NAME, Database, ServerError
+from pgstead.agent.postgres import role_code
+from pgstead.agent.upgrades.fallback import COMPARABLE, PUBLISHED
+from pgstead.clusters.imports.sides import NAME, Database
 from pgstead.membership import OWN_SCHEMAS
-
-_UNDEFINED_FUNCTION = "42883"
 
 OWN = f"""
 WITH of_extensions AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
@@ -20,7 +19,7 @@ relations AS (SELECT oid::regclass::text AS name, * FROM pg_class
 -- The rows of an extension's tables that belong to the user.
 configured AS (SELECT unnest(extconfig) AS oid, unnest(extcondition) AS rows FROM pg_extension)"""
 
-_TABLES = f"""{OWN}
+_TABLES = f"""SET jit = off; {OWN}
 SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
   ARRAY(SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
     AND NOT attisdropped AND attgenerated = '' ORDER BY attname),
@@ -29,7 +28,7 @@ SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
   row_security_active(c.oid), c.relreplident,
   CASE WHEN published.oid IS NULL OR configured.oid IS NOT NULL OR generates_key THEN 'apart'
     WHEN identity IS NOT NULL THEN 'keyed' WHEN generates THEN 'apart'
-    WHEN key IS NULL THEN 'keyless' ELSE 'whole' END
+    WHEN key IS NOT NULL THEN 'whole' WHEN {COMPARABLE} THEN 'keyless' ELSE 'apart' END
 FROM pg_class c LEFT JOIN configured USING (oid) LEFT JOIN {PUBLISHED} ON published.oid = c.oid
 WHERE relkind = 'r' AND (c.oid IN (SELECT oid FROM relations) OR configured.oid IS NOT NULL)
 ORDER BY 1"""
@@ -124,6 +123,11 @@ class Table:
     kind: str
 
     @property
+    def can_follow(self) -> bool:
+        """Whether the login can publish it, and replication can carry it."""
+        return self.owned and bool(self.columns) and self.kind != "apart"
+
+    @property
     def needs_identity(self) -> bool:
         """Whether updates would fail once it is published as it is."""
         return self.kind in ("keyless", "whole") and self.identity != "f"
@@ -147,19 +151,10 @@ def tables(database: Database) -> list[Table]:
     return [Table(*row) for row in database.rows(_TABLES)]
 
 
-def can_follow(database: Database, table: Table) -> bool:
-    """Whether replication can carry it: without a key, each column needs an equality operator."""
-    if not table.columns:
-        return False
-    if table.kind != "keyless" or not table.readable or table.hides_rows:
-        return table.kind != "apart"
-    try:
-        database.rows(f"EXPLAIN SELECT DISTINCT * FROM ONLY {table.name}")
-    except ServerError as error:
-        if error.code != _UNDEFINED_FUNCTION:
-            raise
-        return False
-    return True
+def exposed_code(database: Database, *, subscriber: int = 0) -> list[str]:
+    """The objects whose code pg_restore, or a `subscriber` of that version, may run."""
+    occasions = database.value(f"SET jit = off; {role_code.EXPOSED}")
+    return role_code.exposed(occasions, subscriber=subscriber)
 
 
 def published(database: Database) -> set[str]:

@@ -27,10 +27,13 @@ JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey[:indnkeyatts -
 WHERE published.oid = {{table}}::regclass AND NOT EXISTS (SELECT FROM pg_opclass
   WHERE oid = ANY (indclass) AND opcnamespace <> 'pg_catalog'::regnamespace)"""
 
+# Keys are noted as `concat` prints them. A cast could be the owner's function, and so could the
+# assignment to a column of the key's type once the owner has changed that type.
 _NOTING = f"""
-CREATE UNLOGGED TABLE {{log}} AS SELECT {{key}} FROM ONLY {{table}} WITH NO DATA;
+CREATE UNLOGGED TABLE {{log}} ({{columns}});
 CREATE FUNCTION {{log}}() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
-  SET search_path = pg_catalog, pg_temp AS {{body}};
+  SET search_path = pg_catalog, pg_temp SET datestyle = ISO SET intervalstyle = postgres
+  SET extra_float_digits = 1 SET lc_monetary = 'C' AS {{body}};
 CREATE TRIGGER {NAME} AFTER INSERT OR UPDATE OR DELETE ON {{table}}
   FOR EACH ROW EXECUTE FUNCTION {{log}}();
 ALTER TABLE ONLY {{table}} ENABLE ALWAYS TRIGGER {NAME}"""
@@ -64,9 +67,10 @@ def watch(database: Database, tables: Sequence[Table]) -> dict[str, Watched]:
         ((key, types),) = database.rows(_KEY.format(table=literal(table.name)))
         if key:
             log = f"{fallback.NAME}.changed_{number}"
-            old, new = (", ".join(f"{row}.{one}" for one in key) for row in ("OLD", "NEW"))
+            old, new = (", ".join(f"concat({row}.{one})" for one in key) for row in ("OLD", "NEW"))
             body = literal(_BODY.format(log=log, old=old, new=new))
-            noting = _NOTING.format(log=log, key=", ".join(key), table=table.name, body=body)
+            columns = ", ".join(f"{one} text" for one in key)
+            noting = _NOTING.format(log=log, columns=columns, table=table.name, body=body)
             gently(database, noting)
             found[table.name] = Watched(log, key, types, _mark(database, table))
     return found
@@ -85,8 +89,7 @@ def narrowed(
         if one is None or one.mark != _mark(database, table):
             yield table
             continue
-        texts = ", ".join(f"{column}::text" for column in one.key)
-        keys = database.rows(f"SELECT DISTINCT {texts} FROM {one.log} LIMIT {MOST_KEYS}")
+        keys = database.rows(f"SELECT DISTINCT * FROM {one.log} LIMIT {MOST_KEYS}")
         if len(keys) == MOST_KEYS:
             yield table
         elif keys:

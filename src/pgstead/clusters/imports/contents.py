@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Any, TypeVar
 
 from pgstead.agent.common.units import some
-from pgstead.clusters.imports import catalog
+from pgstead.clusters.imports import catalog, owners
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database, literal
 from pgstead.errors import Refused
@@ -61,13 +62,8 @@ SELECT format('ALTER TABLE %s VALIDATE CONSTRAINT %I', conrelid::regclass, conna
 FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND {_PLAIN}"""
 
 _WRITTEN = """
-SELECT relid::regclass::text, n_tup_ins + n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables"""
-
-# Checks and indexes may call functions that rely on the application's search path.
-_SEARCH_EVERYWHERE = """
-SELECT set_config('search_path', concat('pg_catalog, ',
-  string_agg(quote_ident(nspname), ', ' ORDER BY nspname <> 'public', oid)), true)
-FROM pg_namespace WHERE nspname !~ '^pg_'"""
+SELECT relid::regclass::text, n_tup_ins + n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables
+WHERE schemaname !~ '^pg_temp'"""
 
 _LARGE_OBJECTS = f"""
 SELECT m.oid, pg_get_userbyid(lomowner), ARRAY(
@@ -98,16 +94,16 @@ def _rows(table: Table) -> str:
 def are_equal(one: Database, other: Database, table: Table) -> bool:
     """Whether both have the same rows. A sum of hashes needs no key and no order."""
     asked = f"SELECT count(*), sum({_hash(table)}) FROM {_rows(table)}"
-    ours, theirs = both(lambda database: database.rows(asked), one, other)
+    ours, theirs = both(lambda database: owners.rows(database, table.name, asked), one, other)
     return ours == theirs
 
 
 def _differing_buckets(one: Database, other: Database, table: Table) -> list[int]:
     asked = (
-        f"SELECT hash & {BUCKETS - 1}, count(*), sum(hash)"
+        f"SELECT hash & {BUCKETS - 1} AS bucket, count(*), sum(hash)"
         f" FROM (SELECT {_hash(table)} AS hash FROM {_rows(table)} OFFSET 0) AS hashes GROUP BY 1"
     )
-    ours, theirs = both(lambda database: set(database.rows(asked)), one, other)
+    ours, theirs = both(lambda database: set(owners.rows(database, table.name, asked)), one, other)
     return sorted({bucket for bucket, *_ in ours ^ theirs})
 
 
@@ -145,38 +141,66 @@ def _copy_rows(
     names = literal([table.name for table, _ in changed])
     reactions = copy.rows(_REACTIONS.format(tables=names, in_haste=in_haste, plain=_PLAIN))
     written = _alter(copy, [off for off, _ in reactions])
-    for table, buckets in changed:
-        _replace(origin, copy, table, buckets)
+    if changed:
+        owners.look_again(copy)
+    # Code comes last, since it could add code to the owner's other tables.
+    for table, buckets in sorted(changed, key=lambda one: owners.has_code(copy, one[0].name)):
+        written |= _replace(origin, copy, table, buckets)
     copy.rows("SET CONSTRAINTS ALL IMMEDIATE")
     written |= _alter(copy, [on for _, on in reactions])
     return {table.name for table, _ in changed if not are_equal(origin, copy, table)}, written
 
 
+@contextmanager
+def _noting_writes(database: Database) -> Iterator[set[str]]:
+    """Gives a set that has, afterwards, the tables that were written to."""
+    before, written = set(database.rows(_WRITTEN)), set[str]()
+    yield written
+    written |= {name for name, _ in set(database.rows(_WRITTEN)) - before}
+
+
 def _alter(database: Database, statements: list[str]) -> set[str]:
     if not statements:
         return set()
-    before = set(database.rows(_WRITTEN))
-    for statement in statements:
-        database.rows(statement)
-    return {name for name, _ in set(database.rows(_WRITTEN)) - before}
+    with _noting_writes(database) as written:
+        for statement in statements:
+            database.rows(statement)
+    return written
 
 
-def _replace(origin: Database, copy: Database, table: Table, buckets: list[int]) -> None:
+def _replace(origin: Database, copy: Database, table: Table, buckets: list[int]) -> set[str]:
+    """Returns the other tables that event triggers have written to."""
     chosen = f"{_hash(table)} & {BUCKETS - 1} IN (SELECT unnest({literal(buckets)}::int8[]))"
     if table.where:
         chosen += f" AND ({table.where.strip()[len('WHERE') :]})"
-    columns = ", ".join(table.columns)
+    columns, rows = ", ".join(table.columns), f"FROM ONLY {table.name} WHERE {chosen}"
+    if not owners.has_code(copy, table.name):
+        copy.rows(f"DELETE {rows}")
+        into = f"{table.name} ({columns})" if columns else table.name
+        _pass_on(origin, table, f"SELECT {columns} {rows}", copy, into)
+        return set()
+    with (
+        _noting_writes(copy) as written,
+        owners.replacing(copy, table.name, f"SELECT {columns} {rows}"),
+    ):
+        _pass_on(origin, table, f"SELECT ROW({columns})::text AS line {rows}", copy, owners.LINES)
+    return written - {table.name}
+
+
+def _pass_on(origin: Database, table: Table, query: str, copy: Database, into: str) -> None:
     encoding = f"(ENCODING {literal(origin.value('SHOW server_encoding'))})"
-    copy.rows(f"DELETE FROM ONLY {table.name} WHERE {chosen}; {_SEARCH_EVERYWHERE}")
-    reading = f"COPY (SELECT {columns} FROM ONLY {table.name} WHERE {chosen}) TO STDOUT {encoding}"
-    writing = f"COPY {table.name} {f'({columns})' if columns else ''} FROM STDIN {encoding}"
-    with copy.errors(), copy.connection.cursor().copy(writing.encode()) as into:
-        for piece in _read(origin, reading):
-            into.write(piece)
-    copy.rows("RESET search_path")
+    writing = f"COPY {into} FROM STDIN {encoding}".encode()
+    with (
+        owners.reading(origin, table.name, query) as as_owner,
+        closing(_read(origin, f"COPY ({as_owner}) TO STDOUT {encoding}")) as pieces,
+        copy.errors(),
+        copy.connection.cursor().copy(writing) as stream,
+    ):
+        for piece in pieces:
+            stream.write(piece)
 
 
-def _read(database: Database, statement: str) -> Iterator[Any]:
+def _read(database: Database, statement: str) -> Generator[Any, None, None]:
     with database.errors(), database.connection.cursor().copy(statement.encode()) as out:
         yield from out
 
@@ -212,9 +236,18 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
 
 
 def _positions(database: Database, names: Sequence[str]) -> set[tuple[Any, ...]]:
-    asked = [f"SELECT {literal(one)}::text, last_value, is_called FROM {one}" for one in names]
-    batches = (" UNION ALL ".join(asked[at : at + BATCH]) for at in range(0, len(asked), BATCH))
-    return {row for batch in batches for row in database.rows(batch)}
+    """Read by their owners, who could put a view in a sequence's place at any moment."""
+    by_role: dict[str, list[str]] = {}
+    for name in names:
+        by_role.setdefault(owners.role(database, name), []).append(name)
+    positions = set()
+    for owned in by_role.values():
+        for batch in (owned[at : at + BATCH] for at in range(0, len(owned), BATCH)):
+            asked = (
+                f"SELECT {literal(one)}::text, last_value, is_called FROM {one}" for one in batch
+            )
+            positions.update(owners.rows(database, batch[0], " UNION ALL ".join(asked)))
+    return positions
 
 
 def damaged_sequences(database: Database) -> list[str]:

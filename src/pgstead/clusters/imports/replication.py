@@ -137,7 +137,8 @@ def _alter_worker(copy: Database) -> str:
 
 
 def _has_noted(copy: Database, what: str) -> bool:
-    return bool(copy.value(f"SELECT to_regclass('{fallback.NAME}.{what}') IS NOT NULL"))
+    noted = f"to_regclass('{fallback.NAME}.{what}') IS NOT NULL"
+    return bool(copy.value(f"SELECT {fallback.HAS_OWN_SCHEMA} AND {noted}"))
 
 
 def tighten(copy: Database) -> None:
@@ -160,6 +161,14 @@ def halt(copy: Database, name: str) -> None:
         )
         wait(lambda: not copy.value(worker), deadline=STALL_SECONDS, what="the copy to stop")
         copy.rows(f"{_alter_worker(copy)} RESET log_min_messages")
+    tighten(copy)
+
+
+@contextmanager
+def unchecked(copy: Database) -> Iterator[None]:
+    """Take rows without the checks that the source has run: they would run as the superuser."""
+    copy.rows(fallback.RELAX)
+    yield
     tighten(copy)
 
 
@@ -291,7 +300,7 @@ def _pause_for_snapshots(
                 interval=(0.002, 0.02),
             )
             for one in (source, copy):
-                one.rows("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY; SELECT 1")
+                one.rows("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     except NotReady:
         return False
     except ServerError as error:

@@ -17,6 +17,7 @@ from psycopg import sql
 from pgstead import redaction
 from pgstead.agent.common.urls import ESCAPES, parse_url
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
+from pgstead.agent.postgres.role_code import PLANNING
 from pgstead.clients.postgres import first_line
 from pgstead.clusters.imports.watchdog import Patience, Watchdog
 from pgstead.errors import ClientError, SpecError
@@ -97,7 +98,7 @@ class Database:
     def snapshot(self, exported: str = "") -> Iterator[None]:
         """See the database as it is at the first query, or as that snapshot does."""
         with self.transaction():
-            self.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+            self.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             if exported:
                 self.rows(f"SET TRANSACTION SNAPSHOT {literal(exported)}")
             yield
@@ -135,7 +136,8 @@ class Side:
     def database(self, name: str, **more: str) -> Iterator[Database]:
         """A session in that database. Raises `ServerError`."""
         title = f"{self.title}, database {name}"
-        own = pgoptions(0, synchronous_commit="on" if self.confirms else "local", **READING)
+        commit = "on" if self.confirms else "local"
+        own = pgoptions(0, synchronous_commit=commit, **READING, **PLANNING)
         given: dict[str, Any] = {
             **_PATIENCE,
             **self.parameters,

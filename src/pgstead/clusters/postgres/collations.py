@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from pgstead.agent.common.units import some
+from pgstead.agent.postgres.role_code import SHADOWS
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.postgres.provider import Target, changing, connected, find_primary
@@ -53,6 +54,15 @@ select distinct nspname, relname
  order by 1, 2
 """
 
+_UNTRUSTED = f"""
+with {SHADOWS}
+select schema::regnamespace::text, '"' || nspname || '"'
+  from shadows join pg_namespace on oid = schema
+ where not pg_has_role(owner, (select relowner from pg_class join pg_namespace as n
+   on n.oid = relnamespace where n.nspname = %s and relname = %s), 'USAGE')
+"""  # noqa: S608 - constants only
+"""Schemas through which another role would get the rights of an index's owner, in two spellings."""
+
 
 def outdated(target: Target, previous: Previous) -> Iterator[Outdated]:
     """The databases whose rules changed, with the indexes that depend on them."""
@@ -74,10 +84,13 @@ def outdated_on(
 
 def rebuild(target: Target, previous: Previous, database: str, index: tuple[str, str]) -> None:
     """Rebuild one index while it can be used. Raises `ClientError`."""
-    # The functions of an index may need the search path; they run as the table's owner.
-    with changing(target, previous, database) as server, server.searching(target.search_path):
-        server.unhurried()
-        server.reindex(*index)
+    with changing(target, previous, database) as server:
+        # The functions of an index may need the search path; they run as the table's owner.
+        untrusted = {name for row in server.rows(_UNTRUSTED, *index) for name in row}
+        path = [name for name in target.search_path.split(",") if name.strip() not in untrusted]
+        with server.searching(",".join(path)):
+            server.unhurried()
+            server.reindex(*index)
 
 
 def accept(target: Target, previous: Previous, database: str) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from pgstead.agent.common.units import counted, format_size, some
+from pgstead.agent.postgres import role_code
 from pgstead.clusters.imports import catalog, fence, roles
 from pgstead.clusters.imports.catalog import OWN, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
@@ -258,6 +259,7 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
         (subscriptions, "subscriptions are not copied"),
         (slots, "slots are not copied, so their readers have to begin again"),
     )
+    checked.notes += code_warnings(database, name, ends.here.major if followed else 0)
     if large:
         checked.notes.append(f"{name}: the cut-over compares {counted(large, 'large object')}")
     if followed:
@@ -267,9 +269,16 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
     checked.changes.append(f"{name}: closed to all clients from the cut-over on")
 
 
+def code_warnings(database: Database, name: str, subscriber: int) -> list[str]:
+    """What the stack's superuser may run of its roles' code; `subscriber` is a version, or 0."""
+    code = catalog.exposed_code(database, subscriber=subscriber)
+    return [f"{name}: {role_code.warning('the copy', code)}"] if code else []
+
+
 def to_follow(database: Database, tables: Sequence[Table]) -> list[Table]:
     """Those that can be published."""
-    return [one for one in tables if one.owned and catalog.can_follow(database, one)]
+    del database
+    return [one for one in tables if one.can_follow]
 
 
 def _of_contents(ends: Ends, database: Database) -> Iterator[str]:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import counted, some
+from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
 from pgstead.clusters.imports.catalog import Table
@@ -292,11 +293,11 @@ class Import:
                 first = replication.first_snapshot(ends.source, one.source, one.own)
                 snapshot = holding.enter_context(first)
                 with source.snapshot(snapshot):
-                    schema = catalog.schema(source)
+                    schema = self._schema_to_copy(source, one)
             else:
                 holding.enter_context(source.snapshot())
                 snapshot = source.value("SELECT pg_export_snapshot()")
-                schema = catalog.schema(source)
+                schema = self._schema_to_copy(source, one)
             self.say(f"{one.source}: dump, and restore the schema")
             with waiting_for(f"the dump of {one.source}", LONGEST):
                 ends.call("dump", one.source, one.own, snapshot=snapshot)
@@ -307,10 +308,19 @@ class Import:
         one.copied, one.timeline = schema.digest, ends.here.value(_TIMELINE)
         self._note()
 
+    def _schema_to_copy(self, source: Database, one: Moving) -> catalog.Schema:
+        """Roles may have added code since the question, and a second copy has none."""
+        subscriber = self.ends.here.major if one.follows else 0
+        for warning in checks.code_warnings(source, one.source, subscriber):
+            self.say(warning)
+        return catalog.schema(source)
+
     def _load(self, one: Moving, copy: Database, schema: catalog.Schema) -> None:
         self.say(f"{one.source}: restore rows and indexes")
-        with replication.finding_functions(copy), waiting_for(f"the copy of {one.source}", LONGEST):
+        with replication.unchecked(copy), waiting_for(f"the rows of {one.source}", LONGEST):
             self.ends.call("load", one.source, one.own)
+        with replication.finding_functions(copy), waiting_for(f"the copy of {one.source}", LONGEST):
+            self.ends.call("index", one.source, one.own)
             copy.rows(f"DROP PUBLICATION IF EXISTS {NAME}")
             copy.rows("ANALYZE")
         if differing := schema.differences(catalog.schema(copy)):
@@ -630,6 +640,7 @@ class Import:
             raise self._is_over()
         if self.record.stage is not Stage.RETURNED:
             self._serve_again()
+            self._warn_of_return()
             if not accept(f"Close {self._names} here, and return to {self.ends.source}?"):
                 return None
             seconds = self._return()
@@ -644,6 +655,14 @@ class Import:
                     source.rows(statement)
         self._put_aside()
         return self._end("returned", seconds)
+
+    def _warn_of_return(self) -> None:
+        """The source is closed, so its objects are taken to be those that are here."""
+        for one in self.record.databases:
+            with self.ends.copy(one.target) as copy:
+                if code := catalog.exposed_code(copy):
+                    runner = "the source's login"
+                    self.say(f"{one.source}: {role_code.warning('the return', code, runner)}")
 
     def _return(self) -> float:
         """Writes stop only for the rows that have changed while all the others were copied."""
@@ -674,6 +693,9 @@ class Import:
         self.say(f"{name}: copy what has changed to the source, while writes go on")
         watched = changes.watch(pair.copy, tables)
         with pair.copy.snapshot(), waiting_for(f"the changes of {name}", LONGEST):
+            if tables:  # each read gives its lock back, and a snapshot does not hide a TRUNCATE
+                names = ", ".join(f"ONLY {table.name}" for table in tables)
+                pair.copy.rows(f"LOCK {names} IN ACCESS SHARE MODE")
             contents.make_equal(pair.copy, pair.source, tables)
         return watched
 

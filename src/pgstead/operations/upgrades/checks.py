@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from pgstead.agent.common.units import format_size, some
+from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.upgrades import fallback
@@ -72,7 +73,7 @@ class Checks(Members):
         self.send()
         with waiting_for(f"pg_upgrade's checks on {note.leader}", LONGEST):
             found = self._call(note.leader, "prepare")
-        problems, notes = self._plan_way_back()
+        problems, notes = self._plan_way_back(found["code"])
         of_standbys, copies = self._plan_links(found)
         return Checked(
             self.target.name,
@@ -82,6 +83,11 @@ class Checks(Members):
             (*self._notes(found), *copies, *notes),
             WRITES_STOP + found["seconds"],
         )
+
+    def remaining_problems(self) -> list[str]:
+        """Do what had to wait for the user's answer; nothing is stopped yet."""
+        with waiting_for(f"the last checks on {self.note.leader}", LONGEST):
+            return list(self._call(self.note.leader, "confirm")["problems"])
 
     def _plan_links(self, of_leader: Mapping[str, Any]) -> tuple[list[str], list[str]]:
         """Find the standbys that could not link their files now; gives problems and notes."""
@@ -131,7 +137,7 @@ class Checks(Members):
             layouts=self.layouts,
         )
 
-    def _plan_way_back(self) -> tuple[list[str], list[str]]:
+    def _plan_way_back(self, named_code: Sequence[str]) -> tuple[list[str], list[str]]:
         """Choose the standby that keeps the old version; gives problems and notes."""
         note, leader = self.note, self.session.machine(self.note.leader)
         if not leader.fallback:
@@ -150,6 +156,8 @@ class Checks(Members):
         found["wal_apart"] = [name for name, one in rooms.items() if one["wal_apart"]]
         self.note = replace(note, way=replace(way, databases=found["databases"]))
         problems, notes = fallback.findings(found)
+        if code := [name for name in found["code"] if name not in named_code]:
+            notes.append(role_code.warning(f"while it follows, PostgreSQL {way.old}", code))
         span, room = f"{leader.fallback / 3600:.3g} h", rooms[way.follower]
         if room["free"] < room["needed"]:
             sizes = f"needs {format_size(room['needed'])}, and has {format_size(room['free'])} free"
@@ -167,6 +175,12 @@ class Checks(Members):
             yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
         if found["altered"]:
             yield f"settings made with ALTER SYSTEM are dropped: {', '.join(found['altered'])}"
+        if found["code"]:
+            yield role_code.warning("pg_upgrade", found["code"])
+            yield (
+                "so the new version gets the schema on trial only after you agree, and the expected"
+                " outage leaves out the time for it"
+            )
         yield from left_to_do(found)
 
     def _install(self) -> None:

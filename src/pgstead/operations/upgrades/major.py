@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from pgstead.agent.common.progress import Amount
 from pgstead.agent.failover.cluster import switch_text
 from pgstead.agent.patroni import lost_slots
 from pgstead.agent.upgrades.fallback import NAME
@@ -57,7 +58,7 @@ from pgstead.operations.stored_state import store
 from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do
 from pgstead.operations.upgrades.members import Upgrading, targets
 from pgstead.parallel import together
-from pgstead.waiting import latest, wait, waiting_for
+from pgstead.waiting import wait, waiting_for
 
 PAUSE_SECONDS = 60.0
 """For all members to notice that no failover is to happen."""
@@ -72,7 +73,7 @@ TAKES_KEY = 15.0
 """For Patroni to take the leader key for a primary that runs."""
 
 CATCHES_UP, NEAR = 60.0, 16 << 20
-"""Seconds for the old version to follow within so many bytes."""
+"""Seconds for the old version to get closer, until it follows within so many bytes."""
 
 OF_VERSION = ("file:", "service:")
 """Prefixes of attributes that name the folder of PostgreSQL's programs."""
@@ -144,16 +145,16 @@ def upgrade(
         for planned in _wanted(session):
             work = Upgrade(session, planned, say)
             checked = work.checked()
-            if checked.problems:
+            if not checked.problems and not accept(checked):
+                work.clean()
+                return None
+            if problems := checked.problems or work.remaining_problems():
                 work.clean()
                 raise Refused(
                     f"{checked.name} cannot be upgraded to PostgreSQL {checked.new}:\n  "
-                    + "\n  ".join(checked.problems),
+                    + "\n  ".join(problems),
                     hint="nothing was stopped; `pgstead upgrade --check` repeats the checks",
                 )
-            if not accept(checked):
-                work.clean()
-                return None
             done.append(work.run(tell))
         return tuple(done)
 
@@ -541,14 +542,21 @@ class Upgrade(Checks):
             self._update(follower)
 
     def _following(self) -> Following | None:
-        """The rollback's status, once the old version has caught up, or has had the time to."""
-        return latest(
-            lambda: fallback.look(self.session.platform, self.everyone),
-            lambda seen: not seen or bool(seen.ended) or (seen.is_open and seen.behind < NEAR),
-            deadline=CATCHES_UP,
-            interval=(0.5, 2.0),
-            what=f"PostgreSQL {self.note.old} to catch up",
-        )
+        """The rollback's status, once the old version has caught up, or gets no closer."""
+        answers: list[Following | None] = []
+
+        def is_near() -> bool:
+            answers.append(seen := fallback.look(self.session.platform, self.everyone))
+            return not seen or bool(seen.ended) or (seen.is_open and seen.behind < NEAR)
+
+        def caught_up() -> list[Amount]:
+            lags = [seen.behind for seen in answers if seen and seen.is_open]
+            return [Amount("applying", lags[0] - min(lags), lags[0])] if lags else []
+
+        what = f"PostgreSQL {self.note.old} to catch up"
+        with suppress(NotReady):
+            wait(is_near, deadline=CATCHES_UP, what=what, interval=(0.5, 2.0), progress=caught_up)
+        return answers[-1] if answers else None
 
     def _serve(self) -> None:
         """From here on a failure undoes nothing."""
