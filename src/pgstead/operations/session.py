@@ -698,7 +698,9 @@ def _providers(session: Session) -> Mapping[str, Provider]:
             groups, platform, digest, recorded=recorded, previous=previous
         ),
         "pooler": PoolerProvider(groups, recorded=recorded, previous=previous),
-        "extensions": ExtensionsProvider(groups, recorded=recorded, previous=previous),
+        "extensions": ExtensionsProvider(
+            groups, recorded=recorded, previous=previous, warn=session.warn
+        ),
     }
 
 

@@ -34,6 +34,7 @@ def test_roles_databases_and_rules_follow_the_stack_file(stack: Stack) -> None:
     everything_declared_is_there(stack)
     what_was_changed_by_hand_is_put_back_and_the_rest_left_alone(stack)
     indexes_are_rebuilt_when_the_system_sorts_otherwise(stack)
+    a_script_that_may_call_a_role_is_announced(stack)
     another_locale_is_refused(stack)
     a_role_that_is_nowhere_is_refused(stack)
     a_mistyped_extension_is_named_where_it_stands(stack)
@@ -93,6 +94,17 @@ def indexes_are_rebuilt_when_the_system_sorts_otherwise(stack: Stack) -> None:
     assert "Indexes rebuilt: 1" in stack.run("reindex", file, "--yes").stdout
     assert "in order" in stack.run("reindex", file, "--yes").stdout
     stack.becomes_whole()
+
+
+def a_script_that_may_call_a_role_is_announced(stack: Stack) -> None:
+    ask(stack, "create function mine() returns int language sql as 'select 1'", "--role=shop")
+    extensions = [*DATABASES["shop"]["extensions"], "hstore", "pageinspect"]
+    stack_file(stack, ROLES, {**DATABASES, "shop": {**DATABASES["shop"], "extensions": extensions}})
+    done = stack.run("plan", str(stack.file), code=None)
+    said = " ".join((done.stdout + done.stderr).split())
+    assert "the script of extension pageinspect runs as a superuser" in said
+    assert "these roles have in its schema: shop" in said
+    stack_file(stack, ROLES, DATABASES)
 
 
 def another_locale_is_refused(stack: Stack) -> None:

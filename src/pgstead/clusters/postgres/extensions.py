@@ -6,9 +6,10 @@ So it also makes the slots of a standalone server, which need a plugin and a res
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 
+from pgstead.agent.common.units import some
 from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters.etcd.view import Previous
 from pgstead.clusters.groups import Groups
@@ -40,6 +41,21 @@ from pgstead.machine import OnChange
 from pgstead.membership import Slot
 
 KIND = "extensions"
+
+# A script has its own schema and those of other extensions in its search path. One that is marked
+# `trusted` is written so that it calls nothing of a role's.
+_SCRIPTS_AT_RISK = """
+select distinct name, rolname
+  from pg_available_extensions join pg_available_extension_versions using (name),
+       (select pronamespace, proowner from pg_proc
+        union select oprnamespace, oprowner from pg_operator) as code (schema, owner)
+  join pg_roles on pg_roles.oid = owner
+ where name = any(%s) and version = default_version and version is distinct from installed_version
+   and not trusted and not rolsuper
+   and code.schema in (select extnamespace from pg_extension union select oid from pg_namespace
+                        where oid::regnamespace::text = any(%s))
+ order by 1, 2
+"""
 
 
 def resource_of(target: Target) -> Resource | None:
@@ -79,11 +95,16 @@ class ExtensionsProvider(ClusterProvider):
     """Implements `engine.resource.Provider` for `extensions` resources."""
 
     def __init__(
-        self, groups: Groups, *, recorded: Mapping[str, Recorded], previous: Previous
+        self,
+        groups: Groups,
+        *,
+        recorded: Mapping[str, Recorded],
+        previous: Previous,
+        warn: Callable[[str], None] = lambda _: None,
     ) -> None:
         super().__init__(recorded)
         self.targets = {_address(one): one for one in targets(groups).values()}
-        self.previous = previous
+        self.previous, self.warn = previous, warn
 
     def _observe(self, address: str) -> Observed:
         target = self.targets.get(address)
@@ -115,7 +136,20 @@ class ExtensionsProvider(ClusterProvider):
                 yield name, before.values.get(name) if before else None
             elif held is not None:
                 with connected(target, primary, self.previous, database=name) as server:
-                    yield name, described(server, wanted)
+                    if (there_now := described(server, wanted)) != listed(wanted):
+                        self._warn_of_scripts(server, target, name, wanted)
+                    yield name, there_now
+
+    def _warn_of_scripts(
+        self, server: PostgresClient, target: Target, database: str, wanted: Iterable[str]
+    ) -> None:
+        schemas = [name.strip() for name in target.search_path.split(",")]
+        if risks := server.rows(_SCRIPTS_AT_RISK, list(wanted), schemas):
+            extensions, roles = (some(dict.fromkeys(names)) for names in zip(*risks, strict=True))
+            self.warn(
+                f"in database {database}, the script of extension {extensions} runs as a superuser"
+                f" and may call functions that these roles have in its schema: {roles}"
+            )
 
     def create(self, resource: Resource, *, recorded: Recorded | None) -> Steps:
         """Create what is missing, and update what is old."""
