@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from support import traps
 from support.openstack.fixtures import openstack_lab, openstack_project
 
 __all__ = [
@@ -28,6 +29,13 @@ def pytest_configure() -> None:
     """
     signal.signal(signal.SIGINT, signal.default_int_handler)
     settings.load_profile("project")
+
+
+@pytest.fixture(autouse=True)
+def _no_trap_fires() -> Iterator[None]:
+    """No code of the lived-in database's owner has run as a superuser."""
+    yield
+    assert traps.sprung() == ""
 
 
 @pytest.fixture

@@ -96,6 +96,7 @@ class Pair:
     def upgrade(self, *settings: str) -> None:
         assert self.check()[0] == []
         assert self.call("source", "prepare")["problems"] == []
+        assert self.call("source", "confirm")["problems"] == []
         self.call("source", "stop")
         self.run("cp", "-a", self.folder / "source/data", self.folder / "follower/data")
         self.way = replace(self.way, shared=self.call("source", "convert", pack=False)["shared"])
@@ -221,11 +222,16 @@ def test_a_lived_in_database_is_rolled_back_whole(open_folder: Path, old: int, n
         notes = "\n".join(pair.check()[1])
         for name in ("public.staging", "public.takings", "large object changes (lived_in)"):
             assert name in notes
+        code = pair.call("source", "survey")["code"]
+        assert "lived_in: column gross of public.derived (role shopkeeper)" in code
+        assert ("of traps.guarded" in str(code)) == (old < 16)
         before = lived_in.contents(pair.uri())
 
         pair.upgrade()
         pair.call("source", "finish")
         pair.sql(WRITES)
+        if old >= 16:
+            pair.sql("UPDATE traps.guarded SET n = n + 1", user="shopkeeper")
         written = lived_in.contents(pair.uri()).durable
         rows = {
             name: value

@@ -90,10 +90,14 @@ def _what_is_in_the_way_is_named(old: Source, stack: Stack) -> None:
     assert (checked["method"], checked["no_way_back"]) == ("logical", [])
     assert "public.keyless, public.total" in str(checked["changes"])
     assert "public.bare, public.notes, public.staging" in str(checked["notes"])
+    assert "only if you trust their roles: domain traps.amount (role shopkeeper)" in str(
+        checked["notes"]
+    )
     assert differences(before, contents(old.uri())) == []
 
 
 def _change_what_is_not_followed(uri: str, word: str) -> None:
+    sql(uri, "INSERT INTO traps.unfollowed VALUES (2); UPDATE traps.guarded SET n = n + 1")
     sql(uri, f"INSERT INTO staging SELECT max(id) + 1, '{word}' FROM staging")
     sql(uri, f"""UPDATE notes SET body = '"{word}"'""")
     sql(uri, f"INSERT INTO documents VALUES ('{word}', lo_from_bytea(0, '{word}'))")

@@ -22,7 +22,7 @@ from psycopg.conninfo import make_conninfo
 from pgstead import agent
 from pgstead.agent.upgrades.links import PAGE
 from pgstead.waiting import wait
-from support import lived_in
+from support import lived_in, traps
 from support.backup_server import USER
 from support.lived_in import DATABASE, contents, differences
 
@@ -228,6 +228,7 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         before, layouts = contents(leader.admin), [leader.layout(), standby.layout()]
 
         found = leader.call("prepare")
+        code_waits_for_the_answer(leader)
         assert compared(leader, standby) == []
         assert found["problems"] == standby.call("inspect")["problems"] == []
         (outdated,) = found["outdated"]
@@ -261,12 +262,30 @@ def test_both_keep_all_contents_and_their_disks(open_folder: Path, old: int, new
         standby.pg("pg_amcheck", "--install-missing", "--heapallindexed", database)
 
 
+def code_waits_for_the_answer(leader: Member) -> None:
+    """A generated column is evaluated when its table is made, also in the trial."""
+    owner = make_conninfo(leader.admin, user="shopkeeper", dbname=DATABASE)
+    with psycopg.connect(owner, autocommit=True) as session:
+        session.execute(
+            "CREATE TABLE derived (n int GENERATED ALWAYS AS (traps.spring('generated')) STORED)"
+        )
+        named = "lived_in: column n of public.derived (role shopkeeper)"
+        assert leader.call("confirm")["problems"] == [
+            f"since the check, roles have added code: {named}"
+        ]
+        assert leader.call("prepare")["code"] == [named]
+        assert traps.sprung() == ""
+        assert "does not take the schema" in leader.call("confirm")["problems"][0]
+        assert '"generated"' in traps.sprung()
+        session.execute("DROP TABLE derived")
+
+
 def has_statistics(leader: Member) -> None:
     tables = "SELECT array_agg(DISTINCT tablename::text) FROM pg_stats WHERE inherited = {}"
     assert {"events", "parent"} <= set(leader.sql(tables.format(True)))
     assert {"events_2024", "orders", "late", "child"} <= set(leader.sql(tables.format(False)))
     extended = leader.sql("SELECT array_agg(statistics_name::text) FROM pg_stats_ext")
-    assert set(extended) == {"of_child", "of_events"}
+    assert set(extended) == {"of_child", "of_events", "sampled"}
 
 
 def test_what_the_upgrade_would_stumble_over_is_found_before(open_folder: Path) -> None:

@@ -74,6 +74,13 @@ INSERT INTO bare DEFAULT VALUES;
 CREATE TABLE notes (body json);
 INSERT INTO notes VALUES ('{"a": 1}'), ('{"a": 1}')"""
 
+# The cut-over writes to this table, since nothing follows it.
+_TRAPS = """
+CREATE DOMAIN traps.amount AS int CHECK (VALUE >= traps.spring('domain'));
+CREATE UNLOGGED TABLE traps.unfollowed (n traps.amount CHECK (n >= traps.spring('check')));
+CREATE INDEX ON traps.unfollowed ((n + traps.spring('index expression')));
+INSERT INTO traps.unfollowed VALUES (1)"""
+
 AUDIT = """
 CREATE TABLE ddl (id serial PRIMARY KEY, tag text);
 ALTER TABLE ddl OWNER TO shopkeeper;
@@ -136,7 +143,7 @@ class Source:
 
     def fill(self) -> None:
         """The lived-in databases, and the tables of `Shop`."""
-        lived_in.before_backup(self.uri(), slot=False)
+        lived_in.before_backup(self.uri(), slot=False, more_traps=_TRAPS)
         lived_in.after_backup(self.uri())
         sql(self.uri(), _LEDGER)
         sql(self.uri(), _ADMIN)

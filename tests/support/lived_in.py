@@ -8,6 +8,7 @@
     assert differences(before, contents(admin), unlogged=False, slots=False) == []
 
 `admin` is a superuser's URI or connection string. The server needs `PARAMETERS`.
+The database's owner has laid `support.traps`, so a superuser must not query the schema `traps`.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import psycopg
 from psycopg import sql
 
 from pgstead.agent.postgres.pgoptions import pgoptions
+from support import traps
 
 DATABASE = "lived_in"
 DROPPED = "dropped"
@@ -147,7 +149,12 @@ SELECT setval(oid, pg_sequence_last_value(oid)) FROM pg_class WHERE relkind = 'S
 
 
 def before_backup(
-    admin: str, *, tablespace: Path | str | None = None, slot: bool = True, odd_names: bool = True
+    admin: str,
+    *,
+    tablespace: Path | str | None = None,
+    slot: bool = True,
+    odd_names: bool = True,
+    more_traps: str = "",
 ) -> None:
     """Make the databases. pgaudit is among their extensions if the server has preloaded it.
 
@@ -165,6 +172,7 @@ def before_backup(
             _execute(session, "CREATE EXTENSION pgaudit")
         _execute(session, _SCHEMA)
         _execute(session, "CREATE MATERIALIZED VIEW takings AS SELECT sum(price) FROM orders")
+        traps.lay(session, "shopkeeper", more_traps)
         if slot and not _value(session, f"SELECT count(*) {_THE_SLOT}"):
             _execute(session, f"SELECT pg_create_logical_replication_slot('{SLOT}', 'pgoutput')")
         _add_tablespace(session, "early", tablespace)
@@ -294,7 +302,7 @@ UNION ALL SELECT 'large object ' || oid, (lomowner::regrole, md5(lo_get(oid)))::
 FROM pg_largeobject_metadata"""
 
 _WITH_ROWS = f"""{_OWN}
-SELECT name::text, relkind = 'S', relpersistence = 'u' FROM relations
+SELECT name::text, relkind::text, relpersistence = 'u' FROM relations
 WHERE relkind IN ('r', 'm', 'S') AND relispopulated
   AND NOT (relpersistence = 'u' AND pg_is_in_recovery())"""
 
@@ -321,13 +329,20 @@ def contents(admin: str) -> Contents:
         with _connect(admin, database) as session:
             for name, value in session.execute(_OBJECTS.encode()):
                 found.durable[f"{database}: {name}"] = value
-            for name, sequence, unlogged in session.execute(_WITH_ROWS.encode()).fetchall():
-                query = "SELECT (last_value, is_called)::text FROM {}" if sequence else _DIGEST
+            for name, kind, unlogged in session.execute(_WITH_ROWS.encode()).fetchall():
                 part = found.unlogged if unlogged else found.durable
-                part[f"{database}: rows of {name}"] = _value(session, query.format(name))
+                part[f"{database}: rows of {name}"] = _rows_of(session, name, kind)
             for name, value in session.execute(_SLOTS.encode()):
                 found.slots[f"{database}: slot {name}"] = value
     return found
+
+
+def _rows_of(session: psycopg.Connection, relation: str, kind: str) -> str:
+    if kind == "r" and relation.startswith(f"{traps.SCHEMA}."):  # COPY plans no query
+        with session.cursor().copy(f"COPY {relation} TO STDOUT".encode()) as copy:
+            return str(sorted(copy.rows(), key=str))
+    query = "SELECT (last_value, is_called)::text FROM {}" if kind == "S" else _DIGEST
+    return str(_value(session, query.format(relation)))
 
 
 def differences(
