@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(2400
 
 
 def test_a_member_joins_whose_copy_takes_more_than_ten_minutes(folder: Path) -> None:
-    """160 MB take 640 s at 2 Mbit/s."""
+    """140 MB take 640 s at 2 Mbit/s."""
     with (
         hosts(with_packages=THREE) as lab,
         lab.inside(),
@@ -31,7 +31,7 @@ def test_a_member_joins_whose_copy_takes_more_than_ten_minutes(folder: Path) -> 
         }
         stack.write(cluster, platform=platform(lab, *THREE))
         stack.up()
-        rows = "SELECT repeat('x', 1000) FROM generate_series(1, 117000)"
+        rows = "SELECT repeat('x', 1000) FROM generate_series(1, 101000)"
         members(stack).execute(stack.leader(), f"CREATE TABLE large AS {rows}")
         lab.hosts["db3"].throttle("2mbit")
         with editing(stack) as document:
@@ -42,4 +42,4 @@ def test_a_member_joins_whose_copy_takes_more_than_ten_minutes(folder: Path) -> 
         took = re.search(r"machine.postgres-3: \w+ after ([\d.]+) s", shown)
         assert took, shown
         assert float(took[1]) > 600
-        assert members(stack).one("postgres-3", "SELECT count(*) FROM large") == 117000
+        assert members(stack).one("postgres-3", "SELECT count(*) FROM large") == 101000

@@ -98,6 +98,7 @@ def test_a_slow_copy_is_waited_for_and_one_that_stalls_is_not(server: BackupServ
         slow = Throttle(pass_more)
         slow.wait(lambda: slow.now >= 3 * PATIENCE, progress_of(server, data))
         assert slow.shown[-1].startswith("db2 copying: ")
+        assert min(map(server.sql, (work._SENT, work._SIZE, work._WAL_END))) > 5 * MB
         stalled = r"no progress for 60.0 s waiting for db2: db2 copying: [\d.]+ MB"
         with pytest.raises(NotReady, match=stalled):
             Throttle(lambda: None).wait(bool, progress_of(server, data))

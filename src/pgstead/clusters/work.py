@@ -29,6 +29,7 @@ _NEAR = 32 << 20
 """Bytes of WAL. A standby that keeps up is within two files of the leader."""
 
 _SIZE = "SELECT sum(pg_database_size(oid))::int8 FROM pg_database"
+_SENT = "SELECT sum(backup_streamed)::int8 FROM pg_stat_progress_basebackup"
 _WAL_END = """
 SELECT (CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_lsn()
   WHEN EXISTS (SELECT FROM pg_stat_wal_receiver) THEN pg_last_wal_receive_lsn() END
@@ -55,13 +56,23 @@ class ServerWork:
         if any(work.replayed for work in works.values()):
             ends = together(partial(_ask, _WAL_END), self._sources).values()
             end = max(filter(None, ends), default=0)
-        return [amount for name in works for amount in self._amounts(name, works[name], end)]
+        amounts = [amount for name in works for amount in self._amounts(name, works[name], end)]
+        # Of a machine that cannot be reached, its source still knows how much it has sent.
+        if len(works) < len(self._folders) and (sent := self._any_source(_SENT)):
+            amounts.append(self._copied(COPYING_DATA, sent))
+        return amounts
+
+    def _any_source(self, query: str) -> int:
+        return first_answer(partial(_ask, query), self._sources) or 0
+
+    def _copied(self, stage: str, done: int) -> Amount:
+        self._size = self._size or self._any_source(_SIZE)
+        return Amount(stage, done, self._size)
 
     def _amounts(self, machine: str, work: Work, end: int) -> Iterator[Amount]:
         counters, stage, attempt = self._counters, f"{machine} {work.stage}", work.process
         if work.stage == COPYING_DATA:
-            self._size = self._size or first_answer(partial(_ask, _SIZE), self._sources) or 0
-            yield Amount(stage, work.written, self._size)
+            yield self._copied(stage, work.written)
         elif work.stage == REWINDING:
             yield Amount(stage, work.written)
         elif work.stage in (STARTING, STOPPING):

@@ -14,7 +14,9 @@ from pgstead.clusters import work
 GB = 1 << 30
 
 
-def follow(readings: Iterable[tuple[Work, int]], monkeypatch: pytest.MonkeyPatch) -> Progress:
+def follow(
+    readings: Iterable[tuple[Work | None, int]], monkeypatch: pytest.MonkeyPatch
+) -> Progress:
     """One reading a minute, each with the leader's answer: its position, or its size."""
     monkeypatch.setattr(work, "QUIET_SECONDS", 0)
     amounts, progress = work.ServerWork({"db2": Mock()}, [Mock()]), Progress(0)
@@ -32,6 +34,13 @@ def standby(replayed: float, leader: float) -> tuple[Work, int]:
 def test_a_copy_shows_the_time_left(monkeypatch: pytest.MonkeyPatch) -> None:
     progress = follow(((Work(COPYING_DATA, 7, n * GB), 70 * GB) for n in range(11)), monkeypatch)
     assert progress.text == "db2 copying: 10 GB of 70 GB, about 1 hour left"
+
+
+def test_the_source_tells_of_a_copy_to_a_machine_without_access(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    progress = follow(((None, n * GB) for n in range(1, 11)), monkeypatch)
+    assert (progress.moved, progress.text) == (9 * 60, "copying: 10 GB")
 
 
 def test_a_copy_that_always_fails_is_no_progress(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,6 +132,7 @@ def _copy_leader(
     places = {**homes, **({PG_WAL: wal} if wal else {})}
     first = {key: aside(folder, ".copying") for key, folder in places.items()}
     words = [server.program("pg_basebackup"), "-D", server.data, "-d", leader, "-Xstream", "-cfast"]
+    words.append("--status-interval=1")  # within the leader's wal_sender_timeout
     words += [f"--waldir={first[PG_WAL]}"] if wal else []
     for oid, location in locations.items():
         words += ["-T", "=".join(one.replace("=", "\\=") for one in (location, first[oid]))]

@@ -49,6 +49,7 @@ def copy() -> int:
         parser.add_argument(f"--{name}", required=True)
     given, _ = parser.parse_known_args()
     command = [f"{given.programs}/pg_basebackup", "--no-password", "--checkpoint=fast"]
+    command.append("--status-interval=1")  # within the source's wal_sender_timeout
     command += [f"--pgdata={given.datadir}", f"--dbname={given.connstring}"]
     # The other members copy the standby leader with this method, too, and that has no such slot.
     if f"host={given.source}" in given.connstring.split():

@@ -454,7 +454,11 @@ def _initdb(variables: PatroniServer, locale: Locale) -> list[object]:
 
 
 def _basebackup(variables: PatroniServer) -> list[object]:
-    options: list[object] = [{"checkpoint": "fast"}]
+    """By itself pg_basebackup answers every 10 s, and when it is asked.
+
+    On a slow link that question waits behind WAL, and `wal_sender_timeout` would end the copy.
+    """
+    options: list[object] = [{"checkpoint": "fast"}, {"status-interval": "1"}]
     return [*options, "no-sync"] if variables.patroni.bootstrap_without_sync else options
 
 

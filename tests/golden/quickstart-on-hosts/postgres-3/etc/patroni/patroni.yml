@@ -50,6 +50,7 @@ postgresql:
     pg_rewind: "@{path:/usr/local/lib/pgstead/rewind.sh}"
   basebackup:
     - checkpoint: "fast"
+    - status-interval: "1"
     - "no-sync"
   # What a member that cannot rewind would lose was never confirmed to a client, as long as
   # replication is synchronous; otherwise that is for a person to decide.
