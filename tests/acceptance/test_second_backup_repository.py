@@ -78,6 +78,9 @@ def a_second_is_added_without_a_restart(stack: Stack) -> str:
     (stack.folder / "closed").mkdir(mode=0o555)
     write(stack, "closed")
     assert "correct `backup.second.repository`" in stack.run("up", "--yes", code=1).stderr
+    (stack.folder / "linked").symlink_to("near")
+    write(stack, "linked")
+    assert "the same folder as the other" in stack.run("up", "--yes", code=1).stderr
     write(stack, "far")
     assert f"WAL also goes to {stack.folder}/far/" in str(stack.plan())
     started = "SELECT pg_postmaster_start_time()"

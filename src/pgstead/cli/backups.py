@@ -342,7 +342,9 @@ def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored
 def _show_plan(planned: Restoring, *, keeps: bool) -> None:
     from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
 
-    left = "" if planned.timeline == "latest" else ", which an earlier restore has left"
+    # A repository that is not read together with all others has its timeline named in any case.
+    is_left = planned.timeline != "latest" and planned.place is None
+    left = ", which an earlier restore has left" if is_left else ""
     if since := planned.moment or planned.point_made:
         lost = f"what was written in the last {_span(time.time() - since)}, since {shown(since)}"
     elif planned.point is not None:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.modules.parts.scripts import script
+from pgstead.waiting import wait
 
 pytestmark = pytest.mark.backups
 
@@ -80,3 +81,15 @@ def test_late_answers_that_postgresql_has_passed_are_dropped(tmp_path: Path) -> 
         done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, "has not answered yet" in done.stderr) == (1, True)
     assert {file.stem for file in answers.iterdir()} == {wanted, ahead}
+
+
+def test_a_fetch_that_hangs_ends_with_its_server(tmp_path: Path) -> None:
+    pgbackrest, segment = tmp_path / "pgbackrest", "0" * 23 + "1"
+    pgbackrest.write_text("#!/bin/sh\nexec sleep 120\n")
+    pgbackrest.chmod(0o755)
+    for name in ("hangs", "postmaster.pid"):
+        (tmp_path / name).touch()
+    argv = ["/bin/sh", "-c", script_in(tmp_path), "script", "get", segment, "segment"]
+    assert subprocess.run(argv, cwd=tmp_path, check=False).returncode == 1
+    (tmp_path / "postmaster.pid").unlink()
+    wait(lambda: any(tmp_path.rglob("*.said")), deadline=30, what="the fetch to end")

@@ -52,8 +52,13 @@ def keep_state(server: Server, *, replaces: str, spare: bool = False) -> str | N
     return None
 
 
-def probe_repository(server: Server, *, write: str = "", collect: Sequence[str] = ()) -> list[str]:
-    """Read the repository, and `write` a file; or `collect` such files, and give the missing."""
+def probe_repository(
+    server: Server, *, write: str = "", collect: Sequence[str] = (), others: Sequence[str] = ()
+) -> list[str]:
+    """Read the repository, and `write` a file; or `collect` such files, and give the missing.
+
+    The file must not appear in the `others`, the stack's folders in its other repository.
+    """
     check_mounted(server)
     storage, folder = storage_of(server), f"{server.place}/{server.cluster}"
     if not collect:
@@ -61,6 +66,10 @@ def probe_repository(server: Server, *, write: str = "", collect: Sequence[str] 
     if write:
         _check_pgbackrest(server)
         storage.put(f"{folder}/.{write}", write.encode())
+    for other in set(others) - {server.place}:
+        if os.path.exists(f"{other}/{server.cluster}/.{write}"):
+            storage.remove(f"{folder}/.{write}")
+            raise Failure(f"it is the same folder as the other repository's, {other}")
     missing = [one for one in collect if storage.get(f"{folder}/.{one}") != one.encode()]
     for one in set(collect) - set(missing):
         storage.remove(f"{folder}/.{one}")

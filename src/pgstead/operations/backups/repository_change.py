@@ -231,8 +231,10 @@ def _try_out(
         return [one for one in some if answers[one] is not None]
 
     files = {one: f"probe-{token}-{one}" for one in machines}
+    folders = [place.folder for place in places.all_wanted(session).values() if not place.access]
+    others = folders if len(folders) > 1 else []  # a link or a second mount may join them
     with ExitStack() as lending, waiting_for("the members to try the repository", 300):
-        wrote = each(lambda one: probe(one, write=files[one]), machines)
+        wrote = each(lambda one: probe(one, write=files[one], others=others), machines)
         missing = probe(wrote[0], collect=[files[one] for one in wrote]) if wrote else []
         apart = [one for one in wrote if missing is None or files[one] in missing]
         each(lambda one: probe(one, collect=[files[one]]), apart)

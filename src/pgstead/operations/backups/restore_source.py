@@ -108,8 +108,11 @@ def candidates(
     is_held = any(backup.end <= moment for each in taken.values() for backup in each)
     if not is_held and (former := _former_holding(session, machine, target, source, moment)):
         return [former], errors
-    numbers: dict[str, int | None] = {**places.both_in_use(session), FIRST: None}
     joins = all(taken.values())
+    numbers: dict[str, int | None] = {
+        **places.both_in_use(session),
+        **({FIRST: None} if joins else {}),
+    }
     return [Source(source.system, numbers[n], joins) for n in names if n not in errors], errors
 
 

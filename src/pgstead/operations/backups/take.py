@@ -102,6 +102,11 @@ def _on_each(
         )
 
 
+def full_backups(session: Session, target: Servers, say: Callable[[str], None]) -> None:
+    """Take a full backup in each repository. Raises `NotReady` if one fails."""
+    _in_each(partial(_taken, session, target, full=True, say=say), repositories_of(session))
+
+
 def _in_each(work: Callable[[str], R], repositories: Sequence[str]) -> list[R]:
     """The work in each repository. If it fails in one, the other gets its turn all the same."""
     done, failures = {}, {}

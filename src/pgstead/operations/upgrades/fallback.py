@@ -16,7 +16,6 @@ from functools import partial
 from pathlib import Path
 
 from pgstead.clusters import servers
-from pgstead.clusters.backups import calls, catalog
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -25,6 +24,7 @@ from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.engine.resource import Step
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
 from pgstead.operations.backups.restore import follow
+from pgstead.operations.backups.take import full_backups
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
@@ -262,9 +262,7 @@ class _Return(Upgrade):
     def _back_up(self) -> None:
         """Nothing of the follower's WAL is in the archive."""
         self.say(f"{self.target.name} is back; take a full backup")
-        with waiting_for("a full backup", catalog.LONGEST):
-            leader = servers.leading(self.target)
-            calls.ask(self.session, leader, "backup", kind="full", timeout=calls.LONGEST)
+        full_backups(self.session, self.target, self.say)
 
     def serve_again(self) -> None:
         """Have the new version serve, as before the return began."""
