@@ -35,10 +35,10 @@ def stack() -> Iterator[Stack]:
         yield made
 
 
-def write(stack: Stack, second: str | None) -> None:
+def write(stack: Stack, second: str | None, keep: str = "90d") -> None:
     backup: dict[str, Any] = {"verify": False, "repository": {"folder": f"{stack.folder}/near"}}
     if second:
-        backup["second"] = {"repository": {"folder": f"{stack.folder}/{second}"}, "keep": "90d"}
+        backup["second"] = {"repository": {"folder": f"{stack.folder}/{second}"}, "keep": keep}
     cluster = {**SMALL, "load_balancer": {"members": 0}}
     stack.write(cluster, platform=beside_file(stack), backup=backup, sentinel={"enabled": False})
 
@@ -90,6 +90,9 @@ def a_second_is_added_without_a_restart(stack: Stack) -> str:
     wait(lambda: listed(stack)["second"]["taken"], deadline=180, what="a backup", interval=SLOWLY)
     (conf,) = stack.machine("postgres-1").glob("etc/pgbackrest/second/pgbackrest.conf")
     assert "repo1-retention-full=90\n" in conf.read_text()
+    write(stack, "far", keep="30d")
+    assert "falls from 90 to 30 days" in str(stack.plan())
+    write(stack, "far")
     return before
 
 

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
+from math import ceil
 from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult
 
@@ -306,6 +307,11 @@ class Backup(Model):
         given = {name: value for name, value in self.second if value is not None}
         first = self.model_copy(update={"second": None})
         return {FIRST: first, SECOND: first.model_copy(update=given)}
+
+    @property
+    def days(self) -> int:
+        """`keep` in whole days, as pgBackRest takes it."""
+        return ceil(seconds(self.keep) / DAY)
 
     @property
     def s3(self) -> S3 | None:

@@ -91,12 +91,15 @@ def expand(stack: Stack) -> str:
 def renamed(stack: Stack, name: str) -> str:
     """The stack file, as YAML, for another stack with the same content. References stay.
 
-    It follows no site: it has data of its own.
+    It follows no site: it has data of its own. It sends no heartbeat, which would hide that the
+    original has stopped.
     """
     written: dict[str, Any] = {**stack.written, "name": name}
     if postgres := (written.get("cluster") or {}).get("postgres"):
         own = {key: one for key, one in postgres.items() if key != "follow"}
         written["cluster"] = {**written["cluster"], "postgres": own}
+    if alerts := written.get("alerts"):
+        written["alerts"] = {key: value for key, value in alerts.items() if key != "heartbeat"}
     return _dump(written)
 
 

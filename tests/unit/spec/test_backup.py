@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from pgstead.errors import SpecError
-from pgstead.spec import Stack, from_tree
+from pgstead.spec import Stack, from_tree, loads
+from pgstead.spec.writer import renamed
 
 
 def repository(bucket: str, **others: Any) -> dict[str, Any]:
@@ -135,3 +136,14 @@ def test_a_second_repository_that_cannot_work_is_refused(
 ) -> None:
     with pytest.raises(SpecError, match=words):
         with_second(**second)
+
+
+def test_a_restored_copy_sends_no_heartbeat_for_its_original() -> None:
+    alerts = {
+        "webhook": "https://chat.example.org/a",
+        "heartbeat": "https://watchdog.example.org/a",
+    }
+    stack = from_tree(repository("shop") | {"alerts": alerts}, folder=Path("/nowhere"), environ={})
+    copy = loads(renamed(stack, "copy"), folder=Path("/nowhere"), environ={}).alerts
+    assert copy is not None
+    assert (copy.heartbeat, copy.webhook is None) == (None, False)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from math import ceil
 
 from pgstead.agent.backups.repository_names import FIRST, SECOND
 from pgstead.agent.daemon.keys import FENCED_NOTE
@@ -39,7 +38,7 @@ from pgstead.modules.parts.scripts import (
 )
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
-from pgstead.spec.backup import DAY, S3, Repository, Sftp, repository_key, seconds
+from pgstead.spec.backup import S3, Repository, Sftp, repository_key, seconds
 from pgstead.spec.source import TreePath
 
 __all__ = [
@@ -257,7 +256,7 @@ def _configuration(context: Context, server: Server, name: str, backups: Backups
             *(_sftp(sftp, folder) if sftp else ()),
         ],
         passphrase=context.materials.password("backup"),
-        days=ceil(seconds(settings.keep) / DAY),
+        days=settings.days,
         spool=path(folder_for(name, _SPOOL)),
         locks=path(folder_for(name, _LOCKS)),
         logs=path(folder_for(name, _LOGS)),

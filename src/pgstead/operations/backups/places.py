@@ -43,7 +43,8 @@ class Place:
     another stack's, which this one only restores from. `checked` are the machines that could write
     there. `systems` are the identifiers of the clusters that have archived there, and
     `placeholders` those of the empty ones that a restore started new machines with. `upgrades` has,
-    for each that a major upgrade made, the one whose data it got.
+    for each that a major upgrade made, the one whose data it got. `days` is how long it keeps
+    backups; 0 if that is not known.
     """
 
     folder: str
@@ -54,6 +55,7 @@ class Place:
     systems: tuple[str, ...] = ()
     placeholders: tuple[str, ...] = ()
     upgrades: Mapping[str, str] = field(default_factory=dict)
+    days: int = 0
 
     def __post_init__(self) -> None:
         """Turn the lists of a place that was read from JSON into tuples."""
@@ -100,7 +102,7 @@ def all_wanted(session: Session) -> dict[str, Place]:
         return {}
     key = session.materials.password(BACKUP_KEY)
     return {
-        name: Place(each.place, access(each.settings.repository), key)
+        name: Place(each.place, access(each.settings.repository), key, days=each.settings.days)
         for name, each in backups.of_each_repository().items()
     }
 

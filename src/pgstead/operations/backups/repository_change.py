@@ -53,6 +53,12 @@ def explained(session: Session, plan: Plan) -> Plan:
 def _sentences(session: Session, before: Sequence[Place], after: Sequence[Place]) -> Iterator[str]:
     ended = [old for old in before if old.identity not in {new.identity for new in after}]
     added = [new for new in after if new.identity not in {old.identity for old in before}]
+    for old, new in product(before, after):
+        if old.identity == new.identity and new.days < old.days:
+            yield (
+                f"`keep` of {new.address} falls from {old.days} to {new.days} days: the next expiry"
+                " deletes the older backups"
+            )
     if not after:
         yield "backups end: no WAL is archived, and no backup is taken any more"
     for place in added:
@@ -122,10 +128,10 @@ def _prepared(
     if same is not None and same.access == place.access:
         new = [one.address for one in plan.pending if one.action is Action.CREATE]
         checked = tuple(one for one in same.checked if f"{MACHINE}.{one}" not in new)
-        return replace(same, checked=checked)
+        return replace(same, checked=checked, days=place.days)
     checked = _try_first(session, plan, name, place, only_login=same is not None)
     known = next(filter(place.is_same, (*places.remembered(session), *before)), place)
-    return replace(known, access=place.access, until=None, checked=checked)
+    return replace(known, access=place.access, until=None, checked=checked, days=place.days)
 
 
 def _try_first(
