@@ -98,8 +98,9 @@ def renamed(stack: Stack, name: str) -> str:
     if postgres := (written.get("cluster") or {}).get("postgres"):
         own = {key: one for key, one in postgres.items() if key != "follow"}
         written["cluster"] = {**written["cluster"], "postgres": own}
-    if alerts := written.get("alerts"):
-        written["alerts"] = {key: value for key, value in alerts.items() if key != "heartbeat"}
+    alerts = written.pop("alerts", None) or {}
+    if receivers := {key: value for key, value in alerts.items() if value and key != "heartbeat"}:
+        written["alerts"] = receivers
     return _dump(written)
 
 
