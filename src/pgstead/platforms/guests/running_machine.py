@@ -137,7 +137,7 @@ class RunningMachine:
         wanted = set(paths)
         software = self.machine.software
         if folders := owners(one for one in software.directories if one.path in wanted):
-            self.run(agent.command("files/owners.py", *chain.from_iterable(folders)))
+            self._change_paths("files/owners.py", chain.from_iterable(folders))
         self.write([file for file in software.files if file.path in wanted])
 
     def write(self, files: Sequence[File]) -> None:
@@ -151,7 +151,13 @@ class RunningMachine:
     def remove(self, paths: Sequence[str]) -> None:
         """Remove files."""
         if paths:
-            self.run(agent.command("files/remove.py", *paths))
+            self._change_paths("files/remove.py", paths)
+
+    def _change_paths(self, program: str, words: Iterable[str]) -> None:
+        """The program's own error names the path and the reason."""
+        done = self.way.run(agent.command(program, *words))
+        if done.code != 0:
+            raise PlatformError(f"{self.name}: {done.stderr.strip() or f'exit code {done.code}'}")
 
     def push_units(self, services: Iterable[str]) -> None:
         """Write those services' units."""
