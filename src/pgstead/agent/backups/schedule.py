@@ -153,6 +153,8 @@ def _look_once(server: Server, running: Mapping[str, Any], member: str, peers: P
             server.sql(_NUDGE, seconds=20)
         return _due_on_leader(server, running, peers, timeline_of(own["segment"]))
     server.forget("summary.json", "turn.json")
+    if server.age("unavailable") is None:  # any gap is now one that the leader sees
+        server.forget("hole")
     if "verify" not in running and accept_turn(server, member, peers):
         return Look(server.pause, said=_CHECKING, verb="verify", request={"last": False})
     return Look(server.pause)
