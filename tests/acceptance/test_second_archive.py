@@ -183,3 +183,13 @@ def test_a_full_disk_gets_room_from_what_one_of_them_takes(server: BackupServer)
     there = {file.name for file in (server.data / "pg_wal").iterdir()}
     assert segments <= archived(server, "second") - there
     assert list(server.notes.rglob("hole")) == [server.notes / "hole"]
+
+
+def test_a_repository_that_was_emptied_is_reported_and_set_up_again(server: BackupServer) -> None:
+    server.ask("backup", kind="full")
+    shutil.rmtree(server.root.parent / "first/stack")
+    assert "main backups emptied" in alerts(server)
+    due = server.ask("look", running={}, ended={})
+    server.ask(due["verb"], **due["request"])
+    assert alerts(server) == {}
+    arrive(server, "first", write(server, 1))

@@ -149,6 +149,10 @@ def everything_comes_back_from_the_second(stack: Stack) -> None:
     said = stack.run("destroy", "--yes", "--delete-data").stderr
     assert "in the first repository may lack the last writes" in " ".join(said.split())
     shutil.rmtree(stack.folder / ".pgstead")
-    restore(stack, "--latest", "--passphrase-file", "passphrase")
+    said = restore(stack, "--from", f"{stack.folder}/far", "--passphrase-file", "passphrase")
+    assert "only such a repository has are not restored" in said
     assert notes(stack) == wanted
+    # The first may come back, with timelines that the second never got.
+    assert execute(stack.dsn(), "SELECT timeline_id FROM pg_control_checkpoint()")[0] > 32
+    assert listed(stack, code=1)["second"]["holes"] == []
     stack.up()  # the lost one holds up no repair

@@ -44,6 +44,8 @@ def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
         "backup_idle_seconds": answer["backup_idle"],
         "leader_error": "",
         "not_checked": answer.get("not_checked") or None,
+        "refusal": answer.get("refusal", ""),
+        "emptied": answer.get("emptied", False),
         "expiry_failed": answer.get("expiry", {}).get("said", ""),
     }
 
@@ -64,7 +66,8 @@ def backup_problems(
         )
         words = f"{found['waiting']} files of WAL wait for the repository, the oldest for"
         minutes = found["waiting_seconds"] // 60
-        yield "archive", f"{words} {minutes} minutes; beyond {limit}, WAL is dropped"
+        why = f" ({found['refusal'].splitlines()[0]})" if found["refusal"] else ""
+        yield "archive", f"{words} {minutes} minutes{why}; beyond {limit}, WAL is dropped"
     if follows:
         return
     gap = "a gap in the WAL archive: a full backup is due"
@@ -100,6 +103,8 @@ def backup_warnings(found: Mapping[str, Any]) -> dict[str, str]:
             f"the check of {local_time(verified['at'])} found corruption in"
             f" {', '.join(verified['damaged'])}. After the repair, run `pgstead backup verify`"
         )
+    if found["emptied"]:
+        said["emptied"] = "all backups are gone from the repository; a full backup follows"
     if found["expiry_failed"]:
         said["expiry"] = (
             f"old backups cannot be removed, so the repository grows: {found['expiry_failed']}"

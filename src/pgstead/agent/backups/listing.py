@@ -262,7 +262,9 @@ def _read_histories(
             if since != entry["time"]:
                 text = server.backrest("repo-get", f"{noted['root']}/{name}", seconds=20)
             noted["histories"][name] = (entry["time"], text)
-            found[timeline_of(name)] = read_history(timeline_of(name), entry["time"], text)
+            line = read_history(timeline_of(name), entry["time"], text)
+            if line.left:  # else it only stands for a number that was skipped
+                found[line.number] = line
     return found
 
 

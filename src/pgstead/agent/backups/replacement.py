@@ -56,13 +56,19 @@ from pgstead.agent.backups.recovery import (
     put_back_records,
     settings_for,
 )
+from pgstead.agent.backups.repository import archived_histories
 from pgstead.agent.backups.server import Failure, Server, run_tool
 from pgstead.agent.backups.watch import Watch
 from pgstead.agent.common.files import read_text, sync_folder, write_durably
 from pgstead.agent.common.process import reason_of
 from pgstead.agent.common.wait import attempts
+from pgstead.agent.common.wal import timeline_of
+from pgstead.agent.patroni.skipped_timelines import write_placeholders
 
 _RESTORING, _DISCARDED = ".restoring", ".replaced"
+
+_UNSEEN_TIMELINES = 32
+"""Failovers and switchovers that a repository is taken to have missed at most."""
 
 # How far a restore is. From _KEEPING on, the server's own folders have changed.
 _BEGUN, _RESTORED, _PAUSED, _RECOVERED, _KEEPING, _FILLING, _PLACED, _CONFIRMED = range(8)
@@ -386,6 +392,9 @@ def _recover(
         for name in names_in(f"{server.data}/{PG_WAL}"):
             if name.endswith(".history"):
                 shutil.copy(f"{server.data}/{PG_WAL}/{name}", copy.folder(PG_WAL))
+    is_alone = server.other and not server.then_conf and request.timeline != "latest"
+    if is_alone and not (journal.same_cluster or request.apart):
+        _skip_unseen_timelines(server, copy, request.timeline)
     # Without a command, its WAL waits to be archived until it has taken the server's place.
     settings = {**settings_for(server, copy), **journal.limits, "archive_mode": "on"}
     with HandStarted(server, copy, settings) as postgres:
@@ -407,6 +416,17 @@ def _recover(
     _settle_settings(server, copy, apart=request.apart)
     journal.checkpoint = server.control().get("Latest checkpoint location", "")
     journal.reach(_RECOVERED)
+
+
+def _skip_unseen_timelines(server: Server, copy: Copy, followed: str) -> None:
+    """The lost cluster may have gone on in the repository that is not read.
+
+    That one would refuse the WAL of another timeline with the same number, or mix the two.
+    """
+    own = int(server.control(copy.data)["Latest checkpoint's TimeLineID"])
+    own = int(followed) if followed.isdigit() else own
+    newest = max((own, *map(timeline_of, archived_histories(server))))
+    write_placeholders(copy.data, own, newest + _UNSEEN_TIMELINES)
 
 
 def _check_prepared(postgres: HandStarted, limit: int) -> None:

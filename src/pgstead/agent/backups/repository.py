@@ -75,15 +75,20 @@ def _is_newer(one: str, other: str) -> bool:
     return os.stat(one).st_mtime_ns > os.stat(other).st_mtime_ns
 
 
+def archived_histories(server: Server) -> list[str]:
+    """The names of the timelines' history files in the archive."""
+    for newest in archive_ids(server)[-1:]:
+        folder = f"archive/{server.stanza()}/{newest}"
+        return server.backrest("repo-ls", folder, "--filter=[.]history$", seconds=20).split()
+    return []
+
+
 def _archive_histories(server: Server) -> None:
     """Archive the history of earlier timelines, which may have begun without this repository.
 
     What the archive has stays as it is: the time of the file tells when its timeline began.
     """
-    there = ""
-    for newest in archive_ids(server)[-1:]:
-        folder = f"archive/{server.stanza()}/{newest}"
-        there = server.backrest("repo-ls", folder, "--filter=[.]history$", seconds=20)
+    there = archived_histories(server)
     for name in sorted(os.listdir(f"{server.data}/pg_wal")):
         if name.endswith(".history") and name not in there:
             server.backrest("--no-archive-async", "archive-push", f"{server.data}/pg_wal/{name}")

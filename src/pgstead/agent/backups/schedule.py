@@ -168,6 +168,8 @@ def _due_on_leader(server: Server, running: Mapping[str, Any], peers: Peers, tim
         found = survey(server, THOROUGH, _LISTING_SECONDS)  # files may have come back
     if found.stanza is None:
         raise Failure(found.error)
+    if not found.stanza.archive:  # as on a new disk in the same place
+        server.forget("ready")
     seen = _situation(server, found, found.stanza, timeline)
     # What this machine dropped is now a gap that every member sees, or another member had it.
     settled = found.listing.caught_up and seen.owed != "gap"

@@ -17,6 +17,7 @@ from pgstead.agent.backups.listing import (
     Effort,
     Listing,
     list_archive,
+    read_note,
     read_stanza,
     runs_as_leader,
     waiting_files,
@@ -34,7 +35,8 @@ class Survey:
 
     `dropped` tells that this machine dropped WAL. `check`, `not_checked`, `failed` and `expiry` are
     records, the last two of failures. `schedule_idle` are the seconds since the schedule last
-    looked, `backup_idle` those since a running backup last made progress.
+    looked, `backup_idle` those since a running backup last made progress. `refusal` is why the
+    repository did not take WAL last. It was `emptied` if it had backups, and has none.
     """
 
     waiting: int
@@ -51,6 +53,8 @@ class Survey:
     damaged: tuple[DamagedFile, ...] = ()
     not_checked: dict[str, Any] = field(default_factory=dict)
     expiry: dict[str, Any] = field(default_factory=dict)
+    refusal: str = ""
+    emptied: bool = False
 
 
 def backups_state(
@@ -72,6 +76,7 @@ def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Sur
         dropped=server.age("hole") is not None,
         schedule_idle=_schedule_idle(server),
         backup_idle=_backup_idle(server),
+        refusal=(read_text(server.note("refusal")) or "").strip() if waiting else "",
     )
     try:
         stanza = read_stanza(server, seconds)
@@ -85,6 +90,7 @@ def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Sur
             if stanza.busy and server.age("looked") is None
             else found.schedule_idle,
             stanza=stanza,
+            emptied=_was_emptied(server, stanza),
             listing=listing,
             holes=holes(stanza.taken, listing.timelines),
             damaged=damaged_files(server, stanza),
@@ -101,6 +107,13 @@ def survey(server: Server, effort: Effort, seconds: float = INFO_SECONDS) -> Sur
     if found.stanza and runs_as_leader(server):
         write_note(server, "summary.json", _summary(found, found.stanza))
     return found
+
+
+def _was_emptied(server: Server, stanza: Stanza) -> bool:
+    had_backups = bool(read_note(server, "had-backups.json"))
+    if stanza.taken and not had_backups:
+        write_note(server, "had-backups.json", {})
+    return had_backups and not stanza.taken
 
 
 def _summary(found: Survey, stanza: Stanza) -> dict[str, Any]:

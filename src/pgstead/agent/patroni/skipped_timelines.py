@@ -23,6 +23,11 @@ def skip_timelines(data: str, taken: int = 0) -> None:
     with open(f"{data}/patroni.dynamic.json", encoding="utf-8") as file:
         last = max(json.load(file).get(SKIPPED) or 0, taken)
     newest = max((timeline_of(file.name) for file in _history_files(data)), default=1)
+    write_placeholders(data, newest, last)
+
+
+def write_placeholders(data: str, newest: int, last: int) -> None:
+    """Skip the timelines after `newest`, up to `last`. Standbys will ask for each of these files."""
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
             file.write(_PLACEHOLDER)

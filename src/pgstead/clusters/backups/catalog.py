@@ -92,7 +92,8 @@ class Backups:
     The schedule, and a running backup, last gave a sign so many `idle_seconds` ago. `leader_error`
     says why the leader cannot read the repository, if a standby can. A cluster that `follows`
     another site takes no backups. `not_checked` is the last check, if it could not be made.
-    `expiry_failed` says why old backups could not be removed.
+    `expiry_failed` says why old backups could not be removed, `refusal` why the repository takes no
+    WAL. It was `emptied` if it had backups, and has none.
 
     Where the stack has two repositories, `repository` is `first` or `second`. If only the other one
     can be read, `error` says why.
@@ -117,6 +118,8 @@ class Backups:
     expiry_failed: str = ""
     repository: str = ""
     error: str = ""
+    refusal: str = ""
+    emptied: bool = False
 
     @property
     def title(self) -> str:

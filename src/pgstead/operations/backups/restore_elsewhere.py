@@ -142,6 +142,16 @@ def _search(
     return inventory.search(session, place, passphrase, repository=wanted.repository)
 
 
+def _search_both(
+    session: Session, passphrase_file: Path | None
+) -> tuple[tuple[Found, ...], tuple[str, ...]]:
+    """Of two repositories, the one that the user has not named may have the newer state."""
+    with suppress(NotReady):
+        if repositories_of(session)[1:]:
+            return inventory.search(session, None, read_passphrase(passphrase_file), former=False)
+    return (), ()
+
+
 def _repository_of(session: Session, place: places.Place) -> str | None:
     """Which of the stack's two repositories a place is in, if any."""
     own = places.all_wanted(session)
@@ -188,13 +198,16 @@ def bring_back(
         _check_has_backups(session)
         _check_leads(session)
         found, unread = _search(session, place, wanted, passphrase_file)
-        talk.asking.warn(unread)
+        in_both, unseen = _search_both(session, passphrase_file) if place else (found, unread)
+        talk.asking.warn(tuple(dict.fromkeys((*unread, *unseen))))
+        if unseen and repositories_of(session)[1:]:
+            talk.asking.warn(("writes that only such a repository has are not restored",))
         _check_empty(session, found)
         picked = _pick(session, found, wanted, chosen, place or "its repository")
         stack, is_lost = session.stack, not session.state.materials()
     content: Mapping[str, Any] = {"stack": stack.name, "resources": [], "applies": []}
     if is_lost:
-        content = _newest_state(found, next(iter(picked.values())))
+        content = _newest_state((*found, *in_both), next(iter(picked.values())))
         _check_gone(stack, file, content["stack_id"])
     for name, one in picked.items():
         talk.say(f"{name} gets the data of cluster {one.cluster.id}: {one.cluster.in_words}")

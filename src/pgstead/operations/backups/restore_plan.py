@@ -234,7 +234,7 @@ class _Search:
         read = repositories_read(self.session, self.source)
         if not read:
             return self.source.place is not None
-        return len(read) == 1 and (self.wanted.moment, self.wanted.point) != (None, None)
+        return len(read) == 1 and any((self.wanted.moment, self.wanted.point, self.source.system))
 
     def goal(self, now: float) -> tuple[Choice, _Stop]:
         """Raises `SpecError` and `Refused` where it cannot be reached."""
