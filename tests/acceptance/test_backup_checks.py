@@ -124,6 +124,8 @@ def test_without_room_the_checksums_in_the_repository_are_verified(server: Backu
         assert not found.verified.ok
         assert named in found.verified.said
 
+    server.ask("backup", kind="incr")
+    assert [taken.kind for taken in backups(server).taken] == ["full", "full"]
     a_full_backup_follows_one_without_a_manifest(server)
     server.ask("verify")
     found = backups(server)
@@ -136,4 +138,4 @@ def a_full_backup_follows_one_without_a_manifest(server: BackupServer) -> None:
     for manifest in server.repository.glob("*/backup/*/[0-9]*/backup.manifest*"):
         manifest.write_text("damaged")
     server.ask("backup", kind="incr")
-    assert [taken.kind for taken in backups(server).taken] == ["full", "full"]
+    assert [taken.kind for taken in backups(server).taken] == ["full"] * 3

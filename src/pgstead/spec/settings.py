@@ -212,7 +212,7 @@ class Password(Model):
 
 
 _NOT_RENEWED = {
-    "backup": "the backups could no longer be read",
+    "backup": "the backups could no longer be read; give a `value` and new repositories",
     "recovery": "nobody would know the state's new passphrase; give it as `value`",
     "ssh-keys": "pgstead could no longer log in to the machines",
 }

@@ -45,6 +45,7 @@ def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
     try:
         check_answers(server)
         prepare_stanza(server)
+        kind = "full" if _has_doubtful_base(server) else kind
         while not _backed_up(server, kind, reason):
             if reason:
                 return  # the other one may be all that was due
@@ -61,6 +62,15 @@ def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
     if kind == "full" and (server.age("hole") or 0) > time.time() - began:
         server.forget("hole")
     expire(server)
+
+
+def _has_doubtful_base(server: Server) -> bool:
+    """Whether a restore has failed since the last full backup, whose files the next would need."""
+    check = last_record(server, None, "check")
+    if not check or check["ok"]:
+        return False
+    taken = read_stanza(server, server.patience).taken
+    return all(backup.end < check["at"] for backup in taken if backup.kind == "full")
 
 
 def expire(server: Server) -> None:

@@ -27,7 +27,7 @@ def skip_timelines(data: str, taken: int = 0) -> None:
 
 
 def write_placeholders(data: str, newest: int, last: int) -> None:
-    """Skip the timelines after `newest`, up to `last`. Standbys will ask for each of these files."""
+    """Skip the timelines after `newest`, up to `last`. Standbys ask for each of these files."""
     for timeline in range(last, newest, -1):  # they count only once the lowest is there
         with open(f"{data}/pg_wal/{timeline:08X}.history", "x", encoding="utf-8") as file:
             file.write(_PLACEHOLDER)
