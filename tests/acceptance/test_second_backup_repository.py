@@ -149,6 +149,8 @@ def everything_comes_back_from_the_second(stack: Stack) -> None:
     said = stack.run("destroy", "--yes", "--delete-data").stderr
     assert "in the first repository may lack the last writes" in " ".join(said.split())
     shutil.rmtree(stack.folder / ".pgstead")
+    (stack.folder / "near").rmdir()
+    (stack.folder / "near").symlink_to("near")  # which not even root can read
     said = restore(stack, "--from", f"{stack.folder}/far", "--passphrase-file", "passphrase")
     assert "only such a repository has are not restored" in said
     assert notes(stack) == wanted
