@@ -94,17 +94,9 @@ def run(
     return finished
 
 
-_LONGEST_POLL = 24 * 24 * 3600.0
-"""Seconds: poll(2) takes milliseconds, in 31 bits."""
-
-
 def _output(process: subprocess.Popen[str], stdin: str | None, timeout: float) -> tuple[str, str]:
     with process:
         try:
-            while timeout > _LONGEST_POLL:
-                with suppress(subprocess.TimeoutExpired):
-                    return process.communicate(stdin, _LONGEST_POLL)
-                stdin, timeout = None, timeout - _LONGEST_POLL
             return process.communicate(stdin, timeout)
         except BaseException:
             process.kill()

@@ -20,8 +20,11 @@ T = TypeVar("T")
 PATIENCE = 600.0
 """Seconds without progress after which a command is given up."""
 
-LONGEST = 365 * 24 * 3600.0
-"""Every command on a machine has a time limit; this one is not meant to be reached."""
+LONGEST = 24 * 24 * 3600.0
+"""Every command on a machine has a time limit; this one is not meant to be reached.
+
+A longer one would not fit into the 31 bits of milliseconds that poll(2) takes.
+"""
 
 ANSWER_SECONDS = 15.0
 """For one reading: a machine that hangs must not hold up the wait."""

@@ -67,9 +67,3 @@ def test_output_can_go_to_a_file(tmp_path: Path) -> None:
 def test_an_unknown_user_is_told_of() -> None:
     with pytest.raises(MissingSoftware, match="no user 'nobody-of-that-name'"):
         run(["/bin/true"], user="nobody-of-that-name")
-
-
-def test_a_time_limit_may_be_longer_than_one_poll(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run(["cat"], stdin="hello", timeout=365 * 86400).stdout == "hello"
-    monkeypatch.setattr("pgstead.run._LONGEST_POLL", 0.01)
-    assert run(["/bin/sh", "-c", "cat; sleep 0.1"], stdin="hello", timeout=60).stdout == "hello"
