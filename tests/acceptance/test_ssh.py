@@ -178,7 +178,7 @@ def test_a_file_arrives_whole_with_owner_and_mode(server: Server, made: Make, pl
 def test_what_cannot_be_written_changes_nothing(made: Make, place: Path) -> None:
     (place / "conf.yml").write_text("old")
     with pytest.raises(
-        PlatformError, match=r"conf\.yml could not be written on machine vm1: chown"
+        PlatformError, match=r"conf\.yml could not be written on machine vm1: .*there is no user"
     ):
         made().push(File(str(place / "conf.yml"), "new", owner="nobody-of-that-name"))
     assert [path.name for path in place.iterdir()] == ["conf.yml"]
