@@ -1,4 +1,4 @@
-"""Backups of 2 GB and their restore, beside pgBackRest called by hand; and what archiving costs."""
+"""Backups and their restore, beside pgBackRest called by hand; and what archiving costs."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ from quickstart import PGSTEAD, stack
 
 SCALE = 130
 """Of pgbench: 2 GB."""
+
+LARGE_SCALE = 1200
+"""15 GB without indexes. Starting the command and listing the backups take a second, whatever the size."""
 
 CLIENTS = 8
 STEPS = ("restore postgres-", "recover to ", "stop PostgreSQL")
@@ -89,6 +92,26 @@ def restored(file: Path) -> tuple[float, float]:
     return replay - copy, monotonic() - done
 
 
+def large_backups(rounds: int) -> list[Measure]:
+    """Full backups of one member, at a size at which copying takes most of the time."""
+    hand, ours = [], []
+    with stack(postgres={"members": 1}) as file:
+        file.write_text(f"{file.read_text()}backup: {{verify: false}}\n")
+        pgstead("up", file, "--yes")
+        pgbench(file, "-i", "-q", "-Idtg", f"-s{LARGE_SCALE}")
+        pgstead("backup", file, "--full")  # it waits for the WAL of the load
+        folder = machine(file)
+        call, data = by_hand(folder), folder / "var/lib/postgresql/data"
+        for number in range(1, rounds + 1):
+            hand.append(call(data, "--type=full", "backup"))
+            ours.append(seconds([PGSTEAD, "backup", file, "--full"])[0])
+            note(f"round {number} of {rounds}: large backup {hand[-1]:.1f} and {ours[-1]:.1f} s")
+        pgstead("destroy", file, "--yes", "--delete-data", "--delete-backups")
+    taken = Measure("full backup of 15 GB, by hand", tuple(hand))
+    by_us = Measure("pgstead backup --full of 15 GB", tuple(ours))
+    return [taken, by_us, ratio("backup, pgstead to by hand", by_us, taken, 1.1)]
+
+
 def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
     """All of it; nothing without root, since pgBackRest is called as the servers' user."""
     if shutil.which("pgbackrest") is None or subprocess.getoutput("id -u") != "0":
@@ -133,7 +156,7 @@ def measure(rounds: int = 3, duration: int = 20) -> list[Measure]:
         ratio("pgbench: without archiving to with it", plainly, archiving, 1.1),
         taken,
         by_us,
-        ratio("backup, pgstead to by hand", by_us, taken, 1.1),
+        *large_backups(rounds),
         restoring,
         restoring_too,
         ratio("restore, pgstead to by hand", restoring_too, restoring, 1.1),
