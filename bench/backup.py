@@ -19,7 +19,7 @@ SCALE = 130
 """Of pgbench: 2 GB."""
 
 LARGE_SCALE = 1200
-"""15 GB without indexes. Starting the command and listing the backups take a second, whatever the size."""
+"""15 GB without indexes. The command takes a second more than its copying, whatever the size."""
 
 CLIENTS = 8
 STEPS = ("restore postgres-", "recover to ", "stop PostgreSQL")
