@@ -66,11 +66,11 @@ def take_backup(server: Server, *, kind: str, reason: str = "") -> None:
 
 def _has_doubtful_base(server: Server) -> bool:
     """Whether a restore has failed since the last full backup, whose files the next would need."""
-    check = last_record(server, None, "check")
-    if not check or check["ok"]:
+    tested = last_record(server, None, "check")
+    if not tested or tested["ok"]:
         return False
     taken = read_stanza(server, server.patience).taken
-    return all(backup.end < check["at"] for backup in taken if backup.kind == "full")
+    return all(backup.end < tested["at"] for backup in taken if backup.kind == "full")
 
 
 def expire(server: Server) -> None:
