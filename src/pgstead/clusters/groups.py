@@ -111,6 +111,7 @@ class PatroniScope:
 
     `poolers` are the load balancers with a connection pooler for it, by machine name. `previous`
     knows passwords that its roles may still have. `folders` are as those of `Groups`.
+    `balancers` are all load balancers that may lead to it, with or without a pooler.
     """
 
     name: str
@@ -118,6 +119,7 @@ class PatroniScope:
     poolers: Mapping[str, LoadBalancer] = field(default_factory=dict)
     previous: Previous = field(default=never, repr=False, compare=False)
     folders: Mapping[str, DataFolder] = field(default_factory=dict, repr=False, compare=False)
+    balancers: Mapping[str, LoadBalancer] = field(default_factory=dict)
 
     @property
     def address(self) -> str:
@@ -242,7 +244,9 @@ def group(
     return Groups(
         {name: EtcdCluster(name, m, previous=previous) for name, m in etcd.items()},
         {
-            name: PatroniScope(name, m, _poolers(m, by_name), previous, folders(m))
+            name: PatroniScope(
+                name, m, _poolers(m, by_name), previous, folders(m), _balancers(m, by_name)
+            )
             for name, m in patroni.items()
         },
         standalone,
@@ -260,6 +264,19 @@ def _poolers(
         name: one
         for name, machine in machines.items()
         if isinstance(one := machine.membership, LoadBalancer) and one.pooler_password in passwords
+    }
+
+
+def _balancers(
+    members: Mapping[str, PatroniMember], machines: Mapping[str, Machine]
+) -> dict[str, LoadBalancer]:
+    """Those that name one of the members, or that know their servers by DNS only."""
+    names = {*members, *(member.name for member in members.values())}
+    return {
+        name: balancer
+        for name, machine in machines.items()
+        if isinstance(balancer := machine.membership, LoadBalancer)
+        and (not balancer.members or names.intersection(balancer.members))
     }
 
 
