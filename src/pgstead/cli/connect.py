@@ -10,7 +10,7 @@ import typer
 from rich.text import Text
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, split_file
-from pgstead.cli.terminal import Format, err, out, print_json
+from pgstead.cli.terminal import Format, err, out, print_json, warn
 from pgstead.connection import Target
 from pgstead.drivers import Driver
 
@@ -36,6 +36,22 @@ REPORTS = Annotated[bool, typer.Option("--reports", help="Connect to a standby t
 
 
 POOLED = Annotated[bool, typer.Option("--pooled", help="Connect through the connection pooler.")]
+
+
+DIRECT = Annotated[
+    bool, typer.Option("--direct", help="Connect to the members themselves, with no load balancer.")
+]
+
+
+CLIENT = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        metavar="ADDRESS",
+        help="With --direct: check that the members admit this address, not this computer's.",
+        show_default=False,
+    ),
+]
 
 
 ADMIN = Annotated[bool, typer.Option("--admin", help="Connect as the superuser.")]
@@ -70,6 +86,21 @@ def _chosen(
     return Target.REPLICA if read_only else endpoint or Target.PRIMARY, name
 
 
+def _check_client(address: str | None, *, direct: bool = True) -> None:
+    if address is None:
+        return
+    from ipaddress import ip_address  # noqa: PLC0415 - start-up time
+
+    if not direct:
+        words = "is only for --direct: otherwise PostgreSQL sees the load balancer's address"
+        raise typer.BadParameter(words, param_hint="--from")
+    try:
+        ip_address(address)
+    except ValueError:
+        words = f"must be an IP address, given {address!r}"
+        raise typer.BadParameter(words, param_hint="--from") from None
+
+
 def dsn(
     file: StackFile = DEFAULT_FILE,
     *,
@@ -89,12 +120,15 @@ def dsn(
         Driver | None, typer.Option("--for", help=FOR, case_sensitive=False, show_default=False)
     ] = None,
     both_sites: BOTH = False,
+    direct: DIRECT = False,
+    client: CLIENT = None,
 ) -> None:
     """Print a connection string that is ready to use."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect import dsn_with_advice  # noqa: PLC0415 - start-up time
 
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
+    _check_client(client, direct=direct)
     with telling():
         found = dsn_with_advice(
             file,
@@ -105,8 +139,11 @@ def dsn(
             database=database,
             driver=driver,
             both_sites=both_sites,
+            direct=direct,
+            client=client,
         )
     typer.echo(found.text)
+    warn(found.warnings)
     _advise(found.advice)
 
 
@@ -136,6 +173,8 @@ def env(
     admin: ADMIN = False,
     form: Output = Format.TEXT,
     both_sites: BOTH = False,
+    direct: DIRECT = False,
+    client: CLIENT = None,
 ) -> None:
     """Write what an application elsewhere needs: the CA and its environment."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
@@ -146,6 +185,7 @@ def env(
     if at is not None and not at.is_absolute():
         raise typer.BadParameter(f"must begin with /, given {at}", param_hint="--at")
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
+    _check_client(client, direct=direct)
     with telling():
         done = write_client_files(
             file,
@@ -157,10 +197,14 @@ def env(
             role=name,
             database=database,
             both_sites=both_sites,
+            direct=direct,
+            client=client,
         )
+    warn(done.warnings)
     if form is Format.JSON:
         files = [str(one) for one in done.files]
-        print_json({"files": files, "at": str(done.at), "advice": list(done.advice)})
+        sentences = {"advice": list(done.advice), "warnings": list(done.warnings)}
+        print_json({"files": files, "at": str(done.at), **sentences})
         return
     uses = (
         "the CA's certificate",
@@ -184,6 +228,7 @@ def psql(
     reports: REPORTS = False,
     pooled: POOLED = False,
     admin: ADMIN = False,
+    direct: DIRECT = False,
 ) -> None:
     """Open psql, connected to the stack.
 
@@ -194,7 +239,16 @@ def psql(
 
     file, arguments = split_file(words)
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports)
-    run(file, target, arguments, admin=admin, role=name, database=database, watching=telling)
+    run(
+        file,
+        target,
+        arguments,
+        admin=admin,
+        role=name,
+        database=database,
+        watching=telling,
+        direct=direct,
+    )
 
 
 def access(
@@ -208,14 +262,9 @@ def access(
     form: Output = Format.TEXT,
 ) -> None:
     """Show whether a role may log in, and which rule decides."""
-    from ipaddress import ip_address  # noqa: PLC0415 - start-up time
+    from pgstead.operations.access import decide  # noqa: PLC0415 - start-up time
 
-    from pgstead.operations.access import decide  # noqa: PLC0415
-
-    try:
-        ip_address(address)
-    except ValueError:
-        raise typer.BadParameter("must be an IP address", param_hint="--from") from None
+    _check_client(address)
     found = decide(file, role, address, database)
     if form is Format.JSON:
         print_json(asdict(found))

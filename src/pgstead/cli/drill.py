@@ -69,6 +69,9 @@ def drill(
         typer.Option("--yes-really", help="Allow a drill on a stack marked `production: true`."),
     ] = False,
     form: Output = Format.TEXT,
+    direct: Annotated[
+        bool, typer.Option("--direct", help="Also write with the string of `dsn --direct`.")
+    ] = False,
 ) -> int:
     """Break a cluster on purpose, and measure the outage.
 
@@ -94,7 +97,9 @@ def drill(
     file = find_file(file)
     _check(fault, every=every, random=random, report=report)
     _check_random(rounds, seed, minutes, random=random)
-    wanted = Wanted(tuple(fault or ()), rounds, tuple(demands or ()), patience, really=really)
+    wanted = Wanted(
+        tuple(fault or ()), rounds, tuple(demands or ()), patience, really=really, direct=direct
+    )
     if random:
         seed = secrets.randbelow(1_000_000) if seed is None else seed
         wanted = replace(wanted, seed=seed, minutes=minutes or wanted.minutes)

@@ -8,9 +8,9 @@ from __future__ import annotations
 import itertools
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pgstead.drills.ledger import Attempt, Log, Work
 from pgstead.drills.table import TABLE
@@ -54,16 +54,26 @@ class Style:
 
 
 class Client:
-    """A client with its own thread; `addresses` are libpq URIs, tried one after another."""
+    """A client with its own thread; `addresses` are libpq URIs, tried one after another.
+
+    `aliases` replace what the server says, where other clients know it by another address.
+    """
 
     def __init__(
-        self, style: Style, addresses: Sequence[str], rows: Iterator[int], *, name: str = ""
+        self,
+        style: Style,
+        addresses: Sequence[str],
+        rows: Iterator[int],
+        *,
+        name: str = "",
+        aliases: Mapping[str, str] | None = None,
     ) -> None:
         self.style = style
         self.name = name or style.name
         self._listed = addresses
         self._addresses = itertools.cycle(addresses)
         self._rows = rows
+        self._aliases = aliases or {}
         self._ending = threading.Event()
         self._over = threading.Event()
         self._attempts: list[Attempt] = []
@@ -138,7 +148,7 @@ class Client:
         return None, READ if self.style.work is Work.READ else WATCH
 
     def _note(self, row: int | None, sent: float, *, said: str = "", error: str = "") -> None:
-        attempt = Attempt(row, sent, time.monotonic(), error, said)
+        attempt = Attempt(row, sent, time.monotonic(), error, self._aliases.get(said, said))
         self._attempts.append(attempt)
         if attempt.acknowledged:
             self._streak.go_on(attempt.ended)
@@ -183,6 +193,8 @@ WRITERS = (
         pause=0.05,
     ),
 )
+DIRECT = Style("direct", Work.WRITE, connect_timeout=TIMEOUT, in_order=True)
+DIRECT_TIMEOUT = replace(DIRECT, name="direct-timeout", timeout=TIMEOUT)
 READER = Style("reader", Work.READ, timeout=TIMEOUT, connect_timeout=TIMEOUT)
 WATCHER = Style("", Work.WATCH, timeout=1.0, connect_timeout=1.0, pause=0.05)
 
@@ -231,11 +243,17 @@ def _last_error(log: Log) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Endpoints:
-    """Where clients connect to: libpq URIs of one host each; `members` by machine."""
+    """Where clients connect to: libpq URIs of one host each; `members` by machine.
+
+    The `direct` writers join the others. `aliases` give the address at which load balancers reach
+    a member, by the one at which these writers do.
+    """
 
     primary: Sequence[str]
     replica: Sequence[str]
     members: dict[str, str]
+    direct: Sequence[tuple[Style, Sequence[str]]] = ()
+    aliases: Mapping[str, str] = field(default_factory=dict)
 
 
 def start(endpoints: Endpoints, writers: Sequence[tuple[Style, Sequence[str]]] = ()) -> Load:
@@ -246,6 +264,7 @@ def start(endpoints: Endpoints, writers: Sequence[tuple[Style, Sequence[str]]] =
     rows = numbering()
     writers = writers or [(style, endpoints.primary) for style in WRITERS]
     clients = [Client(style, addresses, rows) for style, addresses in writers]
+    clients += [Client(*writer, rows, aliases=endpoints.aliases) for writer in endpoints.direct]
     if endpoints.replica:
         clients.append(Client(READER, endpoints.replica, rows))
     clients += [Client(WATCHER, [uri], rows, name=name) for name, uri in endpoints.members.items()]

@@ -10,7 +10,14 @@ from pathlib import Path
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import SpecError
-from pgstead.operations.connect import AUTHORITY, by_name, chosen, with_both_sites, write_private
+from pgstead.operations.connect import (
+    AUTHORITY,
+    OTHER_CLIENTS,
+    chosen,
+    direct_warnings,
+    for_application,
+    write_private,
+)
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 
@@ -25,6 +32,7 @@ class ClientFiles:
     files: tuple[Path, ...]
     at: Path
     advice: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 def write_client_files(
@@ -38,17 +46,22 @@ def write_client_files(
     role: str | None = None,
     database: str | None = None,
     both_sites: bool = False,
+    direct: bool = False,
+    client: str | None = None,
 ) -> ClientFiles:
     """Write the CA's certificate and the environment, with the password, to `folder`.
 
     `at` is the absolute path of that folder for the application, if it is another one there. The
     environment is written twice: Docker keeps quotes as part of a value, and shells need them.
+    The members of a `direct` connection are asked whether they admit the address `client`.
     """
     folder = folder.absolute()
     with open_session(file) as session:
-        found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
-        if both_sites:
-            found = with_both_sites(session, found, target, driver)
+        found = chosen(session, target, admin=admin, role=role, database=database, direct=direct)
+        found = for_application(
+            session, found, target, driver, both_sites=both_sites, direct=direct
+        )
+        warnings = direct_warnings(session, found, client, both_sites=both_sites) if direct else ()
         authority = found.ca.read_text(encoding="utf-8")
     there = replace(found, ca=(at or folder) / AUTHORITY)
     values = variables(there, driver)
@@ -68,7 +81,9 @@ def write_client_files(
             f"cannot write to {folder}: {error.strerror}", hint="name another folder with --to"
         ) from None
     notes = tuple(advice(there, driver, with_password=True))
-    return ClientFiles(tuple(folder / name for name in texts), at or folder, notes)
+    if direct and client is None:
+        notes += (OTHER_CLIENTS,)
+    return ClientFiles(tuple(folder / name for name in texts), at or folder, notes, warnings)
 
 
 def _spare_others(folder: Path, texts: Mapping[str, str]) -> None:

@@ -21,6 +21,7 @@ from pgstead.errors import MissingSoftware, PgsteadError, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.modules.sites import pairing_of
+from pgstead.operations.access import refusals
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.site_refusals import is_following
 from pgstead.operations.sites import open_other
@@ -32,17 +33,22 @@ AUTHORITIES = "both-sites.crt"
 
 
 def connections(
-    session: Session, *, admin: bool = False, role: str | None = None, database: str | None = None
+    session: Session,
+    *,
+    admin: bool = False,
+    role: str | None = None,
+    database: str | None = None,
+    direct: bool = False,
 ) -> dict[Target, Connection]:
     """The connection to each endpoint of the stack's PostgreSQL.
 
     By default as the application; a role gets a database that it owns, and a database the role that
-    owns it, where one is left out.
+    owns it, where one is left out. `direct` ones name the members, and no load balancer.
 
     Writes the CA certificate and the passfile (0600) to the stack's folder next to the state.
     Raises `SpecError` if the stack has no PostgreSQL, or more than one, or no such role.
     """
-    address, access, _, endpoints = _postgres(session.machines)
+    address, access, _, endpoints = _postgres(session.machines, direct=direct)
     who, held = _administrator(access, database) if admin else _identity(access, role, database)
     password = _applied(session, address, who)
     authority, passfile = session.client_folder / AUTHORITY, _passfile(session, who)
@@ -69,7 +75,12 @@ def _named(session: Session, endpoint: Endpoint) -> Endpoint:
 
 
 def with_both_sites(
-    session: Session, connection: Connection, target: Target, driver: Driver | None
+    session: Session,
+    connection: Connection,
+    target: Target,
+    driver: Driver | None,
+    *,
+    direct: bool = False,
 ) -> Connection:
     """The connection that finds whichever site takes writes; it tries this one first.
 
@@ -87,7 +98,7 @@ def with_both_sites(
     try:
         with open_other(session) as other:
             other.use_running()
-            *_, endpoints = _postgres(other.machines)
+            *_, endpoints = _postgres(other.machines, direct=direct)
             theirs = _named(other, endpoints[target]) if target in endpoints else None
     except PgsteadError as error:
         words = f"the addresses of {known.name} are not known: {error.message}"
@@ -153,10 +164,7 @@ def for_first_write(session: Session) -> Connection | None:
     usual = _if_any(session).get(Target.PRIMARY)
     if usual is None or not any(_restricts(m.variables) for m in session.stack.modules.values()):
         return usual
-    servers = (m for m in session.machines if not isinstance(m.membership, LoadBalancer))
-    *_, direct = _postgres(servers)
-    admin = connections(session, admin=True)[Target.PRIMARY]
-    return replace(admin, endpoint=direct[Target.PRIMARY])
+    return connections(session, admin=True, direct=True)[Target.PRIMARY]
 
 
 def _restricts(variables: Mapping[str, object]) -> bool:
@@ -166,7 +174,7 @@ def _restricts(variables: Mapping[str, object]) -> bool:
 
 
 def _postgres(
-    machines: Iterable[Machine],
+    machines: Iterable[Machine], *, direct: bool = False
 ) -> tuple[str, PostgresAccess, str, dict[Target, Endpoint]]:
     """The address of its resource, its roles, its CA certificate and its endpoints."""
     members = [m.membership for m in machines]
@@ -185,7 +193,7 @@ def _postgres(
         ports = {Target.PRIMARY: server.port, Target.POOLED: server.pooler_port}
         here = {one: Endpoint([(server.address, port)]) for one, port in ports.items() if port}
         return address, server.access, server.ca, here
-    balancers = [m for m in members if isinstance(m, LoadBalancer)]
+    balancers = [] if direct else [m for m in members if isinstance(m, LoadBalancer)]
     first = patroni[0]
     return address, first.access, first.operator.ca, _endpoints(patroni, balancers)
 
@@ -280,10 +288,11 @@ def write_private(file: Path, text: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Printed:
-    """A connection string, and what its user should know, in whole sentences."""
+    """A connection string, what its user should know, and why it may not work: whole sentences."""
 
     text: str
     advice: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 def dsn(
@@ -296,9 +305,11 @@ def dsn(
     database: str | None = None,
     driver: Driver | None = None,
     both_sites: bool = False,
+    direct: bool = False,
 ) -> str:
     """The string for that driver; without one, a libpq URI without timeouts.
 
+    A `direct` string names the members themselves, and is by default for libpq, with its timeouts.
     Raises `SpecError` if the stack has no such endpoint or never came up.
     """
     return dsn_with_advice(
@@ -310,6 +321,8 @@ def dsn(
         database=database,
         driver=driver,
         both_sites=both_sites,
+        direct=direct,
+        check=False,
     ).text
 
 
@@ -323,12 +336,24 @@ def dsn_with_advice(
     database: str | None = None,
     driver: Driver | None = None,
     both_sites: bool = False,
+    direct: bool = False,
+    client: str | None = None,
+    check: bool = True,
 ) -> Printed:
-    """As `dsn`, with what the string cannot carry."""
+    """As `dsn`, with what the string cannot carry.
+
+    With `check`, the members of a `direct` string are asked whether they admit the address
+    `client`, by default this computer's.
+    """
+    driver = driver or (Driver.LIBPQ if direct else None)
     with open_session(file) as session:
-        found = by_name(session, chosen(session, target, admin=admin, role=role, database=database))
-        if both_sites:
-            found = with_both_sites(session, found, target, driver)
+        found = chosen(session, target, admin=admin, role=role, database=database, direct=direct)
+        found = for_application(
+            session, found, target, driver, both_sites=both_sites, direct=direct
+        )
+        warnings: tuple[str, ...] = ()
+        if direct and check:
+            warnings = direct_warnings(session, found, client, both_sites=both_sites)
         is_paired = bool((other := pairing_of(session.materials).other) and other.stack_id)
         hosts = {one.address for one in session.machines}
         several = len(found.endpoint.hosts) > 1 or (
@@ -342,14 +367,61 @@ def dsn_with_advice(
     notes: tuple[str, ...] = (_NOT_POOLED,) if admin and target is Target.POOLED else ()
     if is_paired and not both_sites and target in (Target.PRIMARY, Target.POOLED):
         notes += (_ONE_SITE,)
+    if direct and client is None:
+        notes += (OTHER_CLIENTS,)
     if driver is None:
         notes += (_USE_FOR,) if several else ()
         return Printed(found.uri(with_password=with_password), notes)
     return Printed(
         connection_string(found, driver, with_password=with_password),
         (*notes, *advice(found, driver, with_password=with_password)),
+        warnings,
     )
 
+
+def for_application(
+    session: Session,
+    connection: Connection,
+    target: Target,
+    driver: Driver | None,
+    *,
+    both_sites: bool,
+    direct: bool,
+) -> Connection:
+    """The connection as an application gets it. Raises `SpecError` if its driver cannot use it."""
+    found = by_name(session, connection)
+    if both_sites:
+        found = with_both_sites(session, found, target, driver, direct=direct)
+    if direct and driver is Driver.NODE and len(found.endpoint.hosts) > 1:
+        raise SpecError(
+            "node's pg takes only one host, so it cannot choose among the members",
+            hint="leave out --direct, and give the load balancers a `virtual_ip`",
+        )
+    return found
+
+
+def direct_warnings(
+    session: Session, connection: Connection, client: str | None, *, both_sites: bool
+) -> tuple[str, ...]:
+    """Why an application at the address `client` would not get in by that direct connection."""
+    found = refusals(session, connection, client)
+    if both_sites:
+        with open_other(session) as other:
+            other.use_running()
+            return (*found, *refusals(other, connection, client))
+    if connection.endpoint.session == "primary" and is_following(session):
+        following = (
+            f"{session.stack.name} follows another site, so this string finds no primary until it"
+            " is promoted. Add --read-only to read here."
+        )
+        return (*found, following)
+    return found
+
+
+OTHER_CLIENTS = (
+    "PostgreSQL sees the application's own address. For one on another machine, add --from ADDRESS"
+    " to check that the members admit it, and open their port to it."
+)
 
 _NOT_POOLED = "The pooler lets no superuser in: leave out --pooled."
 
@@ -362,12 +434,22 @@ _USE_FOR = (
 
 
 def chosen(
-    session: Session, target: Target, *, admin: bool, role: str | None, database: str | None
+    session: Session,
+    target: Target,
+    *,
+    admin: bool,
+    role: str | None,
+    database: str | None,
+    direct: bool = False,
 ) -> Connection:
     """The connection to one endpoint. Raises `SpecError` if the stack has none such."""
+    if direct and target is Target.POOLED:
+        raise SpecError(
+            "a direct connection passes no pooler", hint="leave out either --direct or --pooled"
+        )
     session.must_be_at_home()
     session.use_running()
-    found = connections(session, admin=admin, role=role, database=database)
+    found = connections(session, admin=admin, role=role, database=database, direct=direct)
     if target is Target.REPORTS and target not in found:
         raise SpecError(
             f"{session.stack.name} has no standby that never leads",
@@ -377,8 +459,9 @@ def chosen(
         what, key = _MISSING[target]
         words = f"{session.stack.name} has no {what}"
         alone = any(isinstance(m.membership, StandaloneServer) for m in session.machines)
-        where = "server" if alone and target is Target.POOLED else "load balancer"
-        raise SpecError(words, hint=f"add `{key}` to its {where}")
+        if alone and target is Target.REPLICA:
+            raise SpecError(words, hint="a standalone server has no standby: leave out --read-only")
+        raise SpecError(words, hint=f"add `{key}` to its {'server' if alone else 'load balancer'}")
     return found[target]
 
 
@@ -397,13 +480,14 @@ def psql(
     role: str | None = None,
     database: str | None = None,
     watching: Callable[[], AbstractContextManager[object]] = nullcontext,
+    direct: bool = False,
 ) -> None:
     """Replace this process by psql, connected. Raises `MissingSoftware` without psql.
 
     What comes before, and may wait for hosts, runs inside `watching`.
     """
     with watching(), open_session(file) as session:
-        found = chosen(session, target, admin=admin, role=role, database=database)
+        found = chosen(session, target, admin=admin, role=role, database=database, direct=direct)
         if found.endpoint.session == "primary" and is_following(session):
             found = replace(found, endpoint=replace(found.endpoint, session="prefer-standby"))
     uri = connection_string(found, Driver.DUMP, with_password=False)

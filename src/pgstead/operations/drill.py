@@ -12,12 +12,12 @@ from typing import Protocol
 from urllib.parse import quote
 
 from pgstead import spec
-from pgstead.clusters.groups import group
+from pgstead.clusters.groups import PatroniScope, group
 from pgstead.clusters.patroni.settings import parameters
 from pgstead.connection import Connection, Endpoint, Target
 from pgstead.drills import asserts, random_faults, rounds
 from pgstead.drills.agents import DrilledAgents
-from pgstead.drills.cluster import DrilledCluster, look, scope_of
+from pgstead.drills.cluster import DrilledCluster, balancers, look, scope_of
 from pgstead.drills.fault import Fault
 from pgstead.drills.faults import ALL, FREEZING, sites
 from pgstead.drills.faults.members import MEMBER_FAULTS
@@ -30,7 +30,8 @@ from pgstead.drills.schedule import round_seeds
 from pgstead.drills.setup import Clients, DrillSetup, Stop
 from pgstead.drills.table import Table
 from pgstead.drills.verdict import Verdict
-from pgstead.drills.workload import Endpoints, start
+from pgstead.drills.workload import DIRECT, DIRECT_TIMEOUT, Endpoints, start
+from pgstead.drivers import Driver, connection_string
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.operations import drill_reports, sentinel_events
@@ -60,7 +61,8 @@ class Wanted:
 
     `demands` are assertions (`drills.asserts`). `patience` is how many seconds to wait for
     recovery. `really` allows a stack that is marked as production. With a `seed`, random rounds
-    replace the faults, and none begins after so many `minutes`.
+    replace the faults, and none begins after so many `minutes`. With `direct`, one more writer
+    connects to the members themselves.
     """
 
     faults: tuple[str, ...]
@@ -70,6 +72,7 @@ class Wanted:
     really: bool = False
     seed: int | None = None
     minutes: float = 10.0
+    direct: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +145,7 @@ def drill(
             setup, swap = _swapping(pair, wanted, watching.happened)
             chosen = [swap]
         else:
-            setup = _setup(session, wanted.patience, watching.happened)
+            setup = _setup(session, wanted, watching.happened)
         seen = setup.look() if session.brought_back else _cluster(session)
         left_out = {f.name: why for f in chosen if (why := f.refused(seen))}
         able = [fault for fault in chosen if fault.name not in left_out]
@@ -284,7 +287,7 @@ def _check_production(file: Path, *, really: bool) -> None:
         )
 
 
-def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> DrillSetup:
+def _setup(session: Session, wanted: Wanted, tell: Callable[[str], None]) -> DrillSetup:
     """What the rounds need of this stack.
 
     Raises `Refused` unless the stack is healthy, or was just repaired after an earlier drill.
@@ -302,7 +305,7 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         session.check_held()
         wait(
             lambda: not trouble(),
-            deadline=patience,
+            deadline=wanted.patience,
             what="the cluster to be healthy before the next round",
             error=trouble,
             sleep=stop.pause,
@@ -324,14 +327,16 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
     primary = connections(session)[Target.PRIMARY]
 
     def start_for(cluster: DrilledCluster, fault: str) -> Clients:
+        frozen, used = fault in FREEZING, endpoints
+        if wanted.direct:
+            used = _with_direct(endpoints, [session], cluster.leader, frozen=frozen)
         if cluster.host is None:
             if cluster.no_host != NO_HOSTS:
                 tell(f"a fault of the leader spares the rest of its host: {cluster.no_host}")
-            return start(endpoints)
+            return start(used)
         commit = str(parameters(cluster.scope.first.settings).get("synchronous_commit", "on"))
-        frozen = fault in FREEZING
         return start_on_hosts(
-            cluster, cluster.host, endpoints, primary, frozen=frozen, commit=commit, tell=tell
+            cluster, cluster.host, used, primary, frozen=frozen, commit=commit, tell=tell
         )
 
     return DrillSetup(
@@ -343,7 +348,7 @@ def _setup(session: Session, patience: float, tell: Callable[[str], None]) -> Dr
         stop,
         lambda: session.sentinels_held(DRILL),  # not the agents: that would delay their failover
         lambda since: sorted((*_done(session, since), *agents.events(since))),
-        patience,
+        wanted.patience,
         start_for,
     )
 
@@ -386,13 +391,7 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
     first, second = (pair, pair.reversed()) if pair.here.look().leads else (pair.reversed(), pair)
     if first.other and (slots := first.here.logical_slots()):
         raise Refused(f"a swap would lose the logical replication slots {', '.join(slots)}")
-    ends = {one.stack.name: _endpoints(one) for one in (first.session, second.session)}
-    writable = "&target_session_attrs=read-write"
-    endpoints = Endpoints(
-        [uri + writable for one in ends.values() for uri in one.primary],
-        [uri for one in ends.values() for uri in one.replica],
-        {f"{site}/{k}": uri for site, one in ends.items() for k, uri in one.members.items()},
-    )
+    endpoints = _of_both_sites((first.session, second.session), direct=wanted.direct)
     setup = DrillSetup(
         Table(endpoints.primary, stop.pause),
         lambda: start(endpoints),
@@ -437,17 +436,56 @@ def _endpoints(session: Session) -> Endpoints:
     members = {
         name: Endpoint([(member.address, member.port)]) for name, member in scope.members.items()
     }
-    # What a failover loses depends on it, so the writers commit as the stack file says.
-    commit = parameters(scope.first.settings).get("synchronous_commit")
-    as_stated = f"&options={quote(f'-c synchronous_commit={commit}')}" if commit is not None else ""
     return Endpoints(
-        tuple(uri + as_stated for uri in _named_uris(primary)),
+        tuple(uri + _as_stated(scope) for uri in _named_uris(primary)),
         _named_uris(replica) if replica else (),
         {
             name: replace(primary, endpoint=one).uri(with_password=True) + APPLICATION
             for name, one in members.items()
         },
     )
+
+
+def _of_both_sites(sessions: Sequence[Session], *, direct: bool) -> Endpoints:
+    ends = {one.stack.name: _endpoints(one) for one in sessions}
+    writable = "&target_session_attrs=read-write"
+    endpoints = Endpoints(
+        [uri + writable for one in ends.values() for uri in one.primary],
+        [uri for one in ends.values() for uri in one.replica],
+        {f"{site}/{k}": uri for site, one in ends.items() for k, uri in one.members.items()},
+    )
+    return _with_direct(endpoints, sessions) if direct else endpoints
+
+
+def _as_stated(scope: PatroniScope) -> str:
+    """What a failover loses depends on it, so the writers commit as the stack file says."""
+    commit = parameters(scope.first.settings).get("synchronous_commit")
+    return f"&options={quote(f'-c synchronous_commit={commit}')}" if commit is not None else ""
+
+
+def _with_direct(
+    endpoints: Endpoints, sessions: Sequence[Session], leader: str = "", *, frozen: bool = False
+) -> Endpoints:
+    """Add a writer with the string of `dsn --direct`, at its worst: it tries the `leader` first.
+
+    The kernel of a `frozen` machine answers, so that only a timeout of its own frees the writer.
+    """
+    uris, aliases, style = [], {}, DIRECT_TIMEOUT if frozen else DIRECT
+    for site in sessions:
+        found, scope = (
+            connections(site, direct=True)[Target.PRIMARY],
+            scope_of(group(site.machines)),
+        )
+        first = scope.members[leader].address if leader else None
+        for place in sorted(found.endpoint.hosts, key=lambda one: one[0] != first):
+            one = replace(found, endpoint=replace(found.endpoint, hosts=[place]))
+            uri = connection_string(one, Driver.LIBPQ, with_password=False)
+            uris.append(uri + APPLICATION + _as_stated(scope))
+            if balancers(group(site.machines)):
+                aliases[place[0]] = site.facts.peer_address(place[0])
+        if seconds := dict(found.endpoint.options).get("connect_timeout"):
+            style = replace(style, connect_timeout=float(seconds) or None)
+    return replace(endpoints, direct=[(style, uris)], aliases=aliases)
 
 
 def _named_uris(connection: Connection) -> tuple[str, ...]:

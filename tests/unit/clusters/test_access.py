@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pgstead.clients.postgres import AccessLine
-from pgstead.clusters.postgres.hba import Attempt, decisive
+from pgstead.clusters.postgres.hba import Attempt, by_host_name, decisive
 from pgstead.modules.base import Facts
 from pgstead.modules.parts.hba import hba_lines
 from pgstead.spec import parse
@@ -87,3 +87,14 @@ def test_words_with_a_meaning(
     line = AccessLine(1, "hostssl", databases, roles, "all", None, "scram-sha-256")
     attempt = Attempt("ada", "team", "192.0.2.1", ("ada", "team"))
     assert (decisive([line], attempt) is line) is holds
+
+
+def test_lines_that_name_hosts_are_left_to_the_server() -> None:
+    texts = (
+        "hostssl all other web.example.org cert",
+        "hostssl all shop samenet scram-sha-256",
+        "host all all all reject",
+    )
+    lines = [one for number, text in enumerate(texts) if (one := read(text, number))]
+    attempt = Attempt("shop", "shop", "10.1.2.3")
+    assert (by_host_name(lines, attempt), decisive(lines, attempt)) == ([lines[1]], lines[2])

@@ -63,8 +63,10 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Serve:
     return make
 
 
-def ran(server: FakeServer, style: Style, *hosts: str) -> tuple[Attempt, ...]:
-    client = Client(style, hosts or ["one"], numbering())
+def ran(
+    server: FakeServer, style: Style, *hosts: str, aliases: dict[str, str] | None = None
+) -> tuple[Attempt, ...]:
+    client = Client(style, hosts or ["one"], numbering(), aliases=aliases)
     client.start()
     assert server.enough.wait(10)
     client.end()
@@ -83,6 +85,13 @@ def test_a_persistent_client_keeps_its_connection_and_counts_its_rows(serve: Ser
     )
     assert {each.said for each in attempts} == {"10.0.0.1"}
     assert all(each.sent <= each.ended for each in attempts)
+
+
+def test_a_server_with_two_addresses_counts_as_one(serve: Serve) -> None:
+    server = serve("192.0.2.1", most=2)
+    aliases = {"192.0.2.1": "10.0.0.1"}
+    attempts = ran(server, Style("it", Work.WRITE, pause=0.0), aliases=aliases)
+    assert {each.said for each in attempts} == {"10.0.0.1"}
 
 
 def test_after_an_error_it_goes_to_the_next_host_with_a_new_row(serve: Serve) -> None:

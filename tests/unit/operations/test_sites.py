@@ -180,6 +180,16 @@ def test_one_string_names_both_sites_and_trusts_both(east: Path, west: Path) -> 
     assert (west.parent / "app/ca.crt").read_text() == authorities
 
 
+def test_a_direct_string_names_the_members_of_both_sites(east: Path, west: Path) -> None:
+    direct = partial(dsn, target=Target.PRIMARY, admin=False, with_password=False, direct=True)
+    own, other, both = (
+        conninfo_to_dict(uri)["host"]
+        for uri in (direct(west), direct(east), direct(west, both_sites=True))
+    )
+    assert both == f"{own},{other}"
+    assert member(east).address in str(other).split(",")
+
+
 def test_no_string_for_both_sites(east: Path, west: Path) -> None:
     asked = partial(dsn, east, Target.PRIMARY, admin=False, with_password=False, both_sites=True)
     with pytest.raises(SpecError, match="only one host"):

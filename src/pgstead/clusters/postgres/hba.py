@@ -28,12 +28,21 @@ def decisive(lines: Iterable[AccessLine], attempt: Attempt) -> AccessLine | None
     return next((line for line in lines if _holds(line, attempt)), None)
 
 
+def by_host_name(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLine]:
+    """The lines that may hold for it, by a host's name, samehost or samenet."""
+    named = (line for line in lines if line.address not in (None, "all") and line.netmask is None)
+    return [line for line in named if _is_login(line, attempt)]
+
+
 def _holds(line: AccessLine, attempt: Attempt) -> bool:
+    return _is_login(line, attempt) and _is_address(line, attempt.address)
+
+
+def _is_login(line: AccessLine, attempt: Attempt) -> bool:
     return (
         line.kind in ENCRYPTED
         and any(_is_database(one, attempt) for one in line.databases)
         and any(_is_role(one, attempt) for one in line.roles)
-        and _is_address(line, attempt.address)
     )
 
 
