@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import shlex
@@ -118,6 +119,30 @@ Recreate = Annotated[
         metavar="ADDRESS",
         help="Recreate this resource even though its data is lost; a cluster (etcd.NAME) "
         "stands for its members.",
+    ),
+]
+
+
+def _limit_waiting(
+    context: typer.Context, param: typer.CallbackParam, seconds: float | None
+) -> None:
+    """It holds while the command runs. The parameter's name is a field of `ClientWaits`."""
+    if seconds is not None:
+        from pgstead.clusters.client_waits import waiting_for_clients  # noqa: PLC0415 - start-up
+
+        if not math.isfinite(seconds):
+            raise typer.BadParameter(f"{seconds} is not a number of seconds")
+        context.with_resource(waiting_for_clients(**{param.name or "": seconds}))
+
+
+WaitTransactions = Annotated[
+    float | None,
+    typer.Option(
+        "--wait-transactions",
+        metavar="SECONDS",
+        min=0,
+        help="How long to wait for long transactions before the leader stops (default: 10).",
+        callback=_limit_waiting,
     ),
 ]
 

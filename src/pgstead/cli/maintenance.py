@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import (
+    WaitTransactions,
     Yes,
     as_called,
     at_most,
@@ -26,6 +27,7 @@ def maintenance(
         bool, typer.Option("--reboot", help="Reboot the host and take it back, in one go.")
     ] = False,
     yes: Yes = False,
+    transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Take a host out of service, to reboot it or work on it.
 

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
+from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, WaitTransactions, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
 
 
@@ -18,11 +18,11 @@ def switchover(
     ] = None,
     yes: Yes = False,
     form: Output = Format.TEXT,
+    transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Make a standby the new leader.
 
-    No data is lost. The write outage is about 2 s; with --to it is about 2 s more, since the
-    other standbys then wait before they follow the new leader.
+    No data is lost. Pooled clients wait for under a second; other clients reconnect once.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.switchover import switchover as run  # noqa: PLC0415
@@ -36,13 +36,14 @@ def switchover(
         err().print("Nothing was changed.")
     elif form is Format.JSON:
         names = {"from": done.before, "to": done.after}
-        print_json(
-            {**names, "seconds": round(done.seconds, 2), "needs_reindex": done.needs_reindex}
-        )
+        facts = {"needs_reindex": done.needs_reindex, "ended_transactions": list(done.ended)}
+        print_json({**names, "seconds": round(done.seconds, 2), **facts})
     else:
         out().print(
             f"{done.after} is the new leader, after {done.seconds:.1f} s (before: {done.before})"
         )
+        for transaction in done.ended:
+            out().print(f"Ended a long transaction: {transaction}", markup=False)
         if done.needs_reindex:
             out().print(
                 f"It sorts text differently from the indexes: run `pgstead reindex {file}`."

@@ -6,7 +6,15 @@ import time
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, Recreate, StackFile, Yes, as_called
+from pgstead.cli.arguments import (
+    DEFAULT_FILE,
+    Output,
+    Recreate,
+    StackFile,
+    WaitTransactions,
+    Yes,
+    as_called,
+)
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
 
 if TYPE_CHECKING:
@@ -22,6 +30,7 @@ def up(
     yes: Yes = False,
     recreate: Recreate = None,
     form: Output = Format.TEXT,
+    transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Create a stack, or change it to match its file.
 

@@ -12,6 +12,7 @@ from pgstead.cli.arguments import (
     DEFAULT_FILE,
     Output,
     StackFile,
+    WaitTransactions,
     Yes,
 )
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
@@ -52,6 +53,7 @@ def upgrade(
     ] = False,
     yes: Yes = False,
     form: Output = Format.TEXT,
+    transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
 ) -> int:
     """Upgrade PostgreSQL's major version, or the servers' packages.
 

@@ -202,12 +202,14 @@ class Checked:
 
 @dataclass(frozen=True, slots=True)
 class SwitchedOver:
-    """The old and the new leader, and how many seconds it took.
+    """The old and the new leader, and for how many seconds clients could not write.
 
-    The new leader `needs_reindex` if it sorts text differently from the indexes.
+    The new leader `needs_reindex` if it sorts text differently from the indexes. `ended` are the
+    long transactions that did not end in time, in words.
     """
 
     before: str
     after: str
     seconds: float
     needs_reindex: bool = False
+    ended: tuple[str, ...] = ()

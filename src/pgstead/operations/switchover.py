@@ -1,37 +1,25 @@
-"""Make a standby the new leader.
-
-Patroni normally chooses the standby itself: if one is named, the others sleep for 2 s before they
-follow it (`clusters.patroni.rolling_restart`). So one is named only if the user asks for
-it, or if Patroni would refuse otherwise.
-"""
+"""Make a standby the new leader."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from pgstead.agent.postgres.collations import COLLATIONS_TAG, DIFFERENT, collations_rank
 from pgstead.clients.http import Unreachable
-from pgstead.clients.patroni import GOES_ON, HANDING_OVER, ClusterMember, ClusterView
-from pgstead.clusters import work
+from pgstead.clients.patroni import ClusterMember, ClusterView
 from pgstead.clusters.groups import PatroniScope, api, group
 from pgstead.clusters.patroni import slots
+from pgstead.clusters.patroni.handover import hand_over
 from pgstead.clusters.patroni.rolling_restart import NEEDS_REINDEX
 from pgstead.clusters.patroni.view import awaits_promotion
-from pgstead.clusters.pooler.pause import paused, wait_left
-from pgstead.errors import ClientError, NotReady, SpecError
-from pgstead.membership import LoadBalancer, PatroniMember
+from pgstead.errors import NotReady, SpecError
+from pgstead.membership import PatroniMember
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
 from pgstead.parallel import first_answer
-from pgstead.waiting import wait, waiting_for
-
-DEADLINE = 60.0
-"""Seconds for the new leader to take over."""
 
 NEVER = "nofailover"
 """Patroni's tag of a member that may not lead."""
@@ -66,11 +54,9 @@ def switchover(
         if not accept(leader.name, words + warning):
             return None
         session.hold_agents("switchover")
-        named = None if to is None and _may_choose(view) else candidates[0]
-        found = (one.membership for one in session.machines)
-        balancers = [one for one in found if isinstance(one, LoadBalancer)]
+        named = "" if to is None and _may_choose(view) else candidates[0]
         done = stoppable(
-            lambda: _switch(scope, leader.name, named, balancers),
+            lambda: _switch(scope, leader.name, named),
             message=f"interrupted: Patroni may still switch over from {leader.name} to {words}",
             hint=f"`pgstead status {file}` shows who leads",
             tell=tell,
@@ -151,37 +137,9 @@ def _check(view: ClusterView, candidate: str) -> None:
         raise SpecError(f"{candidate} is {member.state} and cannot take over", hint=hint)
 
 
-def _switch(
-    scope: PatroniScope, leader: str, named: str | None, balancers: Sequence[LoadBalancer]
-) -> SwitchedOver:
-    members = tuple(scope.members.values())
-    by_name = {member.name: member for member in members}
-
-    def successor() -> str | None:
-        """The new leader, once it says itself that it leads."""
-        with suppress(NotReady, ClientError):
-            found = view_of(members).leader
-            known = by_name.get(found.name) if found and found.name != leader else None
-            return known.name if known and api(known).has_taken_over() else None
-        return None
-
+def _switch(scope: PatroniScope, leader: str, named: str) -> SwitchedOver:
     for step in slots.keep(scope):
         step.run()
-    if machine := scope.machine_of(leader):
-        work.write_checkpoint(machine, by_name[leader], scope.folders.get(machine))
-    slots.wait_copied(scope)
-    with paused(scope):
-        began = time.monotonic()
-        with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
-            try:
-                api(by_name[leader]).switchover(leader, named)
-            except ClientError as error:
-                if GOES_ON not in error.message:
-                    raise
-        what = f"{named or 'another member'} to lead"
-        after = wait(successor, deadline=DEADLINE, what=what, progress=work.of_scope(scope))
-        seconds = time.monotonic() - began
+    done = hand_over(scope, leader, named)
     slots.after_switchover(scope, leader)
-    for balancer in balancers:
-        wait_left(balancer, leader)
-    return SwitchedOver(leader, after, seconds)
+    return SwitchedOver(leader, done.leader, done.seconds, ended=done.ended)

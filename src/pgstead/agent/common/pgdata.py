@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -30,6 +31,18 @@ def is_running(data: str | os.PathLike[str]) -> bool:
         pid = read_postmaster(str(data)).pid
         return bool(pid) and os.path.samefile(data, f"/proc/{pid}/cwd")
     return False
+
+
+def shutdown_checkpoint(data: str) -> int:
+    """The position of the last record of a primary that was shut down cleanly; else 0.
+
+    It is read from ControlFileData (pg_control.h), since a program would take too long to start.
+    The server may be writing it, so two reads must agree.
+    """
+    with open(f"{data}/global/pg_control", "rb") as file:
+        first, second = (os.pread(file.fileno(), 512, 0) for _ in range(2))
+    _, _, _, state, _, position = struct.unpack_from("QIIiqQ", first)
+    return int(position) if state == 1 and first == second else 0
 
 
 def data_version(data: str) -> int:

@@ -10,14 +10,14 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
-from pgstead.clients.patroni import GOES_ON, NodeStatus, PatroniClient
+from pgstead.clients.patroni import NodeStatus, PatroniClient
 from pgstead.clusters import work
 from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
 from pgstead.clusters.patroni import rolling_restart, settings, slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
-from pgstead.clusters.pooler.pause import paused
+from pgstead.clusters.patroni.handover import RESTART_SECONDS, hand_over, restart_leader
 from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
@@ -39,7 +39,6 @@ _REJOIN_SECONDS = 60.0
 STREAM_SECONDS = 600.0
 """Seconds without progress for a new member, which first copies all data."""
 
-RESTART_SECONDS = 60
 START_SECONDS = 10.0
 """For a PostgreSQL that stopped by itself to start: more than three rounds of Patroni's loop."""
 
@@ -173,27 +172,10 @@ def wait_serving(
 def switch_over(scope: PatroniScope, leader: str, candidate: str, *, stops: bool = False) -> None:
     """Switch over; return once the old leader streams from the new one, or fails to.
 
-    Without a `candidate`, Patroni chooses. Its answer may be an error although it has switched
-    over: what counts is who leads. An old leader that `stops` next need not come back before: a
-    Patroni whose Python was replaced under it cannot start PostgreSQL until its own restart.
+    An old leader that `stops` next need not come back before: a Patroni whose Python was replaced
+    under it cannot start PostgreSQL until its own restart.
     """
-
-    def has_switched() -> bool:
-        view = patroni_view.look(scope)
-        return bool(view and view.leader and view.leader.name != leader)
-
-    machine = scope.machine_of(leader) or next(iter(scope.members))
-    work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
-    slots.wait_copied(scope)
-    with paused(scope):
-        try:
-            api(scope.members[machine]).switchover(leader, candidate or None)
-        except ClientError as error:
-            if GOES_ON in error.message:
-                what, progress = f"{leader} to hand over", work.of_scope(scope)
-                wait(has_switched, deadline=BOOTSTRAP_SECONDS, what=what, progress=progress)
-            elif not has_switched():
-                raise
+    hand_over(scope, leader, candidate)
     try:
         wait_serving(scope, leader, _REJOIN_SECONDS if stops else BOOTSTRAP_SECONDS, or_failed=True)
     except NotReady:
@@ -220,9 +202,12 @@ def restart_member(scope: PatroniScope, name: str) -> None:
         return
     if status.pending_restart:
         machine = scope.machine_of(name) or name
-        work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
         try:
-            client.restart(timeout=RESTART_SECONDS, only_pending=True)
+            if status.role == "replica":
+                work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
+                client.restart(timeout=RESTART_SECONDS, only_pending=True)
+            else:
+                restart_leader(scope, machine)
         except ClientError:
             # It may have ended at once, or still be starting.
             status = client.status()

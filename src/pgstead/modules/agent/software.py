@@ -20,7 +20,7 @@ from pgstead.machine import (
     directory_of,
     path,
 )
-from pgstead.membership import AGENT, PatroniMember, StandaloneServer
+from pgstead.membership import AGENT, POOLER, PatroniMember, StandaloneServer
 from pgstead.modules.agent import upkeep
 from pgstead.modules.agent.alerts import CHECKS_TASK, alerts_task, checks_task, services_task
 from pgstead.modules.agent.failover import (
@@ -154,6 +154,11 @@ def hook_settings(site: Site) -> Software:
         "roster": roster(site),
         "has_site": site.context.other_site is not None,
     }
+    member = site.machine.membership
+    if isinstance(member, PatroniMember) and not site.context.unreachable:
+        for role in member.access.roles:
+            if role.name == POOLER:
+                settings["pooler_password"] = role.password
     text = json.dumps(settings, indent=1) + "\n"
     reloaded = OnChange.RELOAD
     file = File(patroni.HOOK_SETTINGS, text, 0o600, "postgres", secret=True, on_change=reloaded)

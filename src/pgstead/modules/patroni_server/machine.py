@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead import agent
+from pgstead.agent.handover.stop_hook import HOOK_SOCKET
 from pgstead.agent.patroni.watchdog import WATCHDOG_DEVICE
 from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
@@ -95,6 +96,7 @@ HOME = "/var/lib/postgresql"
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
 PRE_PROMOTE, BEFORE_DISCARD = HOOKS = f"{SCRIPTS}/pre_promote.py", f"{SCRIPTS}/before_discard.py"
+HANDOVER, BEFORE_STOP = f"{SCRIPTS}/handover", f"{SCRIPTS}/before_stop.py"
 HOOK_SETTINGS = f"{FOLDER}/hooks.json"
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
@@ -147,6 +149,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         # Files are written in this order, so each program is there before a file names it.
         _before_discard(context),
         _pre_promote(variables, context),
+        _handover(context),
         _first_copy(context),
         Software(
             users=(User("postgres"),),
@@ -303,6 +306,27 @@ def _pre_promote(variables: PatroniServer, context: Context) -> Software:
     return Software(directories=folders(), files=files)
 
 
+def _handover(context: Context) -> Software:
+    """Nothing could start it on a machine that pgstead cannot reach."""
+    if context.unreachable:
+        return Software()
+    program = f"{HANDOVER}.py"
+    text = f'#!/bin/sh\nexec {_hook(context, program)} "$@"\n'
+    files = (
+        *installed_program(context, program, "handover/main.py"),
+        *installed_program(context, BEFORE_STOP, "handover/before_stop.py"),
+        File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD),
+    )
+    return Software(directories=folders(), files=files)
+
+
+def _before_stop(context: Context) -> str:
+    """Patroni runs it at every stop, so it starts Python only during a handover."""
+    waits = (python(context.facts), "-IS", path(BEFORE_STOP))
+    script = '[ ! -S "$0" ] || exec "$@" "$0"'
+    return shlex.join(("/bin/sh", "-c", script, path(f"{SOCKETS}/{HOOK_SOCKET}"), *waits))
+
+
 def _before_discard(context: Context) -> Software:
     """Patroni often runs `pg_rewind --help`, which must stay quick."""
     files = installed_program(context, BEFORE_DISCARD, "patroni/before_discard.py")
@@ -433,6 +457,7 @@ def _local_values(
         "pre_promote": _hook(context, PRE_PROMOTE)
         if _has_pre_promote(variables, context)
         else None,
+        "before_stop": None if context.unreachable else _before_stop(context),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
         "sites_sslmode": context.other_site.sslmode if context.other_site else "verify-full",

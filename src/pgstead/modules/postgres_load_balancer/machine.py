@@ -27,6 +27,7 @@ from pgstead.membership import (
     ETCD_PORT,
     METRICS_USER,
     NUMBERS_PORT,
+    PAUSE_SECONDS,
     POSTGRES_PORT,
     READ_ONLY_PORT,
     LoadBalancer,
@@ -77,6 +78,7 @@ TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
 GRACE = "/etc/haproxy/grace.lua"
 ROUTE = "/etc/haproxy/route.lua"
+LEADER = "/etc/haproxy/leader.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 MASTER_SOCKET = f"{RUN}/master.sock"
@@ -208,6 +210,7 @@ def _haproxy(
             _reload(variables, context),
             *_grace(variables.haproxy, context),
             *_route(context),
+            *_leader(variables.haproxy, context),
             *tls_files(TLS, texts, owner="haproxy", service="haproxy"),
         ),
         services=(_service(variables, context),),
@@ -237,6 +240,7 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
         cut=haproxy.checks.shutdown_sessions_on_marked_down,
         closes=_steady_port(variables, context) != haproxy.port,
         read_only=haproxy.read_only,
+        handover=bool(_leader(haproxy, context)),
     )
     return _lua(RELOAD, text)
 
@@ -265,6 +269,14 @@ def _route(context: Context) -> tuple[File, ...]:
     if context.balancers == 1:
         return ()
     return (_lua(ROUTE, render("pgstead.agent", "load_balancer/route.lua.j2")),)
+
+
+def _leader(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
+    """A Lua script by which a handover holds new writers, and then names the new leader."""
+    if context.unreachable or not haproxy.statistics.enabled:
+        return ()
+    values = {"checked": _checked_backend(haproxy), "longest": PAUSE_SECONDS}
+    return (_lua(LEADER, render("pgstead.agent", "load_balancer/leader.lua.j2", **values)),)
 
 
 def _lua(place: str, text: str) -> File:
@@ -306,6 +318,7 @@ def _configuration(
     addresses = [(address, "")]
     if virtual_address is not None:  # which another machine may have at the moment
         addresses.append((virtual_address, " transparent"))
+    scripts = (*_grace(haproxy, context), *_route(context), *_leader(haproxy, context))
     verified = f"verify required ca-file {ca} crt {client}"
     check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
     if not context.unreachable:  # not worth replacing a machine for
@@ -326,7 +339,9 @@ def _configuration(
         admin_socket=path(ADMIN_SOCKET),
         states=path(STATES),
         script=path(RELOAD),
-        scripts=[path(file.path) for file in (*_grace(haproxy, context), *_route(context))],
+        scripts=[path(file.path) for file in scripts],
+        handover_seconds=PAUSE_SECONDS if _leader(haproxy, context) else 0,
+        handing_over=_members(haproxy, context),
         others=sharing_with(variables, context, address),
         steady_port=_steady_port(variables, context),
         virtual_ip_script=path(LUA),
@@ -350,6 +365,11 @@ def _configuration(
         replica_path=f"/replica?lag={lag.replace(' ', '')}" if lag else "/replica",
         tls={"server": path(f"{TLS}/server.pem"), "ca": internal},
     )
+
+
+def _members(haproxy: HAProxy, context: Context) -> tuple[str, ...]:
+    """The networks from which a leader's machine holds the clients during a handover."""
+    return () if context.unreachable else tuple(as_network(one.ip) for one in haproxy.members)
 
 
 def _pages(haproxy: HAProxy) -> Iterator[tuple[str, str, int]]:
@@ -430,7 +450,11 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
         listen=address if virtual is None else "*",  # which another machine may have at the moment
         password=reveal(pooler.password),
         allow_from=variables.haproxy.allow_from,
-        console_from=(as_network(address), *variables.haproxy.allow_from),
+        console_from=(
+            as_network(address),
+            *_members(variables.haproxy, context),
+            *variables.haproxy.allow_from,
+        ),
         user="haproxy",
         install=variables.install_dependencies,
         context=context,

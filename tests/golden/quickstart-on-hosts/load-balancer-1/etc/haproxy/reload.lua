@@ -118,7 +118,7 @@ end
 core.register_task(function()
   -- An old worker shares its sockets with the new one.
   while tostring(core.get_info().Stopping) ~= "1" do
-    local primary = has_server("primary")
+    local primary = has_server("primary") or writers_wait() -- see leader.lua
     listen("primary", primary)
     listen("read_only", has_server("read_only"))
     core.msleep(primary and 200 or 20)

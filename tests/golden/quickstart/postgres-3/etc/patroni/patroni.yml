@@ -37,6 +37,7 @@ postgresql:
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
   pre_promote: "'@{bin:python3}' -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
+  before_stop: "/bin/sh -c '[ ! -S \"$0\" ] || exec \"$@\" \"$0\"' '@{path:/run/postgresql/handover}' '@{bin:python3}' -IS '@{path:/usr/local/lib/pgstead/before_stop.py}'"
   create_replica_methods:
     - keep_wal
     - basebackup
