@@ -252,7 +252,7 @@ NAMES = {
     "operations.platforms": {
         "_compat": "providers",
         "operations.destroy": "removers=_providers Inside=_Inside",
-        "operations.plan": "leaders=_leaders check_renewed=_check_renewed",
+        "operations.plan": "leaders check_renewed=_check_renewed",
     },
     "operations.sentinel": {
         "_compat": "machines=sentinel_machines new_platform standing_still",

@@ -16,6 +16,7 @@ from pgstead.clusters.patroni import member as patroni_member
 from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.restart_order import POSTGRESQL, stopped_services
 from pgstead.engine.plan import RUNNING
 from pgstead.engine.resource import EVERY_SERVICE, Data, Observed, Recorded, Resource, Step, Steps
 from pgstead.machine import Machine, OnChange
@@ -69,10 +70,11 @@ class MachineProvider:
         name = resource.address.removeprefix(PREFIX)
         if name in self.groups.standalone and any(key.startswith(RUNNING) for key in changed):
             yield from full_wal.alone(self.platform, name)
-        if _disturbs(changed):
-            yield from self.disturbed(name, steps, adopted=_taken_over(changed))
-            return
         machine = self._machine(resource.address)
+        if _disturbs(changed):
+            adopted = _taken_over(changed) or _spares_postgresql(machine, changed)
+            yield from self.disturbed(name, steps, adopted=adopted)
+            return
         if machine is not None and isinstance(machine.membership, PatroniMember):
             steps = self.patroni.reloaded(machine, changed, steps)
         reloads = actions(machine.software, changed).reload if machine is not None else ()
@@ -87,7 +89,9 @@ class MachineProvider:
         target = postgres.of_machine(self.groups, machine.name)
         if target is not None and machine.guest.running:
             title = f"check that PostgreSQL of {machine.name} accepts its files"
-            yield Step(title, partial(postgres.read_back, target, self.platform, self.previous))
+            # A member's restart for settings may come later in this command.
+            check = partial(postgres.read_back, waiting=target.scope is None)
+            yield Step(title, partial(check, target, self.platform, self.previous))
 
     def replace(self, resource: Resource, recorded: Recorded) -> Steps:
         """Recreate the machine around its data; for its cluster this is like a long restart."""
@@ -124,7 +128,8 @@ class MachineProvider:
     def disturbed(self, name: str, steps: Steps, *, adopted: bool = False) -> Steps:
         """Steps that stop a machine's services: taken once its cluster allows it.
 
-        A leader hands over first. In the end the machine serves again, if it did before.
+        A leader hands over first, unless it is `adopted`: its PostgreSQL runs on. In the end the
+        machine serves again, if it did before.
         """
         machine = self.groups.machines.get(name)
         if name in self.groups.folders and not adopted:
@@ -178,6 +183,13 @@ def _wait(groups: Groups, decide: Callable[[], Next], what: str) -> None:
 
 def _disturbs(changed: Mapping[str, OnChange]) -> bool:
     return any(change.severity >= OnChange.RESTART.severity for change in changed.values())
+
+
+def _spares_postgresql(machine: Machine | None, changed: Mapping[str, OnChange]) -> bool:
+    """Whether only services beside a database server restart, such as chrony."""
+    if machine is None or not isinstance(machine.membership, PatroniMember | StandaloneServer):
+        return False
+    return not stopped_services(machine, changed) & POSTGRESQL
 
 
 def _taken_over(changed: Mapping[str, OnChange]) -> bool:

@@ -13,7 +13,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field, replace
 from graphlib import TopologicalSorter
 from itertools import pairwise
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from pgstead.engine import lost
 from pgstead.engine.background import BackgroundWork
@@ -69,9 +69,20 @@ class Progress(Protocol):
         """The user pressed Ctrl-C; the current steps end first."""
 
 
+@runtime_checkable
+class Prepares(Protocol):
+    """A provider that can begin an update which is put off (`Change.is_prepared`)."""
+
+    def prepare(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+        """The steps of `update` that leave the cluster's leader running."""
+
+
 @dataclass
 class Run:
-    """A running apply: what does the work, records it and shows it."""
+    """A running apply: what does the work, records it and shows it.
+
+    `leaders` gives the addresses of the machines that lead now: they are restarted last.
+    """
 
     providers: Mapping[str, Provider]
     journal: Journal
@@ -79,6 +90,7 @@ class Run:
     data: Data = Data.ASIDE
     still_held: Callable[[], None] = lambda: None
     stop: threading.Event = field(default_factory=threading.Event)
+    leaders: Callable[[], Collection[str]] = tuple
 
 
 def apply(plan: Plan, run: Run) -> None:
@@ -146,9 +158,10 @@ def _stop(run: Run) -> None:
 
 
 def _phases(plan: Plan, run: Run) -> None:
-    is_due = any(change.phase is Phase.SETTINGS or change.broken for change in plan.pending)
+    phases = dict(plan.phases())
+    is_due = Phase.SETTINGS in phases or any(change.broken for change in plan.pending)
     with ThreadPoolExecutor(WORKERS, thread_name_prefix="apply") as pool:
-        for phase, changes in plan.phases():
+        for phase, changes in phases.items():
             if is_due and phase is not Phase.REPAIR:
                 _ahead(plan, run, pool)
                 is_due = False
@@ -172,7 +185,17 @@ def _install(change: Change, run: Run) -> None:
         _step(change, step, run)
 
 
+def _prepare(change: Change, run: Run) -> None:
+    provider = run.providers[change.kind]
+    if change.resource is not None and isinstance(provider, Prepares):
+        _before(change, run.journal)
+        for step in provider.prepare(change.resource, change.changed):
+            _step(change, step, run)
+
+
 def _phase(phase: Phase, changes: tuple[Change, ...], run: Run, pool: ThreadPoolExecutor) -> None:
+    if phase is Phase.MACHINES and sum(change.exclusive for change in changes) > 1:
+        changes = Plan(changes).with_last(run.leaders()).changes
     order = TopologicalSorter(_waits(phase, changes))
     order.prepare()
     by_address = {change.address: change for change in changes}
@@ -183,8 +206,9 @@ def _phase(phase: Phase, changes: tuple[Change, ...], run: Run, pool: ThreadPool
         ready.extend(order.get_ready())
         # Submit no more than there are workers, since `wait` looks at every future each time.
         while ready and len(futures) < WORKERS and not errors:
-            address = ready.popleft()
-            futures[pool.submit(_change, by_address[address], run, _carry_out)] = address
+            change = by_address[ready.popleft()]
+            work = _carry_out if change.phase is phase else _prepare
+            futures[pool.submit(_change, change, run, work)] = change.address
         done, _ = wait(futures, return_when=FIRST_COMPLETED)
         for future in done:
             address = futures.pop(future)

@@ -59,7 +59,8 @@ class Phase(IntEnum):
     primary. So Patroni reads the new password first: it keeps its token until the change, and then
     logs in with the new password.
 
-    Servers that are created or restarted come after both, since they log in again. Removal is last.
+    Servers that are created or restarted come after both, since they log in again. Removal follows.
+    `LAST` is for changes that wait until a leader has given way (`Change.later`).
     """
 
     REPAIR = 0
@@ -69,6 +70,7 @@ class Phase(IntEnum):
     CREATE = 4
     MACHINES = 5
     DELETE = 6
+    LAST = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,12 +101,27 @@ class Unseen:
 
 
 @dataclass(frozen=True, slots=True)
+class Impact:
+    """Something that clients notice of a change.
+
+    `kind` is for programs, and `subject` is the cluster or machine. `brief` are a few words for the
+    change's own line; `text` are whole sentences, which several changes may share.
+    """
+
+    kind: str
+    subject: str
+    brief: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Change:
     """What happens to one resource, and why.
 
     `reasons` also say, once for all of them, why the `unseen` attributes cannot be read.
     `exclusive` changes disturb a running service: they are made one at a time in a whole stack. A
     change that is `held` starts something that logs in with a password that the same plan changes.
+    `later` is a phase to which it is put off. `impacts` are what clients will notice of it.
     """
 
     address: str
@@ -116,6 +133,8 @@ class Change:
     exclusive: bool = False
     held: bool = False
     unseen: tuple[Unseen, ...] = ()
+    later: Phase | None = None
+    impacts: tuple[Impact, ...] = ()
 
     @property
     def kind(self) -> str:
@@ -154,8 +173,16 @@ class Change:
         return {**early, **self.broken}
 
     @property
-    def phase(self) -> Phase:  # noqa: PLR0911 - one for each case
+    def phase(self) -> Phase:
         """When it takes place."""
+        return self._usual_phase() if self.later is None else self.later
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether these are settings that are put off, and begin in their usual phase."""
+        return self.later is not None and self._usual_phase() is Phase.SETTINGS
+
+    def _usual_phase(self) -> Phase:  # noqa: PLR0911 - one for each case
         if self.action in (Action.DELETE, Action.FORGET):
             return Phase.DELETE
         if self.kind in (EXTENSIONS, POOLING):  # after packages and restarts
@@ -224,6 +251,11 @@ class Plan:
         """Changes that are postponed, since a host or a cluster's member is down."""
         return self._of(Action.LEAVE)
 
+    @property
+    def impacts(self) -> tuple[Impact, ...]:
+        """All that clients will notice, in the order of the changes."""
+        return tuple(impact for change in self.pending for impact in change.impacts)
+
     def _of(self, action: Action) -> tuple[Change, ...]:
         return tuple(change for change in self.changes if change.action is action)
 
@@ -250,8 +282,12 @@ class Plan:
         return replace(self, changes=tuple(ordered))
 
     def phases(self) -> Iterator[tuple[Phase, tuple[Change, ...]]]:
-        """The pending changes by phase, without empty phases."""
+        """The pending changes by phase, without empty phases. Those that are prepared have two."""
         for phase in Phase:
-            changes = tuple(change for change in self.pending if change.phase is phase)
+            changes = tuple(
+                change
+                for change in self.pending
+                if change.phase is phase or (change.is_prepared and phase is Phase.SETTINGS)
+            )
             if changes:
                 yield phase, changes

@@ -54,6 +54,8 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 
     Raises `SpecError` for settings that PostgreSQL would not accept.
     """
+    from pgstead.operations import client_impact  # noqa: PLC0415 - start-up time
+
     session.must_have_state()
     sites.read_other(session)
     tuning.measure(session)
@@ -63,9 +65,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     check_written(session)
     source.check(session)
     _check_replication(session)
-    made = leave_out(
-        make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
-    )
+    made = make_plan(desired, session.state.recorded(), session.observe(), recreate=recreate)
+    changes_servers = bool(made.pending and session.state.recorded())
+    made = leave_out(client_impact.with_restarts(session, made) if changes_servers else made)
     _check_together(made)
     _check_certificates(session, made)
     _check_locales(made)
@@ -98,7 +100,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 
         made = repository_change.explained(session, made)
     made = tuning.explained(session, agents.offered(session, made))
-    return made.with_last(_leaders(session)) if _moves_leaders(made) else made
+    if changes_servers:
+        made = client_impact.arranged(session, made)
+    return made.with_last(leaders(session)) if _moves_leaders(made) else made
 
 
 def concerns_backups(session: Session) -> bool:
@@ -160,7 +164,7 @@ def _check_rollback(session: Session, plan: Plan) -> None:
         )
 
 
-def _leaders(session: Session) -> frozenset[str]:
+def leaders(session: Session) -> frozenset[str]:
     """The addresses of the current leaders' machines, which are changed last."""
     from pgstead.clusters import health  # noqa: PLC0415 - start-up time
 

@@ -297,7 +297,7 @@ def _rounds(
             made = planning.make(session)
         for _ in range(ROUNDS):
             run = Run(session.providers, journal, progress, still_held=session.check_held)
-            apply(made, run)
+            apply(made, replace(run, leaders=lambda: planning.leaders(session)))
             plans.append(made)
             changed.extend(change.address for change in made.pending)
             if not _unseen(session, made):

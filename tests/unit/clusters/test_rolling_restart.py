@@ -401,3 +401,17 @@ def test_an_interrupted_change_ends_whole_with_the_new_settings_or_the_former(
     if not world.unable:
         assert set(world.runs.values()) == {"new"}
     assert world.former is None
+
+
+def test_standbys_go_ahead_with_what_the_leader_need_not_lower_first() -> None:
+    leader, lowering = replace(LEADER, pending=True), standby("b", pending=True, lowering=True)
+    seen = view(leader, lowering, standby("c", pending=True))
+    assert rolling_restart.roll(seen, standbys_only=True) == Next(Do.RESTART, "", "c")
+    seen = view(leader, lowering, standby("c"))
+    assert rolling_restart.roll(seen, standbys_only=True).do is Do.DONE
+
+
+def test_a_member_that_was_restarted_takes_over_before_one_that_will_be() -> None:
+    seen = view(LEADER, standby("b"), standby("c"), preferred=frozenset("c"))
+    assert rolling_restart.disturb(seen, "a") == Next(Do.SWITCHOVER, "", "a", "c")
+    assert rolling_restart.disturb(replace(seen, preferred=frozenset("bc")), "a").candidate == ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -21,6 +21,7 @@ from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.provider import ClusterProvider
+from pgstead.clusters.restart_order import lacks_standby
 from pgstead.engine.resource import (
     Attribute,
     Observed,
@@ -164,6 +165,22 @@ class PatroniProvider(ClusterProvider):
         A member that joins in the same apply comes later, with the new settings.
         """
         scope = self.scopes[resource.address]
+        yield from self._repairs(scope, changed)
+        yield from self.converge(scope, joining=self._joining(scope))
+
+    def prepare(self, resource: Resource, changed: Mapping[str, OnChange]) -> Steps:
+        """Implements `engine.apply.Prepares`. Commits must not wait for a standby yet to come."""
+        scope = self.scopes[resource.address]
+        joining = scope.members.keys() - those_made(scope.members, self.recorded)
+        later = settings.OF_REPLICATION if lacks_standby(scope, joining) else ()
+        yield from self._repairs(scope, changed)
+        yield from self._for_standbys(scope, self._joining(scope), later)
+
+    def _joining(self, scope: PatroniScope) -> frozenset[str]:
+        there = those_made(scope.members, self.recorded)
+        return frozenset(m.name for name, m in scope.members.items() if name not in there)
+
+    def _repairs(self, scope: PatroniScope, changed: Mapping[str, OnChange]) -> Steps:
         if FULL in changed:
             answers = together(status_of, scope.members)
             full = full_wal.found(self.platform, self.groups.machines, scope, answers)
@@ -171,14 +188,24 @@ class PatroniProvider(ClusterProvider):
             yield from full_wal.steps(self.platform, scope, full, leader=leader)
         if DAMAGED in changed:
             yield from rebuild_steps.mend(self.platform, scope)
-        there = those_made(scope.members, self.recorded)
-        joining = frozenset(m.name for name, m in scope.members.items() if name not in there)
-        yield from self.converge(scope, joining=joining)
 
     def converge(self, scope: PatroniScope, *, joining: frozenset[str] = frozenset()) -> Steps:
         """Steps from the cluster's present settings to the wanted ones.
 
         `joining` members are not waited for, though they may serve already.
+        """
+        yield from self._for_standbys(scope, joining)
+        yield from patroni_steps.roll(self.platform, scope, joining)
+        yield from slots.guard(scope)
+        yield from self._check_in_effect(scope)
+
+    def _for_standbys(
+        self, scope: PatroniScope, joining: frozenset[str], later: Collection[str] = ()
+    ) -> Steps:
+        """Patch all settings but the `later` ones, and restart the standbys that can take them.
+
+        What is lowered follows their restart. So the leader takes both in one restart, and only
+        after the standbys have what is raised.
         """
         for name in (one.name for one in scope.access.slots if one.drop):
             if slots.look(scope).has(name):
@@ -189,14 +216,17 @@ class PatroniProvider(ClusterProvider):
         yield from own_settings.steps(self.platform, scope, own, _rounds(scope))
         observed = self._respelled(scope, _config(scope))
         change = settings.difference(observed, scope.first.settings, self._recorded(scope.address))
-        for part in settings.phases(observed, change):
+        change = {key: value for key, value in change.items() if key not in later}
+
+        def patched(part: Mapping[str, Any]) -> Steps:
             if part:
                 kept = settings.keeping(observed, change, part)
                 yield Step(_title(part), partial(self._patch, scope, part, kept))
-                yield from patroni_steps.roll(self.platform, scope, joining)
-        yield from patroni_steps.roll(self.platform, scope, joining)
-        yield from slots.guard(scope)
-        yield from self._check_in_effect(scope)
+
+        first, lowered = settings.phases(observed, change)
+        yield from patched(first)
+        yield from patroni_steps.roll(self.platform, scope, joining, standbys_only=True)
+        yield from patched(lowered)
 
     def _check_in_effect(self, scope: PatroniScope) -> Steps:
         """Check that PostgreSQL runs with the settings, and take back those that it refuses."""
@@ -246,26 +276,25 @@ class PatroniProvider(ClusterProvider):
 
     def _patch(self, scope: PatroniScope, part: Mapping[str, Any], kept: Mapping[str, Any]) -> None:
         """Patch the configuration, and wait until every member knows what needs a restart."""
-        restarts = self._restarting(scope, settings.parameters(part))
+        restarts = needing_restart(scope, settings.parameters(part), self.previous)
         if settings.LAG in part and scope.first.settings.get("synchronous_mode"):
             _wait_synchronous(scope)
         patroni_steps.patch(scope, {**part, **kept})
         if restarts:
-            _wait_noticed(scope, {**part, **kept})
+            _wait_noticed(scope, {**part, **kept}, restarts)
 
-    def _restarting(self, scope: PatroniScope, parameters: Mapping[str, Any]) -> bool:
-        """Whether one of these parameters needs a restart, by a server or else by a table."""
-        contexts: dict[str, str] = {}
-        target = postgres.of_scope(scope)
-        with suppress(ClientError):
-            first = next(iter(target.servers))
-            with postgres.connected(target, first, self.previous) as server:
-                contexts = server.contexts()
-        return any(
-            contexts.get(name.lower(), POSTMASTER if name.lower() in RESTART_PARAMETERS else "")
-            == POSTMASTER
-            for name in parameters
-        )
+
+def needing_restart(
+    scope: PatroniScope, parameters: Collection[str], previous: Previous
+) -> frozenset[str]:
+    """Those that need a restart, in lower case: by a server, or else by a table."""
+    contexts = dict.fromkeys(RESTART_PARAMETERS, POSTMASTER)
+    target = postgres.of_scope(scope)
+    for machine in target.servers if parameters else ():
+        with suppress(ClientError), postgres.connected(target, machine, previous) as server:
+            contexts |= server.contexts()
+            break
+    return frozenset(n for n in map(str.lower, parameters) if contexts.get(n) == POSTMASTER)
 
 
 def _waiting_for_restart(
@@ -311,8 +340,8 @@ def _rounds(scope: PatroniScope) -> float:
     return 2.0 * float(scope.first.settings.get("loop_wait", 10)) + 5.0
 
 
-def _wait_noticed(scope: PatroniScope, patch: Mapping[str, Any]) -> None:
-    """Wait until all members report that they need a restart.
+def _wait_noticed(scope: PatroniScope, patch: Mapping[str, Any], names: frozenset[str]) -> None:
+    """Wait until all members report that they need a restart for one of these parameters.
 
     A member whose PostgreSQL does not run reads the settings when it starts. Patroni may drop a
     value, and then no member reports anything: so reaching the deadline is no error.
@@ -322,7 +351,7 @@ def _wait_noticed(scope: PatroniScope, patch: Mapping[str, Any]) -> None:
         for member in scope.members.values():
             with suppress(ClientError):
                 status = api(member).status()
-                if not (status.pending_restart or status.failed):
+                if not (names.intersection(map(str.lower, status.pending)) or status.failed):
                     api(member).patch_config(patch)
                     return False
         return True

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition, recorded_members
 from pgstead.clusters.etcd.view import Previous, as_root
-from pgstead.clusters.groups import Groups, PatroniScope, api
+from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, api, those_made
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL
@@ -22,6 +23,7 @@ from pgstead.engine.resource import Recorded, Resource, Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError, Refused
 from pgstead.machine import Machine, OnChange, path
 from pgstead.membership import PatroniMember
+from pgstead.modules.patroni_server.machine import DATA
 from pgstead.platforms.base import Platform
 from pgstead.platforms.software import actions
 from pgstead.waiting import wait
@@ -50,6 +52,7 @@ class PatroniMachines:
     ) -> None:
         self.platform, self.groups = platform, groups
         self.recorded, self.previous = recorded, previous
+        self._restarted: frozenset[str] = frozenset()
 
     def serves(self, machine: str) -> bool:
         """Whether that machine is a Patroni member that serves."""
@@ -143,8 +146,12 @@ class PatroniMachines:
         scope = self.groups.patroni[member.scope]
         view = patroni_view.look(scope)
         node = view.node(member.name) if view else None
-        yield from patroni_steps.make_way(scope, member.name, keeps_leading=keeps_leading)
+        yield from patroni_steps.make_way(
+            scope, member.name, keeps_leading=keeps_leading, preferred=self._restarted
+        )
         yield from steps
+        if not keeps_leading:
+            self._restarted |= {member.name}
         if node is not None and node.serving:
             yield Step(f"wait until {member.name} serves again", self._serving(scope, member))
 
@@ -155,9 +162,19 @@ class PatroniMachines:
         return partial(patroni_steps.wait_serving, scope, member.name, words=words)
 
     def leave(self, place: RecordedMember) -> Steps:
-        """Steps until a former member may be stopped for good."""
+        """Steps until a former member may be stopped for good.
+
+        The load balancers still know a leader that leaves, and so no member that has just joined.
+        """
         scope = self.groups.patroni[place.group]
-        yield from patroni_steps.make_gone(scope, _former(scope, place), self._all_former(scope))
+        older = frozenset(scope.members[n].name for n in those_made(scope.members, self.recorded))
+        for address, known in self.recorded.items():
+            if recorded_members.read(known.place) == place:  # the handover runs on its machine
+                reach = partial(self.platform.reach, address.partition(".")[2])
+                folders = {**scope.folders, place.name: DataFolder(reach, path(DATA))}
+                scope = replace(scope, folders=folders)
+        former = self._all_former(scope)
+        yield from patroni_steps.make_gone(scope, _former(scope, place), former, older)
 
     def copies_of(self, place: RecordedMember) -> StandbyCopies:
         """What keeps the commits that a former member has acknowledged."""

@@ -68,7 +68,8 @@ class View:
     `synchronous`: commits wait for `node_count` standbys; `strict`: they wait even when there
     is none; `changing`: parameters that need a restart were changed, and the former values are
     kept until every member has been seen to run with the new ones. Members that are
-    `never_leading` are not chosen to confirm commits either.
+    `never_leading` are not chosen to confirm commits either. Those that are `preferred` take over
+    before others, which the command may still have to stop.
     """
 
     nodes: tuple[Node, ...]
@@ -79,6 +80,7 @@ class View:
     node_count: int = 1
     changing: bool = False
     never_leading: frozenset[str] = frozenset()
+    preferred: frozenset[str] = frozenset()
 
     @property
     def leader(self) -> Node | None:
@@ -112,11 +114,11 @@ class View:
             if node.name not in self.never_leading
         )
         fit = [node for node in able if node.synchronous or not self.synchronous]
-        return tuple(sorted(fit, key=lambda node: (_rank(node), node.pending, node.name)))
+        return tuple(sorted(fit, key=lambda node: (self.rank(node), node.name)))
 
-
-def _rank(node: Node) -> int:
-    return collations_rank(node.collations)
+    def rank(self, node: Node) -> tuple[int, bool, bool]:
+        """Lower for a better successor."""
+        return collations_rank(node.collations), node.pending, node.name not in self.preferred
 
 
 PAUSED = PAUSED_CLUSTER
@@ -124,17 +126,20 @@ PAUSED = PAUSED_CLUSTER
 NEEDS_REINDEX = "sorts text differently from the indexes: run `pgstead reindex` once it leads"
 
 
-def roll(view: View, tried: Collection[str] = ()) -> Next:
+def roll(view: View, tried: Collection[str] = (), *, standbys_only: bool = False) -> Next:
     """The next step until no member has settings that wait for a restart.
 
     `tried` are the members restarted since the settings changed. If one of them does not come
-    back, the settings are undone before another member is restarted.
+    back, the settings are undone before another member is restarted. With `standbys_only`, the
+    leader keeps waiting, and so do standbys with a value that it has to lower first.
     """
     failed = [node for node in view.nodes if node.failed and node.name in view.expected]
     down = next((node for node in failed if node.name in tried), None)
     if down:
         return Next(Do.UNDO, "it does not start", down.name)
     pending = [node for node in view.nodes if node.pending and node.name in view.expected]
+    if standbys_only:
+        pending = [node for node in pending if not (node.leader or node.lowering)]
     resumed = failed if view.changing else []
     unsure = [] if resumed else _unsure(view, tried)
     if not pending and not resumed and not unsure:
@@ -264,18 +269,18 @@ def _leader(view: View, leader: Node, among: Collection[str], *, alone: Do) -> N
 
 
 def _any_will_do(view: View, leader: Node, candidates: Collection[Node]) -> bool:
-    """Whether Patroni may choose among several candidates, which is quicker than naming one.
+    """Whether several candidates are equally good, so that none needs to be named.
 
-    Standbys that see another one named sleep for 2 s before they follow it (Patroni's ha.py,
-    `process_unhealthy_cluster`), and confirm no write meanwhile. Without a name, all that vote
-    have to serve (`is_failover_possible`).
+    That is quicker where Patroni does the switchover: standbys that see another one named sleep for
+    2 s before they follow it (its ha.py, `process_unhealthy_cluster`). Without a name, all that
+    vote have to serve (`is_failover_possible`).
     """
     others = [node for node in view.nodes if node.name != leader.name]
     able = {node.name for node in candidates}
     could_win = (n for n in others if n.eligible and (n.synchronous or not view.synchronous))
     return (
         len(others) > 1
-        and len(set(map(_rank, candidates))) == 1
+        and len(set(map(view.rank, candidates))) == 1
         and all(node.serving for node in others)
         and all(node.name in able and not node.pending for node in could_win)
     )

@@ -26,6 +26,9 @@ LAG = "maximum_lag_on_failover"
 OF_SOME_CLUSTERS = frozenset({LAG, "synchronous_mode_strict", "synchronous_node_count"})
 """Keys that pgstead sets in some clusters; in the others Patroni's own default applies."""
 
+OF_REPLICATION = OF_SOME_CLUSTERS | {"synchronous_mode"}
+"""Keys that say whether commits wait for a standby, and what follows from that."""
+
 SLOTS_TTL, NO_SLOTS_TTL = "member_slots_ttl", "0 s"
 """What pgstead sets for a moment while a member leaves; an operator who wants 0 writes `0`."""
 

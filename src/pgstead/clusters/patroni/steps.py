@@ -270,7 +270,13 @@ def _wait_back(scope: PatroniScope, name: str) -> None:
     wait_serving(scope, name, BOOTSTRAP_SECONDS, or_failed=True)
 
 
-def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = frozenset()) -> Steps:
+def roll(
+    platform: Platform,
+    scope: PatroniScope,
+    joining: frozenset[str] = frozenset(),
+    *,
+    standbys_only: bool = False,
+) -> Steps:
     """Restart the members that need it: one at a time, while all others serve.
 
     `joining` members count as soon as they serve. If a member does not come back, the former
@@ -280,7 +286,7 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
     done: dict[str, int] = {}
     yield from slots.keep(scope)
     while True:
-        decide = partial(_roll, scope, joining, done)
+        decide = partial(_roll, scope, joining, done, standbys_only=standbys_only)
         following = yield from decided(decide, what=what, hint=HINT, progress=work.of_scope(scope))
         if following.do is rolling_restart.Do.DONE:
             return
@@ -296,13 +302,14 @@ def roll(platform: Platform, scope: PatroniScope, joining: frozenset[str] = froz
 
 
 def _roll(
-    scope: PatroniScope, joining: frozenset[str], tried: Collection[str]
+    scope: PatroniScope, joining: frozenset[str], tried: Collection[str], *, standbys_only: bool
 ) -> rolling_restart.Next:
     view = patroni_view.look(scope)
     if view is None:
         return rolling_restart.Next(rolling_restart.Do.WAIT, "no member answers")
     absent = joining - {node.name for node in view.nodes if node.serving}
-    return rolling_restart.roll(replace(view, expected=view.expected - absent), tried)
+    view = replace(view, expected=view.expected - absent)
+    return rolling_restart.roll(view, tried, standbys_only=standbys_only)
 
 
 def _undo(platform: Platform, scope: PatroniScope, name: str) -> Steps:
@@ -346,11 +353,19 @@ def _step(scope: PatroniScope, following: rolling_restart.Next, *, stops: bool =
     )
 
 
-def make_way(scope: PatroniScope, name: str, *, keeps_leading: bool = False) -> Steps:
+def make_way(
+    scope: PatroniScope,
+    name: str,
+    *,
+    keeps_leading: bool = False,
+    preferred: frozenset[str] = frozenset(),
+) -> Steps:
     """Steps until that member may be stopped for a moment; see `rolling.disturb`."""
 
     def decide() -> rolling_restart.Next:
-        return rolling_restart.disturb(patroni_view.look(scope), name, keeps_leading=keeps_leading)
+        view = patroni_view.look(scope)
+        view = view and replace(view, preferred=preferred)
+        return rolling_restart.disturb(view, name, keeps_leading=keeps_leading)
 
     yield from _until_go(scope, f"stopping {name}", decide)
 
@@ -366,6 +381,7 @@ def make_gone(
     scope: PatroniScope,
     leaving: PatroniMember,
     former: Mapping[str, PatroniMember] = MappingProxyType({}),
+    preferred: frozenset[str] = frozenset(),
 ) -> Steps:
     """Steps until a member that has left the scope may be stopped for good.
 
@@ -373,13 +389,12 @@ def make_gone(
     """
     expected = frozenset(member.name for member in scope.members.values())
     everyone = replace(scope, members={**scope.members, **former, leaving.name: leaving})
-    yield from _until_go(
-        everyone,
-        f"removing {leaving.name}",
-        lambda: rolling_restart.remove(
-            patroni_view.look(everyone, expected=expected), leaving.name
-        ),
-    )
+
+    def decide() -> rolling_restart.Next:
+        view = patroni_view.look(everyone, expected=expected)
+        return rolling_restart.remove(view and replace(view, preferred=preferred), leaving.name)
+
+    yield from _until_go(everyone, f"removing {leaving.name}", decide)
 
 
 def _until_go(scope: PatroniScope, what: str, decide: Callable[[], rolling_restart.Next]) -> Steps:

@@ -91,8 +91,12 @@ def look(scope: PatroniScope, *, expected: frozenset[str] | None = None) -> View
     telling = {member.name for member in cluster.members if member.serves or member.failed}
     by_name = together(_answer, {m.name: m for m in scope.members.values() if m.name in telling})
     mode = "off" if is_following(dynamic) else switch_text(dynamic.get("synchronous_mode"))
+    nodes = (
+        _node(member, by_name.get(member.name), is_known=bool(scope.machine_of(member.name)))
+        for member in cluster.members
+    )
     return View(
-        tuple(_node(member, by_name.get(member.name)) for member in cluster.members),
+        tuple(nodes),
         expected or frozenset(member.name for member in scope.members.values()),
         paused=cluster.paused,
         synchronous=mode in ("on", "quorum"),
@@ -118,10 +122,15 @@ def _answer(member: PatroniMember) -> Answer:
         return Answer(None, False)
 
 
-def _node(seen: ClusterMember, answer: Answer | None) -> Node:
-    """A member, from what it published and what it answers now."""
+def _node(seen: ClusterMember, answer: Answer | None, *, is_known: bool = True) -> Node:
+    """A member, from what it published and what it answers now.
+
+    A leader that has left the stack file cannot be asked. It serves until it has handed over.
+    """
     status = answer.status if answer else None
     serving = bool(answer and answer.ready and status and status.state == "running" and seen.serves)
+    if seen.is_leader and not is_known:
+        serving = seen.serves
     if seen.is_leader and status and status.role == "replica":  # its promotion has not ended
         serving = False
     pending = status.pending if status else seen.pending

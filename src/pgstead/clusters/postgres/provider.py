@@ -44,6 +44,7 @@ from pgstead.machine import OnChange, of_version
 from pgstead.membership import PatroniMember, PostgresAccess, StandaloneServer
 from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
+from pgstead.spec.parameters.known import may_need_restart
 from pgstead.waiting import latest, wait
 
 KIND = "postgres"
@@ -346,9 +347,10 @@ class PostgresProvider(ClusterProvider):
             yield Step("roles and databases", partial(self._converge, target))
         waits: PatroniScope | None = None
         for machine in target.servers:
-            if any(key.startswith(content.guc_key(machine, "")) for key in changed):
+            prefix = content.guc_key(machine, "")
+            if names := [key.removeprefix(prefix) for key in changed if key.startswith(prefix)]:
                 yield Step(f"undo ALTER SYSTEM on {machine}", partial(self._reset, machine))
-                waits = waits or target.scope
+                waits = target.scope if any(map(may_need_restart, names)) else waits
             if content.restart_key(machine) in changed:
                 yield Step(f"restart {machine}", partial(self._restart, machine))
         if waits is not None:
