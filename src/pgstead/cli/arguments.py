@@ -145,6 +145,18 @@ WaitTransactions = Annotated[
         callback=_limit_waiting,
     ),
 ]
+Drain = Annotated[
+    float | None,
+    typer.Option(
+        "--drain",
+        metavar="SECONDS",
+        min=0,
+        max=86400,
+        help="How long to wait for sessions to leave a standby or a host"
+        " (default: 5; in `maintenance` 30).",
+        callback=_limit_waiting,
+    ),
+]
 
 
 def split_file(words: list[str] | None) -> tuple[Path, list[str]]:

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import (
+    Drain,
     WaitTransactions,
     Yes,
     as_called,
@@ -28,6 +29,7 @@ def maintenance(
     ] = False,
     yes: Yes = False,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
+    drain: Drain = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Take a host out of service, to reboot it or work on it.
 

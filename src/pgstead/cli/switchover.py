@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, WaitTransactions, Yes
+from pgstead.cli.arguments import DEFAULT_FILE, Drain, Output, StackFile, WaitTransactions, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
 
 
@@ -19,6 +19,7 @@ def switchover(
     yes: Yes = False,
     form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
+    drain: Drain = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Make a standby the new leader.
 

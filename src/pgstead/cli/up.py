@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
+    Drain,
     Output,
     Recreate,
     StackFile,
@@ -31,6 +32,7 @@ def up(
     recreate: Recreate = None,
     form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
+    drain: Drain = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Create a stack, or change it to match its file.
 

@@ -10,6 +10,7 @@ import typer
 
 from pgstead.cli.arguments import (
     DEFAULT_FILE,
+    Drain,
     Output,
     StackFile,
     WaitTransactions,
@@ -54,6 +55,7 @@ def upgrade(
     yes: Yes = False,
     form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
+    drain: Drain = None,  # noqa: ARG001 - see its callback
 ) -> int:
     """Upgrade PostgreSQL's major version, or the servers' packages.
 

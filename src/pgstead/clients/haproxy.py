@@ -29,6 +29,8 @@ class Server:
     changed_seconds: int | None = None
     down_seconds: int | None = None
     weight: int | None = None
+    address: str = ""
+    """Without its port. Only HAProxy's sockets tell it."""
 
     @property
     def up(self) -> bool:
@@ -71,6 +73,7 @@ def _server(row: Mapping[str, str | None]) -> Server:
         _number(row, "lastchg"),
         _number(row, "downtime"),
         _number(row, "weight"),
+        (row.get("addr") or "").rpartition(":")[0].strip("[]"),
     )
 
 

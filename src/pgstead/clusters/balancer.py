@@ -23,7 +23,7 @@ from pgstead.machine import Machine, path
 from pgstead.membership import LoadBalancer
 from pgstead.modules.postgres_load_balancer.machine import ADMIN_SOCKET, MASTER_SOCKET
 from pgstead.platforms.base import Platform
-from pgstead.reach.base import as_user
+from pgstead.reach.base import Reach, as_user
 from pgstead.waiting import wait
 
 SERVICE = "haproxy"
@@ -35,6 +35,7 @@ LOG_LINES = 2000
 """How far back the reason is looked for: the log has a line for each connection."""
 
 _MASTER = re.compile(r"^(\d+)\s+master\s+(\d+) \[failed: (\d+)\]", re.MULTILINE)
+_WORKER = re.compile(r"^(\d+)\s+worker\s", re.MULTILINE)
 
 
 class Master(NamedTuple):
@@ -80,13 +81,27 @@ def warnings(machines: Iterable[Machine]) -> Iterator[str]:
 def servers(platform: Platform, machine: str) -> tuple[Server, ...]:
     """The statistics, without their port; empty if HAProxy does not answer."""
     with suppress(PgsteadError):
-        return tuple(parse(_ask(platform, machine, ADMIN_SOCKET, "show stat")))
+        return tuple(parse(_ask(platform.reach(machine), ADMIN_SOCKET, "show stat")))
     return ()
 
 
-def _ask(platform: Platform, machine: str, socket: str, question: str) -> str:
+def servers_by_worker(reach: Reach, command: str = "") -> list[tuple[Server, ...]]:
+    """The statistics of the present worker after `command`, then those of workers before reloads.
+
+    Each counts only its own sessions. Empty if HAProxy does not run. Raises `PgsteadError` if its
+    machine does not answer.
+    """
+    first = f"@1 {command}; " if command else ""
+    answers = [_ask(reach, MASTER_SOCKET, f"show proc; {first}@1 show stat")]
+    old = _WORKER.findall(answers[0].partition("# old workers")[2])
+    answers += [_ask(reach, MASTER_SOCKET, f"@!{pid} show stat") for pid in old]
+    tables = ("".join(answer.partition("# pxname")[1:]) for answer in answers)
+    return [tuple(parse(table)) for table in tables] if answers[0] else []
+
+
+def _ask(reach: Reach, socket: str, question: str) -> str:
     command = agent.command("load_balancer/ask.pl", path(socket), question)
-    return platform.reach(machine).run(as_user("haproxy", command)).stdout
+    return reach.run(as_user("haproxy", command), timeout=15.0).stdout
 
 
 def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
@@ -114,7 +129,7 @@ def _check(platform: Platform, machine: str, before: Master) -> None:
 def _master(platform: Platform, machine: str) -> Master | None:
     """None if it does not answer, or is older than 2.5, which does not tell of failures."""
     with suppress(PgsteadError):
-        if found := _MASTER.search(_ask(platform, machine, MASTER_SOCKET, "show proc")):
+        if found := _MASTER.search(_ask(platform.reach(machine), MASTER_SOCKET, "show proc")):
             return Master(*map(int, found.groups()))
     return None
 

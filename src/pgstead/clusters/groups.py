@@ -111,7 +111,8 @@ class PatroniScope:
 
     `poolers` are the load balancers with a connection pooler for it, by machine name. `previous`
     knows passwords that its roles may still have. `folders` are as those of `Groups`.
-    `balancers` are all load balancers that may lead to it, with or without a pooler.
+    `balancers` are all load balancers that may lead to it, with or without a pooler. `reach` is the
+    way into a machine by its name; None without a platform.
     """
 
     name: str
@@ -120,6 +121,7 @@ class PatroniScope:
     previous: Previous = field(default=never, repr=False, compare=False)
     folders: Mapping[str, DataFolder] = field(default_factory=dict, repr=False, compare=False)
     balancers: Mapping[str, LoadBalancer] = field(default_factory=dict)
+    reach: Callable[[str], Reach] | None = field(default=None, repr=False, compare=False)
 
     @property
     def address(self) -> str:
@@ -233,19 +235,21 @@ def group(
         elif isinstance(member, StandaloneServer):
             standalone[name] = member
 
+    reach = platform.reach if platform is not None and platform.kind != "memory" else None
+
     def folders(names: Iterable[str]) -> dict[str, DataFolder]:
         return {
-            name: DataFolder(partial(platform.reach, name), path(directory.path))
+            name: DataFolder(partial(reach, name), path(directory.path))
             for name in names
             for directory in by_name[name].software.directories
-            if directory.data and platform is not None and platform.kind != "memory"
+            if directory.data and reach is not None
         }
 
     return Groups(
         {name: EtcdCluster(name, m, previous=previous) for name, m in etcd.items()},
         {
             name: PatroniScope(
-                name, m, _poolers(m, by_name), previous, folders(m), _balancers(m, by_name)
+                name, m, _poolers(m, by_name), previous, folders(m), _balancers(m, by_name), reach
             )
             for name, m in patroni.items()
         },

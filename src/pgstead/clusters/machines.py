@@ -117,6 +117,7 @@ class MachineProvider:
             yield from self.etcd.leave(place)
         elif place is not None and place.kind == "patroni" and place.group in self.groups.patroni:
             yield from self.patroni.leave(place)
+            removal = self.patroni.draining(place.group, place.name, removal)
             removal = self.patroni.copies_of(place).around(removal)
         yield from removal
         if place is not None and place.kind == "patroni":

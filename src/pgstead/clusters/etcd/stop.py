@@ -11,16 +11,17 @@ replaces machines that pgstead cannot log in to.
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
+from pgstead.clusters.drain import drained
 from pgstead.clusters.etcd.view import look
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.work import stop_cleanly
 from pgstead.engine.resource import EVERY_SERVICE, Step
 from pgstead.errors import ClientError, PlatformError
-from pgstead.membership import EtcdMember
+from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.parts.etcd_versions import survives_a_kill
 from pgstead.modules.parts.software import numbers
 from pgstead.platforms.base import Platform
@@ -33,7 +34,10 @@ def stop_machine(platform: Platform, groups: Groups, machine: str) -> None:
     member = groups.machines[machine].membership
     if isinstance(member, EtcdMember):
         _kill(platform, groups.etcd[member.cluster], machine)
-    stop_cleanly(groups, machine, partial(platform.stop, machine))
+    with ExitStack() as meanwhile:
+        if isinstance(member, PatroniMember):
+            meanwhile.enter_context(drained(groups.patroni[member.scope], member.name))
+        stop_cleanly(groups, machine, partial(platform.stop, machine))
 
 
 def guarded(platform: Platform, cluster: EtcdCluster, machine: str, step: Step) -> Step:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -19,6 +19,7 @@ from pgstead.agent.common.progress import Amount
 from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.clients.patroni import GOES_ON, HANDING_OVER
 from pgstead.clusters import work
+from pgstead.clusters.drain import drained
 from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
@@ -73,11 +74,18 @@ def hand_over(scope: PatroniScope, leader: str, candidate: str = "") -> HandedOv
 
     Raises `ClientError` if Patroni refuses, and `NotReady` if no other member takes over.
     """
-    machine = scope.machine_of(leader) or next(iter(scope.members))
     view = patroni_view.look(scope)
-    standbys = _standbys(scope, view)
     able = [node.name for node in view.candidates(view.expected)] if view else []
     successor = candidate or next(iter(able), "")
+    with drained(scope, successor) if successor else nullcontext():
+        return _hand_over(scope, view, leader, candidate, successor)
+
+
+def _hand_over(
+    scope: PatroniScope, view: View | None, leader: str, candidate: str, successor: str
+) -> HandedOver:
+    machine = scope.machine_of(leader) or next(iter(scope.members))
+    standbys = _standbys(scope, view)
     slots.wait_copied(scope)
     if successor:
         warm_cache(scope, leader, successor)

@@ -10,6 +10,7 @@ from functools import partial
 
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition, recorded_members
+from pgstead.clusters.drain import after_draining
 from pgstead.clusters.etcd.view import Previous, as_root
 from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, api, those_made
 from pgstead.clusters.patroni import steps as patroni_steps
@@ -149,11 +150,17 @@ class PatroniMachines:
         yield from patroni_steps.make_way(
             scope, member.name, keeps_leading=keeps_leading, preferred=self._restarted
         )
-        yield from steps
-        if not keeps_leading:
+        if keeps_leading:
+            yield from steps
+        else:
+            yield from self.draining(scope.name, member.name, steps)
             self._restarted |= {member.name}
         if node is not None and node.serving:
             yield Step(f"wait until {member.name} serves again", self._serving(scope, member))
+
+    def draining(self, scope: str, name: str, steps: Steps) -> Steps:
+        """The steps, with that member's readers drained before one of them stops it."""
+        return map(partial(after_draining, self.groups.patroni[scope], name), steps)
 
     def _serving(self, scope: PatroniScope, member: PatroniMember) -> Callable[[], None]:
         """A step that waits until it serves, and shows what PostgreSQL says until then."""

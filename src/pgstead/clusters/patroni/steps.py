@@ -13,6 +13,7 @@ from typing import Any
 from pgstead.clients.patroni import NodeStatus, PatroniClient
 from pgstead.clusters import work
 from pgstead.clusters.decisions import decided, wait_until_decided
+from pgstead.clusters.drain import drained
 from pgstead.clusters.groups import PatroniScope, api, patch_config, status_of
 from pgstead.clusters.patroni import rolling_restart, settings, slots
 from pgstead.clusters.patroni import view as patroni_view
@@ -205,7 +206,8 @@ def restart_member(scope: PatroniScope, name: str) -> None:
         try:
             if status.role == "replica":
                 work.write_checkpoint(machine, scope.members[machine], scope.folders.get(machine))
-                client.restart(timeout=RESTART_SECONDS, only_pending=True)
+                with drained(scope, name):
+                    client.restart(timeout=RESTART_SECONDS, only_pending=True)
             else:
                 restart_leader(scope, machine)
         except ClientError:

@@ -77,6 +77,7 @@ CONFIGURATION = "/etc/haproxy/haproxy.cfg"
 TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
 GRACE = "/etc/haproxy/grace.lua"
+READERS = "/etc/haproxy/readers.lua"
 ROUTE = "/etc/haproxy/route.lua"
 LEADER = "/etc/haproxy/leader.lua"
 RUN = "/run/haproxy"
@@ -208,6 +209,7 @@ def _haproxy(
         files=(
             configuration,
             _reload(variables, context),
+            *_readers(variables.haproxy, context),
             *_grace(variables.haproxy, context),
             *_route(context),
             *_leader(variables.haproxy, context),
@@ -247,6 +249,19 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
 
 def _checked_backend(haproxy: HAProxy) -> str:
     return "primary_checks" if haproxy.members else "primary"
+
+
+def _readers(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
+    """A Lua script by which pgstead drains a standby."""
+    if not haproxy.read_only.enabled or context.unreachable:  # not worth replacing a machine for
+        return ()
+    text = render(
+        "pgstead.agent",
+        "load_balancer/readers.lua.j2",
+        checked="read_only_checks" if haproxy.members else "read_only",
+        fallback=haproxy.read_only.fallback == "primary",
+    )
+    return (_lua(READERS, text),)
 
 
 def _grace(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
@@ -318,7 +333,12 @@ def _configuration(
     addresses = [(address, "")]
     if virtual_address is not None:  # which another machine may have at the moment
         addresses.append((virtual_address, " transparent"))
-    scripts = (*_grace(haproxy, context), *_route(context), *_leader(haproxy, context))
+    scripts = (
+        *_readers(haproxy, context),
+        *_grace(haproxy, context),
+        *_route(context),
+        *_leader(haproxy, context),
+    )
     verified = f"verify required ca-file {ca} crt {client}"
     check_server, read_downinter = f"check check-ssl port {API_PORT} {verified}", ""
     if not context.unreachable:  # not worth replacing a machine for
