@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs bench drill picture lock clean
+.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs bench drill planned picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -93,6 +93,9 @@ bench: dev ## measure how fast pgstead is; also writes build/bench.json
 
 drill: dev ## measure outages with different failover timings; also writes a page for each to build/
 	$(BIN)/python bench/drill.py --rounds $(ROUNDS)
+
+planned: dev ## measure what clients notice of planned work; ROWS picks some; also writes build/planned.json
+	$(BIN)/python bench/planned.py $(ROWS)
 
 picture: dev ## draw the docs' pictures of the console and of terminals, from real runs
 	$(BIN)/python scripts/picture.py --console

@@ -22,7 +22,7 @@ from pgstead.agent.common.urls import parse_url
 from pgstead.agent.packages.postgresql_repository import FORMER, KEY, LOGIN, SOURCE, URL
 from pgstead.certificates import CertificateRequest, issue, make_authority
 from support import debian
-from support.apt_repository import Repository, repository
+from support.apt_repository import UNSTABLE, WITHOUT_COLUMN_OPTIONS, Repository, repository
 from support.hosts.fixtures import hosts
 from support.hosts.installed import OLDER
 from support.hosts.lab import GATEWAY, PROXY, THREE, Host, Lab
@@ -34,10 +34,6 @@ from support.stack import LONG_STALL, Stack
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(5400)]
 
 NAME = parse_url(URL).host
-PACKAGES = (
-    *("postgresql-18", "postgresql-18-jit", "postgresql-18-pgvector", "postgresql-18-hypopg"),
-    *("pgbackrest", "pgbouncer"),
-)
 PASSWORD = "word-for-the-mirror"
 
 STANZA = f"Types: deb\nURIs: {URL}\nSuites: trixie-pgdg\nComponents: main\nSigned-By: {KEY}"
@@ -56,9 +52,6 @@ Acquire::http::Proxy::{GATEWAY} "DIRECT";
 END
 rm {OLDER}
 """
-
-WITHOUT_COLUMN_OPTIONS = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384"
-"""Debian's 17.12 gives each column the option pg_attver, which the stand-in's 18.6 refuses."""
 
 OWN_SERVERS = """
 pg_createcluster 17 own --port 5544
@@ -128,7 +121,7 @@ def site_in(folder: Path) -> Iterator[Site]:
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(folder / "server.pem")
     with hosts(with_packages=THREE) as lab, repository(folder / "original") as original:
-        original.add(debian.archives("sid", PACKAGES, Path(lab.images["db1"])))
+        original.add(debian.archives("sid", UNSTABLE, Path(lab.images["db1"])))
         original.publish("trixie-pgdg")
         with (
             lab.inside(),
@@ -284,7 +277,7 @@ def mirror_of(site: Site, folder: Path) -> Iterator[None]:
 
     header = parse_url(f"http://shop:{PASSWORD}@{GATEWAY}").basic_authorization
     with repository(folder) as mirror, mirror.served(GATEWAY, authorization=header) as url:
-        mirror.add(debian.archives("sid", PACKAGES, Path(site.lab.images["db1"])))
+        mirror.add(debian.archives("sid", UNSTABLE, Path(site.lab.images["db1"])))
         mirror.publish("trixie-pgdg")
         (site.stack.folder / "key.asc").write_text(mirror.key)
         name(url, "a-wrong-password")

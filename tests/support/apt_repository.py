@@ -21,6 +21,15 @@ from pgstead.run import run
 PATH = "/pub/repos/apt"
 """Where the repository is on its server, as on apt.postgresql.org."""
 
+UNSTABLE = (
+    *("postgresql-18", "postgresql-18-jit", "postgresql-18-pgvector", "postgresql-18-hypopg"),
+    *("pgbackrest", "pgbouncer"),
+)
+"""What a stand-in with PostgreSQL 18 takes from Debian's unstable suite."""
+
+WITHOUT_COLUMN_OPTIONS = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384"
+"""Debian's 17.12 gives each column the option pg_attver, which the stand-in's 18.6 refuses."""
+
 
 @dataclass(frozen=True)
 class Repository:

@@ -146,7 +146,7 @@ class Clients:
             elif self._ending.wait(rest) or (log.kind == "idle" and len(log.confirmed) > 1):
                 return
 
-    def _await_answers(self) -> None:
+    def await_answers(self) -> None:
         """Until each client of this process has an answer to what it sends from now on."""
         logs = [log for log in self._logs if log.kind != "pgbench"]
         idle = 1 + self._awake.is_set()
@@ -221,12 +221,12 @@ def strict_clients(
             for _ in range(number if dsn and kind in kinds else 0):
                 clients._start(kind, running.enter_context(_kept(dsn, options)), rest)
         running.callback(clients._end)
-        clients._await_answers()
+        clients.await_answers()
         begun = f"SELECT FROM {clients.table} WHERE n = 1 AND client LIKE 'pgbench%'"
         wait(lambda: len(ask(begun)) == len(pgbench), deadline=DEADLINE, what="pgbench to write")
         yield clients
         clients.wake()
-        clients._await_answers()
+        clients.await_answers()
     clients._sum_up()
     there = Counter(ask(f"SELECT client, n FROM {clients.table}"))
     ask(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
