@@ -152,10 +152,11 @@ def certificates(cluster: PooledCluster) -> Iterator[Round]:
 
 def members(cluster: PooledCluster) -> Iterator[Round]:
     """A fourth member joins, and is removed while it leads."""
+    before = set(cluster.healthy())
     spare = {"address": cluster.lab.hosts[SPARE].address, "runs": ["postgres"]}
     edit(cluster.stack, platform={"hosts": {SPARE: spare}})
     yield command(cluster, "`up` adds a member", "up")
-    switch(cluster, "--to", next(m for m in cluster.healthy() if int(m.rpartition("-")[2]) > 3))
+    switch(cluster, "--to", (set(cluster.healthy()) - before).pop())
     cluster.healthy()
     edit(cluster.stack, platform={"hosts": {SPARE: None}})
     yield command(cluster, "`up` removes the leader", "up")

@@ -13,6 +13,7 @@ from typing import Any
 
 from psycopg.conninfo import make_conninfo
 
+from pgstead.waiting import wait
 from support.hosts.lab import GATEWAY, THREE, Host, Lab
 from support.hosts.stacks import VIRTUAL_IP, host_of, own_sockets, platform
 from support.s3 import s3
@@ -43,6 +44,10 @@ class PooledCluster:
         """Wait until all is well. Returns the PostgreSQL members, the leader first."""
         found = roles(self.stack.status("--wait", "180", code=0))
         return sorted(found, key=lambda member: (found[member] != "leader", member))
+
+    def await_other_leader(self, former: str) -> None:
+        """Wait until another member leads, and all is well."""
+        wait(lambda: self.healthy()[0] != former, deadline=120, what="another leader")
 
     def host(self, machine: str) -> Host:
         return host_of(self.lab, self.stack, machine)

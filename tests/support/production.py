@@ -166,7 +166,10 @@ def _move_into_lab(document: dict[str, Any], lab: Lab, bucket: Bucket) -> None:
 
 def _turn_everything_on(document: dict[str, Any]) -> None:
     document["alerts"]["heartbeat"] = "${env:ALERTS_HEARTBEAT}"
-    document["cluster"]["load_balancer"] |= {"virtual_ip": VIRTUAL_IP, "pooler": {}}
+    document["cluster"]["load_balancer"] |= {
+        "virtual_ip": VIRTUAL_IP,
+        "pooler": {"mode": "transaction"},
+    }
     postgres = document["cluster"]["postgres"]
     postgres["roles"] = {"analyst": {}, "worker": {}, "stranger": {}}
     grants = {"analyst": "read", "worker": "write"}

@@ -39,6 +39,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg_pool import ConnectionPool
 
 from pgstead.waiting import wait
+from support.stack import Stack
 
 POOLED = ("pgbench", "pool", "newcomer", "idle")
 KINDS = (*POOLED, "writer", "reader")
@@ -233,6 +234,19 @@ def strict_clients(
     writers = [log for log in clients._logs if log.kind != "reader"]
     wrong = [(log.name, n) for log in writers for n in log.confirmed if there[log.name, n] != 1]
     assert not wrong, f"confirmed rows are lost, or there twice: {wrong}"
+
+
+@contextmanager
+def unnoticed(stack: Stack) -> Iterator[Clients]:
+    """No pooled client may get an error in the block, and the writer reconnects once at most.
+
+    They prepare no statements, so PgBouncer 1.18 will do.
+    """
+    pooled, balanced = stack.dsn("--pooled"), stack.dsn()
+    with strict_clients(pooled=pooled, balanced=balanced, prepared=False) as clients:
+        yield clients
+    assert clients.pooled_errors == []
+    assert clients.seen["writer"].reconnects <= 1, clients.seen["writer"]
 
 
 @contextmanager

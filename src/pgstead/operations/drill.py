@@ -423,7 +423,7 @@ def _done(session: Session, since: datetime) -> list[tuple[datetime, str]]:
 
 def _cluster(session: Session) -> DrilledCluster:
     """Look at the cluster. Raises `NotReady` or `ClientError` if that is not possible."""
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = group(session.machines, session.materials.server_passwords, session.platform)
     found = look(session.platform, groups, session.broken)
     return replace(found, share_notes=session.shared_damage.write) if session.sharing else found
 

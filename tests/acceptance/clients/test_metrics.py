@@ -30,10 +30,11 @@ from pgstead.operations.session import open_session
 from pgstead.waiting import wait
 from support import prometheus
 from support.awkward_settings import awkward_settings
-from support.members import eventually, members
+from support.members import members
 from support.s3 import free_ports
 from support.stack import Stack
 from support.stack_edits import edit, require
+from support.strict_clients import unnoticed
 
 pytestmark = [
     pytest.mark.real,
@@ -138,7 +139,7 @@ def test_prometheus_feeds_panels_and_rules_and_maintenance_disturbs_nobody(
 ) -> None:
     each_panel_shows_something(server)
     each_rule_finds_its_metrics(server)
-    pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(server.stack)
+    pooled_clients_get_no_error_from_restarts_in_either_order(server.stack)
     that_maintenance_has_fired_no_alert(server)
 
 
@@ -176,34 +177,16 @@ def each_rule_finds_its_metrics(server: Prometheus) -> None:
     assert len(rules) > 20
 
 
-def pgbench_gets_no_error_from_a_switchover_and_a_rolling_restart(stack: Stack) -> None:
-    script, uri = stack.folder / "write.sql", stack.dsn("--pooled")
-    script.write_text("insert into written values (1);")
-    with psycopg.connect(uri, autocommit=True, prepare_threshold=None) as client:
-        client.execute("create table written (n int)")
-
-        def goes_on() -> None:
-            count = "select count(*) from written"
-            before = client.execute(count).fetchone()
-            eventually(lambda: bench.poll() or client.execute(count).fetchone() != before, 60)
-            assert bench.poll() is None, "pgbench got an error"
-
-        # Its only client, and so pgbench itself, ends at the first error.
-        with subprocess.Popen(["pgbench", "-n", "-R30", "-T600", "-f", script, uri]) as bench:
-            try:
-                goes_on()
-                first = stack.leader()
-                stack.run("switchover", str(stack.file), "--yes")
-                goes_on()
-                stack.becomes_whole(90)
-                assert stack.leader() != first
-                higher = int(str(members(stack).setting(first, "max_connections"))) + 10
-                edit(stack, postgres={"parameters": {"max_connections": higher}})
-                stack.up()
-                assert stack.leader() == first
-                goes_on()
-            finally:
-                bench.kill()
+def pooled_clients_get_no_error_from_restarts_in_either_order(stack: Stack) -> None:
+    """A lower limit restarts the leader in place, and a higher one after a switchover."""
+    first = stack.leader()
+    limit = int(str(members(stack).setting(first, "max_connections")))
+    for wanted, keeps_leading in ((limit - 1, True), (limit + 10, False)):
+        edit(stack, postgres={"parameters": {"max_connections": wanted}})
+        with unnoticed(stack) as clients:
+            stack.up()
+        assert clients.seen["writer"].reconnects == 1
+        assert (stack.leader() == first) is keeps_leading
 
 
 def that_maintenance_has_fired_no_alert(server: Prometheus) -> None:

@@ -1,6 +1,6 @@
 """Clients of the connection pooler keep their connection when the primary changes.
 
-`test_metrics.py` has pgbench write through it during a switchover and a rolling restart.
+`test_metrics.py` has clients write through it during restarts of the leader.
 """
 
 from __future__ import annotations

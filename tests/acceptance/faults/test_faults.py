@@ -194,7 +194,7 @@ def test_postgresql_alone_is_frozen(stack: Stack, cluster: DrilledCluster) -> No
 def test_a_switchover_changes_the_leader(cluster: DrilledCluster) -> None:
     with struck("switchover", cluster):
         after = look(cluster.platform, cluster.groups)
-        assert after.leader in cluster.synchronous  # Patroni chooses among them
+        assert after.leader in cluster.synchronous
         assert after.leader != cluster.leader
 
 

@@ -30,7 +30,7 @@ CLUSTER = {
         "allowed_networks": [str(NETWORK)],
         "databases": {"archive": {"locale": "sv_SE.UTF-8", "extensions": ["hypopg"]}},
     },
-    "load_balancer": {"virtual_ip": VIRTUAL_IP, "pooler": {}},
+    "load_balancer": {"virtual_ip": VIRTUAL_IP, "pooler": {"mode": "transaction"}},
     "timings": {"ttl": TTL, **FEW_CHECKS, **LONG_STALL},
 }
 

@@ -9,6 +9,7 @@ from support.hosts.installed import OLDER
 from support.hosts.lab import Lab
 from support.hosts.stacks import hosts_of
 from support.stack import Stack
+from support.strict_clients import unnoticed
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
@@ -61,7 +62,8 @@ def test_the_leader_is_upgraded_last_and_a_held_package_stays(lab: Lab, stack: S
 
     outdated = "postgres-1, postgres-2, postgres-3: PostgreSQL"
     wait(lambda: outdated in versions(), deadline=120, what="all versions", error=versions)
-    done = stack.json("upgrade", str(stack.file), "--packages", "--yes")
+    with unnoticed(stack):
+        done = stack.json("upgrade", str(stack.file), "--packages", "--yes")
     assert done["machines"][-1] == leader
     assert any("is held" in reason for reason in done["left"]), done
     assert len(releases(lab, stack)) == 1

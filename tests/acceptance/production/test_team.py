@@ -6,6 +6,7 @@ import pytest
 
 from support.colleagues import a_colleague_needs_only_the_passphrase
 from support.production import Production
+from support.strict_clients import unnoticed
 
 pytestmark = [pytest.mark.real, pytest.mark.alone, pytest.mark.timeout(1800)]
 
@@ -15,8 +16,9 @@ def test_a_second_operator_with_an_empty_home_switches_over(production: Producti
     second = a_colleague_needs_only_the_passphrase(first)
     del second.environment["PGSTEAD_PASSPHRASE"]  # it is needed only once on a computer
     leader = second.leader()
-    second.run("switchover", "--yes")
-    second.becomes_whole(120)
+    with unnoticed(first):
+        second.run("switchover", "--yes")
+        second.becomes_whole(120)
     assert first.leader() != leader
     assert first.json("history") == second.json("history")
     production.assert_nothing_is_lost()

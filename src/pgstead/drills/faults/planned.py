@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pgstead.clusters.groups import api
+from pgstead.clusters.patroni.handover import hand_over
 from pgstead.drills.cluster import DrilledCluster
 from pgstead.drills.faults import selection
 from pgstead.drills.faults.damage import Struck, beginning, strike
@@ -12,10 +12,7 @@ from pgstead.drills.faults.damage import Struck, beginning, strike
 
 @dataclass(frozen=True, slots=True)
 class Switchover:
-    """A switchover to a standby of Patroni's choice.
-
-    `pgstead switchover` does this without `--to`; `clusters.patroni.rolling_restart` says why.
-    """
+    """The handover of `pgstead switchover`, to the best standby."""
 
     name: str = "switchover"
     title: str = "a switchover"
@@ -25,11 +22,10 @@ class Switchover:
         return selection.no_standby(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Have Patroni switch over; returns when Patroni says that it is done."""
-        members = cluster.scope.members
-        leader = members[cluster.leader]
-        act = beginning(lambda: api(leader).switchover(leader.name))
-        return strike(cluster, f"switched over from {leader.name}", act)
+        """Returns when another member leads."""
+        leader = cluster.scope.members[cluster.leader].name
+        act = beginning(lambda: hand_over(cluster.scope, leader))
+        return strike(cluster, f"switched over from {leader}", act)
 
 
 FAULTS = (Switchover(),)
