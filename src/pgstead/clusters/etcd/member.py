@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -12,7 +12,7 @@ from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.membership import Do, Next, View
 from pgstead.clusters.etcd.stop import guarded
-from pgstead.clusters.etcd.view import Previous, as_root, glance, look, peer_url
+from pgstead.clusters.etcd.view import Previous, as_root, glance, insist, look, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.connection import host_port
@@ -174,7 +174,7 @@ class EtcdMachines:
                     raise
             return True
 
-        _insist(removed, ANNOUNCE_SECONDS, f"etcd cluster {others.name} to remove a member")
+        insist(removed, ANNOUNCE_SECONDS, f"etcd cluster {others.name} to remove a member")
         self._wait_well(others)
 
     def _add(self, others: EtcdCluster, url: str, *, learner: bool) -> None:
@@ -190,7 +190,7 @@ class EtcdMachines:
             view = look(others)
             return view is not None and view.seat(url) is not None
 
-        _insist(announced, ANNOUNCE_SECONDS, f"etcd cluster {others.name} to add a member")
+        insist(announced, ANNOUNCE_SECONDS, f"etcd cluster {others.name} to add a member")
 
     def _promote(self, others: EtcdCluster, member: int) -> None:
         """Promote a learner: etcd refuses until it is ready, so trying is the check."""
@@ -206,7 +206,7 @@ class EtcdMachines:
                 return False
             return True
 
-        _insist(promoted, JOIN_SECONDS, "an etcd learner to be in sync")
+        insist(promoted, JOIN_SECONDS, "an etcd learner to be in sync")
         self._wait_well(others)
 
     def _wait_well(self, others: EtcdCluster) -> None:
@@ -260,18 +260,6 @@ class EtcdMachines:
 
 def _peer_url(place: RecordedMember) -> str:
     return f"https://{host_port(place.address, place.port)}"
-
-
-def _insist(attempt: Callable[[list[str]], bool], deadline: float, what: str) -> None:
-    """Ask etcd until it agrees; `attempt` notes why it did not. Raises `NotReady`."""
-    reasons: list[str] = []
-    wait(
-        lambda: attempt(reasons),
-        deadline=deadline,
-        what=what,
-        error=lambda: reasons[0] if reasons else None,
-        interval=(0.1, 0.5),
-    )
 
 
 def _is_voter(others: EtcdCluster, member: int) -> bool:

@@ -8,7 +8,7 @@ from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, Permission
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.etcd.view import Previous, RootDenied, as_root, serving, user_key
+from pgstead.clusters.etcd.view import Previous, RootDenied, as_root, insist, serving, user_key
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.connection import host_port
@@ -29,7 +29,7 @@ from pgstead.membership import ROOT, EtcdAccess, EtcdMember, EtcdUser, TlsClient
 from pgstead.parallel import together
 from pgstead.platforms.base import Digest, Platform
 from pgstead.reach.base import Reach
-from pgstead.waiting import wait
+from pgstead.waiting import LONGEST, SHORTEST
 
 KIND = "etcd"
 AUTHENTICATION = "authentication"
@@ -202,9 +202,8 @@ class EtcdProvider(ClusterProvider):
 
 def _converge_patiently(cluster: EtcdCluster, access: EtcdAccess, previous: Previous) -> None:
     """Hashing passwords can keep etcd on a small machine from answering in time."""
-    reasons: list[str] = []
 
-    def is_done() -> bool:
+    def is_done(reasons: list[str]) -> bool:
         try:
             converge(cluster, access, previous)
         except Unreachable as error:
@@ -212,13 +211,7 @@ def _converge_patiently(cluster: EtcdCluster, access: EtcdAccess, previous: Prev
             return False
         return True
 
-    wait(
-        is_done,
-        deadline=HEALTHY_SECONDS,
-        what=f"etcd cluster {cluster.name} to take its users",
-        error=lambda: reasons[0] if reasons else None,
-        interval=(1.0, 5.0),
-    )
+    insist(is_done, HEALTHY_SECONDS, f"etcd cluster {cluster.name} to take its users", (1.0, 5.0))
 
 
 def _denied(admin: str, access: EtcdAccess, why: str) -> Iterator[tuple[str, Value | Unknown]]:
@@ -231,9 +224,8 @@ def _denied(admin: str, access: EtcdAccess, why: str) -> Iterator[tuple[str, Val
 
 def _wait_healthy(cluster: EtcdCluster) -> None:
     client = cluster.client()
-    reasons: list[str] = []
 
-    def ready() -> bool:
+    def ready(reasons: list[str]) -> bool:
         for member in cluster.members.values():
             health = client.health(member.address, member.client_port)
             if health.serves:
@@ -241,12 +233,8 @@ def _wait_healthy(cluster: EtcdCluster) -> None:
             reasons[:] = [health.reason]
         return False
 
-    wait(
-        ready,
-        deadline=HEALTHY_SECONDS,
-        what=f"a member of etcd cluster {cluster.name} that serves",
-        error=lambda: reasons[0] if reasons else None,
-    )
+    what = f"a member of etcd cluster {cluster.name} that serves"
+    insist(ready, HEALTHY_SECONDS, what, (SHORTEST, LONGEST))
 
 
 def converge(cluster: EtcdCluster, access: EtcdAccess, previous: Previous) -> None:

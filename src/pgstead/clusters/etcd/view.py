@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from urllib.parse import urlsplit
 
@@ -15,6 +15,7 @@ from pgstead.errors import ClientError
 from pgstead.membership import EtcdMember
 from pgstead.modules.parts.software import numbers
 from pgstead.parallel import together
+from pgstead.waiting import wait
 
 __all__ = [
     "Previous",
@@ -207,3 +208,20 @@ def _usable(client: EtcdClient, password: str) -> bool:
         return accepted or not client.authentication_enabled()
     except EtcdError:
         return False
+
+
+def insist(
+    attempt: Callable[[list[str]], bool],
+    deadline: float,
+    what: str,
+    interval: tuple[float, float] = (0.1, 0.5),
+) -> None:
+    """Ask etcd until it agrees; `attempt` notes why it did not. Raises `NotReady`."""
+    reasons: list[str] = []
+    wait(
+        lambda: attempt(reasons),
+        deadline=deadline,
+        what=what,
+        error=lambda: reasons[0] if reasons else None,
+        interval=interval,
+    )
