@@ -13,7 +13,12 @@ from urllib.parse import quote
 
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.agent.postgres.pgoptions import PINNED, pgoptions, pin_newer
-from pgstead.agent.postgres.reserve import AS_WAL_SENDER, NO_CONNECTION_LEFT
+from pgstead.agent.postgres.reserve import (
+    AS_WAL_SENDER,
+    NO_CONNECTION_LEFT,
+    NOT_READY,
+    PASSING_REFUSALS,
+)
 from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
 from pgstead.clients import scram
 from pgstead.clients.postgres_progress import StatementProgress
@@ -35,8 +40,6 @@ FIRST_WITH_GRANTORS = 160000
 """Since then, a membership exists once for each role that has granted it."""
 INVALID_AUTHORIZATION = ("28P01", "28000")
 DUPLICATE = ("42710", "42P04")
-STARTING = ("is starting up", "not yet accepting connections", "in recovery mode")
-"""What a server says that will accept connections in a moment (libpq gives no SQLSTATE here)."""
 AUTO_CONF = "postgresql.auto.conf"
 INVALID_DATABASE = -2
 """In pg_database.datconnlimit."""
@@ -44,9 +47,6 @@ INVALID_DATABASE = -2
 ITS_OWN_WORDS = ":  "
 """Follows the severity in a server's messages, which may be in any language; libpq's own errors
 have one blank (pqBuildErrorMessage3 in fe-protocol3.c)."""
-
-PASSING = (*STARTING, "is shutting down", NO_CONNECTION_LEFT, "connection slots are reserved")
-"""What a server says that may accept the same login at another moment."""
 
 CONFIGURATION = """
 with files as materialized (select * from pg_catalog.pg_file_settings)
@@ -898,7 +898,7 @@ def _opened(
                 said[:] = [first_line(error)]
                 crowded.update(AS_WAL_SENDER, **simple)
                 return attempt()
-            if not any(words in str(error) for words in STARTING):
+            if not any(words in str(error) for words in NOT_READY):
                 raise _refusal(login, error) from None
             said[:] = [first_line(error)]
             return None
@@ -921,7 +921,7 @@ def _refusal(login: Login, error: psycopg.OperationalError) -> ClientError:
     said = first_line(error)
     if (error.sqlstate or "") in INVALID_AUTHORIZATION or "authentication failed" in said:
         return WrongPassword(f"{login}: {said}")
-    denied = ITS_OWN_WORDS in said and not any(words in said for words in PASSING)
+    denied = ITS_OWN_WORDS in said and not any(words in said for words in PASSING_REFUSALS)
     return (Denied if denied else ClientError)(f"{login}: {said}")
 
 

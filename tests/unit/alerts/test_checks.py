@@ -244,3 +244,27 @@ def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> 
         assert visited[:2] == ["postgres", "d03"]
         assert len(visited) <= 6
     assert [name for name, one in contents.items() if one is None] == ["locked"]
+
+
+@pytest.mark.parametrize(
+    ("name", "said", "is_lasting"),
+    [
+        ("shop", "the database system is shutting down", False),
+        ("shop", "the database system is in recovery mode", False),
+        ("caf\ufffd", "database does not exist", False),
+        ("max_wal_senders", 'database "max_wal_senders" does not exist', True),
+    ],
+)
+def test_a_refusal_counts_if_it_lasts_and_applications_get_it_too(
+    monkeypatch: pytest.MonkeyPatch, name: str, said: str, *, is_lasting: bool
+) -> None:
+    databases = {"databases": [{"name": name, "locked": False}]}
+    monkeypatch.setattr(queries, "_document", lambda *_: databases)
+
+    @contextmanager
+    def opener(database: str) -> Iterator[SqlAsker]:
+        if database == name:
+            raise OSError(f"FATAL:  {said}")
+        yield str
+
+    assert queries._lasting_refusal(opener, name) == said * is_lasting

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import math
-import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
@@ -18,7 +17,7 @@ from typing import Any
 from pgstead.agent.daemon.libpq import SERVERS_WORDS, SqlSession
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.postgres.collations import COLLATED_DATABASES, differences_query, summary_query
-from pgstead.agent.postgres.reserve import NO_CONNECTION_LEFT
+from pgstead.agent.postgres.reserve import PASSING_REFUSALS
 from pgstead.agent.postgres.row_security import BYPASSES
 from pgstead.agent.postgres.subscriptions import MARKS_QUERY, OUTAGE_MARK
 from pgstead.agent.postgres.wal_positions import SLOTS_QUERY
@@ -225,10 +224,8 @@ _DATABASES_SECONDS = 2.0
 _DATABASES_AT_ONCE = 5
 """How many databases a look visits, unless it is the first one."""
 
-_OWN_REFUSAL = re.compile(
-    rf"pg_hba\.conf|authentication failed|{NO_CONNECTION_LEFT}|max_wal_senders|MULE_INTERNAL|\ufffd"
-)
-"""Why a check may be refused where applications are not: its role, no room, or its encoding."""
+_OWN_REFUSAL = ("pg_hba.conf", "authentication failed", "MULE_INTERNAL", *PASSING_REFUSALS)
+"""Why a check may be refused where applications are not: its role, its encoding, or the moment."""
 
 _REVISIT, _REVISIT_COST = 300.0, 3000
 """A database is visited again after so many seconds, and so many times what the last visit took.
@@ -396,7 +393,9 @@ def _lasting_refusal(opener: SqlOpener, name: str) -> str:
                 ask("SELECT 1")
     except OSError as error:
         said = SERVERS_WORDS.search(str(error))
-        return said[1][:300] if said and not _OWN_REFUSAL.search(said[1] + name) else ""
+        if said and "\ufffd" not in said[1] + name:  # a name in another encoding is not found
+            reason = said[1].replace(f'"{name}"', "")
+            return "" if any(words in reason for words in _OWN_REFUSAL) else said[1][:300]
     return ""
 
 

@@ -9,3 +9,15 @@ NO_CONNECTION_LEFT = "too many clients"
 
 AS_WAL_SENDER = {"replication": "database"}
 """Parameters of libpq."""
+
+NOT_READY = ("is starting up", "not yet accepting connections", "in recovery mode")
+"""What a server says that will accept connections in a moment (libpq gives no SQLSTATE here)."""
+
+PASSING_REFUSALS = (
+    *NOT_READY,
+    "is shutting down",
+    NO_CONNECTION_LEFT,
+    "connection slots are reserved",
+    "max_wal_senders",
+)
+"""What a server says that may accept the same login at another moment."""
