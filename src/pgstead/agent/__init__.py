@@ -28,10 +28,11 @@ _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)
 def command(name: str, *arguments: str) -> list[str]:
     """The command line that runs a program, such as `disks/grow.sh`, on a machine."""
     stem, suffix = posixpath.splitext(posixpath.basename(name))
+    text = joined(name, keeps_lines=True) if suffix == ".py" else source(name)
     start = {
-        ".sh": ["sh", "-c", source(name), stem],
-        ".py": ["python3", "-c", source(name)],
-        ".pl": ["perl", "-e", source(name)],
+        ".sh": ["sh", "-c", text, stem],
+        ".py": ["python3", "-c", text],
+        ".pl": ["perl", "-e", text],
     }
     return [*start[suffix], *arguments]
 

@@ -2,7 +2,7 @@
 
 That is for `python3 -c` on a machine that may lack the package, and for OpenStack's 64 kB of user
 data. The text has only the statements that the program needs, without comments, docstrings,
-annotations and layout. Each file keeps its own namespace, and its name and line numbers.
+annotations and layout. Each file keeps its own namespace and its name.
 """
 
 from __future__ import annotations
@@ -30,10 +30,12 @@ def _load(name, text, main=False):
 
 
 @cache
-def joined(*names: str, verbs: tuple[str, ...] | None = None) -> str:
+def joined(*names: str, verbs: tuple[str, ...] | None = None, keeps_lines: bool = False) -> str:
     """A program that imports those files and runs the last.
 
-    With `verbs`, the table `VERBS` of the last file has only those entries.
+    With `verbs`, the table `VERBS` of the last file has only those entries. `keeps_lines` gives
+    tracebacks the files' line numbers. It is not for a text that is installed, which would then
+    change whenever a statement moves.
     """
     main = names[-1]
     files = {
@@ -46,10 +48,11 @@ def joined(*names: str, verbs: tuple[str, ...] | None = None) -> str:
                 statement, named=module in map(module_of, names), main=module == module_of(main)
             ):
                 _need(files, file, statement)
+    codes = {module: file.code(keeps_lines=keeps_lines) for module, file in files.items()}
     loads = (
-        f"_load({module!r}, {_quoted(file.code())}{', True' * (module == module_of(main))})\n"
-        for module, file in files.items()
-        if file.needed
+        f"_load({module!r}, {_quoted(code)}{', True' * (module == module_of(main))})\n"
+        for module, code in codes.items()
+        if files[module].needed
     )
     return _LOADER + "".join(loads)
 
@@ -67,7 +70,7 @@ class _File:
         self.needed: set[ast.stmt] = set()
         self.names: set[str] = set()
 
-    def code(self) -> str:
+    def code(self, *, keeps_lines: bool) -> str:
         """The needed lines. `ast.unparse` would give another text in each version of Python."""
         lines = [""] * len(self.lines)
         for statement in self.needed:
@@ -78,7 +81,7 @@ class _File:
             else:
                 for number in _code_lines(statement):
                     lines[number] = self.lines[number]
-        return _narrow("\n".join(lines)).rstrip() + "\n"
+        return _narrow("\n".join(lines), keeps_lines=keeps_lines).rstrip() + "\n"
 
 
 def _is_run(statement: ast.stmt, *, named: bool, main: bool) -> bool:
@@ -180,7 +183,7 @@ def _code_lines(statement: ast.stmt) -> set[int]:
     return numbers
 
 
-def _narrow(program: str) -> str:
+def _narrow(program: str, *, keeps_lines: bool) -> str:
     """The same code without comments and most spaces; each statement is on its first line."""
     texts = (text for text in _TEXT.findall(program) if text[0] != "#")
     code = _TEXT.sub(lambda text: "" if text[0][0] == "#" else '"', program)
@@ -190,7 +193,8 @@ def _narrow(program: str) -> str:
         if sum(map(statement.count, "([{")) == sum(map(statement.count, ")]}")):
             words = _SPACES.sub(r"\1", " ".join(statement.split()))
             depth = (len(statement) - len(statement.lstrip(" "))) // 4 if words else 0
-            statements.append(" " * depth + words + "\n" * statement.count("\n"))
+            ends = statement.count("\n") if keeps_lines else bool(words)
+            statements.append(" " * depth + words + "\n" * ends)
             statement = ""
     return re.sub('"', lambda _: next(texts), "".join(statements))
 

@@ -176,7 +176,7 @@ if __name__ == "__main__":
 def test_joined_files_keep_their_own_names_and_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (_joining, _package):
         monkeypatch.setattr(module, "text_of", FILES.__getitem__)
-    text = agent.joined("a/main.py")
+    text = agent.command("a/main.py")[-1]
     assert "not sent" not in text.lower()
     said = start("-c", text).stderr
     assert 'File "pgstead/agent/a/main.py", line 11, in first' in said
@@ -184,6 +184,18 @@ def test_joined_files_keep_their_own_names_and_lines(monkeypatch: pytest.MonkeyP
     assert said.splitlines()[-1] == f"KeyError: {arguments}"
 
 
+def test_an_unrelated_edit_changes_no_installed_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    edited = {name: f"def extra() -> None:\n    pass\n\n{text}" for name, text in FILES.items()}
+    texts = set()
+    for files in (FILES, edited):
+        for module in (_joining, _package):
+            monkeypatch.setattr(module, "text_of", files.__getitem__)
+        texts.add(agent.joined.__wrapped__("a/main.py"))
+    (text,) = texts
+    assert "# kept\\n\\n" in start("-c", text).stderr
+
+
 def test_the_narrow_form_of_each_file_is_the_same_code() -> None:
     for name, text in json.loads(agent.package()).items():
-        assert ast.dump(ast.parse(_joining._narrow(text))) == ast.dump(ast.parse(text)), name
+        narrow = _joining._narrow(text, keeps_lines=False)
+        assert ast.dump(ast.parse(narrow)) == ast.dump(ast.parse(text)), name
