@@ -89,6 +89,13 @@ def clients_verify_the_names(lab: Lab, stack: Stack, networks: Networks) -> None
             client.execute("create table if not exists notes as select 1")
             seen = client.execute("select host(inet_client_addr())").fetchone()
             assert seen == (host.address_in(networks.servers),)
+    direct = stack.run("dsn", str(stack.file), "--direct")
+    assert ",".join(f"{one.dns_name}:5432" for one in lab.hosts.values()) in direct.stdout
+    assert "warning" not in direct.stderr
+    addresses = ",".join(one.address_in(networks.public) for one in lab.hosts.values())
+    with psycopg.connect(direct.stdout.strip(), hostaddr=addresses) as client:
+        seen = client.execute("select host(inet_client_addr()), pg_is_in_recovery()").fetchone()
+        assert seen == (str(networks.public[1]), False)
 
 
 def leading_host(lab: Lab, stack: Stack, networks: Networks) -> Host:

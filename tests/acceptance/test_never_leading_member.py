@@ -10,6 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 import yaml
+from psycopg.conninfo import conninfo_to_dict
 
 from support.ledger import writing
 from support.members import eventually, members, session_of
@@ -39,6 +40,8 @@ def follows(stack: Stack) -> None:
     """It streams as a plain replica, and has the rows."""
     stack.becomes_whole(180)
     assert stack.roles()["postgres-1"] == "replica"
+    apart = conninfo_to_dict(stack.dsn("--reports"))["host"]
+    assert apart not in str(conninfo_to_dict(stack.dsn("--direct"))["host"]).split(",")
     with psycopg.connect(stack.dsn("--reports")) as client:
         assert client.execute("select count(*), pg_is_in_recovery() from kept").fetchone() == (
             3,

@@ -51,6 +51,7 @@ def begins_to_follow(first: Stack, second: Stack) -> None:
     arrives(first, second, 1)
     assert ask(first, SLOT) == [(True,)]
     assert ask(second, SLOT) == []
+    assert "finds no primary" in second.run("dsn", str(second.file), "--direct").stderr
     assert ask(second, "show max_connections") == [("120",)]
     names = ask(first, "select application_name from pg_stat_replication")
     assert sorted(name.startswith(second.name) for (name,) in names) == [False, True]

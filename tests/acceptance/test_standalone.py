@@ -80,6 +80,8 @@ def it_is_whole_and_reached_as_printed(stack: Stack) -> None:
     dsn = stack.dsn()
     assert "sslmode=verify-full" in dsn
     assert ask(dsn, "SELECT current_user || ' ' || current_database()") == "owner shop"
+    direct = stack.run("dsn", str(stack.file), "--direct")
+    assert (direct.stdout.startswith(dsn), "warning" in direct.stderr) == (True, False)
     done = stack.run("psql", str(stack.file), "--", "-Atc", "SELECT id FROM kept")
     assert done.stdout == "42\n"
     assert stack.up()["changed"] == []

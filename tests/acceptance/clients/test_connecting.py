@@ -14,7 +14,14 @@ from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
 from pgstead.waiting import wait
-from support.applications import DRIVERS, OLD_MODULES, application, applications, snippet
+from support.applications import (
+    DRIVERS,
+    OF_SEVERAL_HOSTS,
+    OLD_MODULES,
+    application,
+    applications,
+    snippet,
+)
 from support.members import eventually
 from support.stack import Stack
 from support.stack_edits import edit, require
@@ -46,11 +53,14 @@ def stack(stack: Stack) -> Stack:
     [
         ((), "f"),
         (("--pooled",), "f"),
+        (("--direct",), "f"),
         pytest.param(("--read-only",), "t", marks=pytest.mark.exhaustive),
+        pytest.param(("--direct", "--read-only"), "t", marks=pytest.mark.exhaustive),
     ],
 )
 def test_each_driver_connects(stack: Stack, words: tuple[str, ...], standby: str) -> None:
-    with applications(stack, "--role", ROLE, *words) as running:
+    drivers = OF_SEVERAL_HOSTS if "--direct" in words else DRIVERS
+    with applications(stack, "--role", ROLE, *words, drivers=drivers) as running:
         for one in running:
             assert one.insists(WHO) == f"{ROLE}|{DATABASE}|{standby}|t", one.driver
 
@@ -144,6 +154,7 @@ def test_bad_input_is_refused_and_no_file_of_the_users_is_lost(
         (("env", "--to", ""), "is empty"),
         (("env", "--to", "new", "--at", "relative"), "must begin with /"),
         (("dsn", "--for", "dump", "--pooled"), "other clients"),
+        (("dsn", "--direct", "--pooled"), "either --direct or --pooled"),
         (("dsn", "--database", "by hand"), "add --role"),
     ):
         assert told in stack.run(*words, str(stack.file), code=2).stderr
@@ -169,16 +180,9 @@ def test_a_password_with_line_breaks_works_without_a_passfile(stack: Stack) -> N
     assert "--with-password" in stack.run("dsn", str(stack.file), "--role", "poet", code=2).stderr
 
 
-def direct(stack: Stack) -> str:
-    """A string that leads to the leader itself."""
-    address = next(m["address"] for m in stack.status()["members"] if m["role"] == "leader")
-    host, port = address.split(":")
-    return psycopg.conninfo.make_conninfo(stack.dsn("--for", "libpq"), host=host, port=port)
-
-
 def test_a_client_that_stops_reading_keeps_its_session(stack: Stack) -> None:
     """The servers' windows stay full for longer than any of their timeouts for a dead peer."""
-    ways = [stack.dsn("--for", "libpq"), stack.dsn("--for", "libpq", "--pooled"), direct(stack)]
+    ways = [stack.dsn("--for", "libpq", *words) for words in ((), ("--pooled",), ("--direct",))]
     rows = 400_000
     query = f"COPY (SELECT repeat('x', 99) FROM generate_series(1, {rows})) TO STDOUT"
     blocked = (

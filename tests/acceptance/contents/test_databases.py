@@ -182,6 +182,9 @@ def rules_decide_who_connects(stack: Stack) -> None:
     assert (found["allowed"], found["method"]) == (True, "scram-sha-256")
     told = stack.run("access", file, "--as", "report-reader", "--from", "127.0.0.1").stdout
     assert "refuses role report-reader" in told
+    direct = ("dsn", file, "--direct", "--role", "shop")
+    assert "warning" not in stack.run(*direct).stderr
+    assert "refuses role shop from 10.1.2.3" in stack.run(*direct, "--from", "10.1.2.3").stderr
     edit(stack, load_balancer={"allow_from": ["127.9.9.9/32"]})
     stack.run("up", file, "--yes")
     with pytest.raises(psycopg.OperationalError, match=r"closed the connection|reset by peer"):

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from pgstead.waiting import wait
-from support.applications import DRIVERS, applications
+from support.agent_steps.commands import await_ready
+from support.applications import OF_SEVERAL_HOSTS, applications
 from support.colleagues import colleague, passphrase_of
-from support.hosts.lab import Lab
+from support.hosts.lab import GATEWAY, Host, Lab
 from support.hosts.stacks import VIRTUAL_IP, editing, hosts_of, leader_and_host
 from support.ledger import writing
+from support.members import members
 from support.stack import Stack
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
@@ -22,14 +26,13 @@ def test_drivers_go_on_and_commands_work_without_the_first_host(lab: Lab, stack:
     """Each driver holds a connection through it. node's pg takes one host, so it is left out."""
     host, second, _ = hosts_of(lab, stack)
     write = "select pg_logical_emit_message(true, 'test', '') is not null"
-    drivers = tuple(driver for driver in DRIVERS if driver != "node")
     listing = colleague(stack, "listing", passphrase=passphrase_of(stack))
     with editing(listing) as document:  # so its strings list the hosts
         del document["cluster"]["load_balancer"]["virtual_ip"]
     dsn = listing.dsn("--for", "libpq", "--with-password")
     assert f"@{host.address}:5000,{second.address}:5000," in dsn
     with writing(dsn) as ledger:
-        with applications(listing, drivers=drivers) as running:
+        with applications(listing, drivers=OF_SEVERAL_HOSTS) as running:
             for application in running:
                 assert application.insists("select host(inet_client_addr())") == host.address
             host.unplug()
@@ -42,6 +45,64 @@ def test_drivers_go_on_and_commands_work_without_the_first_host(lab: Lab, stack:
         host.plug_in()
         stack.becomes_whole(300)
         ledger.goes_on(180)
+
+
+@contextmanager
+def cut_off(_: Stack, host: Host) -> Iterator[None]:
+    """Only this computer still reaches the host."""
+    rule = f"iif != lo ip saddr != {GATEWAY} drop"
+    chain = f"chain input {{ type filter hook input priority 0; {rule}; }}"
+    host.run("nft", f"table inet cut {{ {chain}; }}")
+    try:
+        yield
+    finally:
+        host.run("nft", "delete", "table", "inet", "cut")
+
+
+@contextmanager
+def powered_off(_: Stack, host: Host) -> Iterator[None]:
+    host.power_off()
+    try:
+        yield
+    finally:
+        host.power_on()
+        host.wait_until_up()
+
+
+@contextmanager
+def switched_over(stack: Stack, _: Host) -> Iterator[None]:
+    stack.run("switchover", "--yes")
+    yield
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("fault", [cut_off, powered_off, switched_over])
+def test_direct_clients_leave_a_deposed_leader(
+    lab: Lab, stack: Stack, fault: Callable[[Stack, Host], AbstractContextManager[None]]
+) -> None:
+    """The drivers only read, so no failed commit makes them leave. They try the leader first."""
+    if stack.leader() != "postgres-1":
+        stack.run("switchover", "--yes", "--to", "postgres-1")
+    await_ready(stack)
+    (leader, host), servers = leader_and_host(lab, stack), members(stack)
+    others = [servers.api(name) for name in servers.postgres if name != leader]
+    server = "select concat_ws(' ', host(inet_server_addr()), pg_is_in_recovery())"
+    dsn = stack.dsn("--direct", "--with-password")
+    first = str(conninfo_to_dict(dsn)["host"]).partition(",")[0]
+    with (
+        writing(dsn) as ledger,
+        applications(stack, "--direct", drivers=OF_SEVERAL_HOSTS) as running,
+    ):
+        for application in running:
+            assert application.insists("select host(inet_client_addr())") == GATEWAY
+            assert application.insists(server) == f"{first} f"
+        with fault(stack, host):
+            wait(lambda: any(api.leads() for api in others), deadline=180, what="a new leader")
+            ledger.goes_on(rows=10)
+            for application in running:
+                address, in_recovery = application.insists(server).split()
+                assert (address != first, in_recovery) == (True, "f"), application.driver
+        stack.becomes_whole(300)
 
 
 def holder(lab: Lab, stack: Stack) -> str | None:

@@ -56,11 +56,13 @@ def sentinel(stack: Stack) -> Iterator[Events]:
     ],
 )
 def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault: str) -> None:
-    (report,) = stack.json("drill", "--yes", "--fault", fault)["rounds"]
+    (report,) = stack.json("drill", "--yes", "--direct", "--fault", fault)["rounds"]
     details = {key: report[key] for key in ("damage", "heard", "promotions", "old_leader")}
     assert report["fault"] == fault
     assert (report["rows"]["lost"]["count"], report["rivals"]) == (0, False), details
     assert report["unaided"], details
+    (direct,) = (one for one in report["clients"] if one["client"].startswith("direct"))
+    assert direct["errors"], "it never left the old leader"
     assert any("deposed the leader" in event["text"] for event in report["heard"]), details
     assert len(report["promotions"]) == 1, details
     assert report["old_leader"]["acknowledged"] > 0, details
@@ -71,8 +73,8 @@ def test_a_drill_ends_in_a_failover_by_the_agents(lab: Lab, stack: Stack, fault:
 
 def scenario(stack: Stack, name: str) -> tuple[dict[str, Any], dict[str, str]]:
     """The report of a round that passed, and the machine of each state that was seen in it."""
-    any_outage = ("--assert", "write_outage >= 0s")
-    done = stack.run("drill", "--yes", "--fault", name, *any_outage, "--format", "json", code=None)
+    words = ("--direct", "--fault", name, "--assert", "write_outage >= 0s")
+    done = stack.run("drill", "--yes", *words, "--format", "json", code=None)
     assert done.returncode == 0, done.stderr
     (report,) = json.loads(done.stdout)["rounds"]
     assert (report["rows"]["lost"]["count"], report["rivals"]) == (0, False), done.stderr

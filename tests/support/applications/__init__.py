@@ -41,6 +41,7 @@ HEADINGS = {
 """The heading of each driver's snippet, by the word after `--for`."""
 
 DRIVERS = tuple(HEADINGS)
+OF_SEVERAL_HOSTS = tuple(driver for driver in DRIVERS if driver != "node")
 
 PATIENCE = 120.0
 """Seconds for an answer. A client that hangs on a dead host would take 15 minutes."""
