@@ -69,10 +69,10 @@ def _say(text: str) -> None:
 class _Peer(threading.Thread):
     """Keeps asking another member, so that one that hangs holds up no other."""
 
-    def __init__(self, member: LocalMember, address: str) -> None:
+    def __init__(self, session: SqlSession) -> None:
         super().__init__(daemon=True)
         self.report: WalReport | None = None
-        self._session, self._began = wal_session(member, address), time.monotonic()
+        self._session, self._began = session, time.monotonic()
         self.start()
 
     def run(self) -> None:
@@ -101,16 +101,19 @@ class PromotionGuard:
         assert member.etcd is not None  # noqa: S101 - only Patroni members are promoted
         self.timeline, self.backlog = 0, False
         self._member, self._roster = member, roster
-        self._etcd = Etcd(member.etcd, member.address, timeout=1.0)
+        self.etcd = Etcd(member.etcd, member.address, timeout=1.0)
         self._own = wal_session(member)
         self._peers: dict[str, _Peer] = {}
-        self._began = self._answered = time.monotonic()
+        self.sessions: dict[str, SqlSession] = {"": self._own}
+        """By address; the own one has none. A handover opens them beforehand, and `etcd` too."""
+        self._began = self._answered = 0.0
         self._view: EtcdView | None = None
         self._view_at, self._last_message = 0.0, ""
 
     def wait_for_proof(self) -> None:
         """Return when this server may be promoted. Raises `PromotionRefused`."""
         patroni = os.getppid()
+        self._began = self._answered = time.monotonic()
         self._ask(self._roster.addresses)
         while os.getppid() == patroni:
             try:
@@ -156,7 +159,7 @@ class PromotionGuard:
             return False
         self._view = None
         if isinstance(step, HandOver) and give_leader_key(
-            self._etcd, step.member, view.revisions("leader")
+            self.etcd, step.member, view.revisions("leader")
         ):
             _say(f"{step.member} is the better candidate, and gets the leader key")
         elif isinstance(step, FetchWal):
@@ -169,7 +172,7 @@ class PromotionGuard:
         self._say_once(f"waiting for {', '.join(members) or 'its own replay'}")
         if members != view.guard_awaits:
             self._view, note = None, json.dumps({"term": view.term, "members": members})
-            self._etcd.write({AWAITED_KEY: note}, unchanged=view.revisions("leader"))
+            self.etcd.write({AWAITED_KEY: note}, unchanged=view.revisions("leader"))
 
     def _own_report(self) -> WalReport:
         """A server that hangs must not keep the leader key from the others."""
@@ -183,12 +186,13 @@ class PromotionGuard:
     def _ask(self, addresses: Mapping[str, str]) -> None:
         for name, address in addresses.items():
             if name != self._member.name and name not in self._peers:
-                self._peers[name] = _Peer(self._member, address)
+                session = self.sessions.get(address) or wal_session(self._member, address)
+                self._peers[name] = _Peer(session)
 
     def _read_view(self) -> EtcdView:
         """The view may be a moment old: every step writes only if its keys are unchanged."""
         if self._view is None or time.monotonic() - self._view_at > 0.25:  # noqa: PLR2004
-            self._view_at, view = time.monotonic(), etcd_view(self._etcd.read())
+            self._view_at, view = time.monotonic(), etcd_view(self.etcd.read())
             if "config" not in view.keys:
                 raise OSError("Patroni's configuration is not in etcd")
             self._view = self._with_former_sync(view)
@@ -201,7 +205,7 @@ class PromotionGuard:
             return view
         former = None
         with suppress(EtcdError):  # etcd may have compacted its history
-            keys = self._etcd.read(revision=view.keys["sync"].revision - 1)
+            keys = self.etcd.read(revision=view.keys["sync"].revision - 1)
             former = etcd_view(keys).cluster.sync
         return replace(view, cluster=replace(cluster, sync=former))
 
@@ -210,7 +214,7 @@ class PromotionGuard:
         now, end = datetime.now().astimezone().isoformat(), reports[self._member.name].end
         timeline, put, unchanged = promotion_record(self._member.name, view, reports, step, now)
         used_up = [ACCEPTED_LOSS_KEY, AWAITED_KEY]
-        written = self._etcd.write(put, delete=used_up, unchanged=unchanged)
+        written = self.etcd.write(put, delete=used_up, unchanged=unchanged)
         if written:
             self.timeline = timeline
             how = (

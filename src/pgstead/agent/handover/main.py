@@ -21,6 +21,7 @@ import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from http import HTTPStatus
+from pathlib import Path
 from typing import Any
 
 from pgstead.agent.common.pgdata import is_running, read_postmaster, shutdown_checkpoint
@@ -32,8 +33,10 @@ from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.leader_key import give_leader_key
 from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.handover.balancers import Balancers
-from pgstead.agent.handover.stop_hook import StopHook
+from pgstead.agent.handover.hooks import STOP_HOOK, Hook
+from pgstead.agent.handover.successor import guard_ahead
 from pgstead.agent.postgres.transactions import END_LONG_TRANSACTIONS, LONG_TRANSACTIONS
 
 _CHECKPOINT_SECONDS = 900.0
@@ -72,7 +75,8 @@ class Handover:
         self._successor: str = request["successor"]
         self._etcd = Etcd(member.etcd, member.address, timeout=2.0)
         self._own = SqlSession(member, crowded=True)
-        self._addresses = etcd_view(self._etcd.read()).addresses
+        view = etcd_view(self._etcd.read())
+        self._addresses, self._node_count = view.addresses, view.cluster.node_count
         self._sessions = {
             name: SqlSession(member, address, crowded=True)
             for name, address in self._addresses.items()
@@ -88,22 +92,30 @@ class Handover:
         """Who leads, and the `seconds` until its first commit; without them if that is unknown."""
         postmaster = read_postmaster(self._member.data).pid
         leader = ""
-        try:
-            with closing(StopHook(self._member.sockets)) as hook:
-                if not self._ask_patroni(hook):
-                    return {}
+        with closing(Hook(self._member.sockets, STOP_HOOK)) as hook:
+            if not self._ask_patroni(hook):
+                return {}
+            try:
                 with suppress(OSError):  # Patroni goes on by itself
                     self._while_patroni_waits(hook)
-            wait_until(lambda: not self._is_up(postmaster), _LEADER_SECONDS, _CLOSELY)
-            leader = self._first_primary()
-            self._mark("promoted")
-        finally:
-            self._balancers.resume(self._addresses.get(leader, ""))
-        self._mark("resumed")
-        if not (leader and self._began and self._commits(leader)):
-            return {}
+                self._let_patroni_go(hook)
+                wait_until(lambda: not self._is_up(postmaster), _LEADER_SECONDS, _CLOSELY)
+                leader = self._first_primary()
+                self._mark("promoted")
+            finally:
+                self._balancers.resume(self._addresses.get(leader, ""))
+            self._mark("resumed")
+            if not (leader and self._began and self._commits(leader)):
+                return {}
         self._mark("confirmed")
         return {"leader": leader, "seconds": self._marks["confirmed"], "steps": self._marks}
+
+    def _let_patroni_go(self, hook: Hook) -> None:
+        """At once if commits will wait for this member; else its work would only be in the way."""
+        if "handed" in self._marks and len(self._sessions) > self._node_count:
+            threading.Timer(1.0, hook.close).start()
+        else:
+            hook.close()
 
     def _mark(self, step: str) -> None:
         self._marks[step] = round(time.monotonic() - self._began, 3)
@@ -122,7 +134,7 @@ class Handover:
             why = errors.get(self._successor, "it is not in etcd")
             raise Refused(f"cannot reach {self._successor}: {why}")
 
-    def _ask_patroni(self, hook: StopHook) -> bool:
+    def _ask_patroni(self, hook: Hook) -> bool:
         """Whether Patroni waits in its hook; False if it has done all without. Raises `Refused`."""
         member, answers = self._member, queue.SimpleQueue[tuple[int, Any]]()
         if self._successor:
@@ -152,7 +164,7 @@ class Handover:
                     raise Refused(str(said))
         return False
 
-    def _while_patroni_waits(self, hook: StopHook) -> None:
+    def _while_patroni_waits(self, hook: Hook) -> None:
         view = etcd_view(self._etcd.read())
         is_as_asked = view.cluster.failover or not self._successor
         if view.leader != self._member.name or not is_as_asked:
@@ -165,7 +177,7 @@ class Handover:
             self._mark("stopped")
             self._give_key(view, last)
 
-    def _pause(self, hook: StopHook) -> None:
+    def _pause(self, hook: Hook) -> None:
         """A transaction that turns out to be long gets its time, while the others go on."""
         deadline = time.monotonic() + self._request["transaction_seconds"]
         while hook.holds():
@@ -182,8 +194,9 @@ class Handover:
             if self._balancers.pause() or is_last:
                 return
             self._balancers.resume()
+            time.sleep(1)  # a pause fails the logins that are under way, and PgBouncer remembers
 
-    def _stop(self, hook: StopHook, subscribers: list[int]) -> int:
+    def _stop(self, hook: Hook, subscribers: list[int]) -> int:
         """A fast shutdown. Gives the position of its checkpoint, or 0 if it wrote none in time.
 
         The postmaster then still waits for the archive and for every standby, which takes longer.
@@ -246,11 +259,20 @@ class Handover:
         return not isinstance(answer, Exception)
 
 
-def _answer(settings: Mapping[str, Any], request: Mapping[str, Any]) -> dict[str, object]:
-    """A `trial` changes nothing: it says which poolers this machine can pause, if it can act."""
+def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
+    """A `trial` changes nothing: it says which poolers this machine can pause, if it can act.
+
+    With `guard_seconds`, this is the successor's machine.
+    """
+    settings = json.loads(Path(file).read_bytes())
     member = member_from(settings["member"])
     os.environ.clear()  # libpq would read root's files, or take the operator's settings
     os.environ["HOME"] = member.sockets
+    if "guard_seconds" in request:
+        program = (f"{os.path.dirname(sys.argv[0])}/pre_promote.py", file)
+        if os.path.exists(program[0]):
+            guard_ahead(member, roster_from(settings["roster"]), program, request["guard_seconds"])
+        return {}
     balancers = Balancers(member, request["balancers"], settings.get("pooler_password", ""))
     try:
         handover = Handover(member, balancers, request)
@@ -269,8 +291,7 @@ def _main(file: str, request: str) -> int:
     if worker := os.fork():
         return int(os.waitpid(worker, 0)[1] != 0)
     os.setsid()
-    with open(file, "rb") as settings:
-        answer = _answer(json.load(settings), json.loads(request))
+    answer = _answer(file, json.loads(request))
     with suppress(OSError):
         print(json.dumps(answer), flush=True)
     return 0

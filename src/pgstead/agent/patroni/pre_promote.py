@@ -13,6 +13,7 @@ import math
 import os
 import sys
 import threading
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -31,9 +32,14 @@ _STALLED_SECONDS = 60
 """`after_promotion` leaves a member alone once its replay has not advanced for so long."""
 
 
-def before_promotion(member: LocalMember, roster: Roster) -> None:
-    """Raises `PromotionRefused`."""
-    guard = PromotionGuard(member, roster)
+def before_promotion(
+    member: LocalMember,
+    roster: Roster,
+    guard: PromotionGuard | None = None,
+    program: Sequence[str] = (),
+) -> None:
+    """`program` are this one's file and its settings. Raises `PromotionRefused`."""
+    guard = guard or PromotionGuard(member, roster)
     guard.wait_for_proof()
     patched = bool(guard.timeline) and require_a_standby(member)
     try:
@@ -41,7 +47,13 @@ def before_promotion(member: LocalMember, roster: Roster) -> None:
     except Exception as error:  # noqa: BLE001 - no reason to prevent the promotion
         print(f"cannot check the replication slots: {error}", file=sys.stderr)
     if patched or guard.backlog:
-        argv = [sys.executable, "-IS", *sys.argv, str(guard.timeline), *["reload"] * patched]
+        argv = [
+            sys.executable,
+            "-IS",
+            *(program or sys.argv),
+            str(guard.timeline),
+            *["reload"] * patched,
+        ]
         start_program(argv, stdout=None, stderr=None)
     try:
         skip_timelines(member.data, guard.timeline - 1)

@@ -107,7 +107,13 @@ def _hand_over(
 
     with unhindered(scope):
         _wait_replayed(scope, machine, standbys, successor)
-        together(partial(_spare_the_archive, scope), {name: name for name in standbys})
+
+        def get_ready(standby: str) -> None:
+            _spare_the_archive(scope, standby)
+            if standbys[standby].name == successor:
+                _ask(scope, standby, {"guard_seconds": seconds_left + _LEADER_SECONDS})
+
+        together(get_ready, {name: name for name in standbys})
         is_usual = successor in request["standbys"] and view is not None and not view.paused
         program = _Program(scope, machine, request, is_usual=is_usual)
         with paused(program.out_of_reach()):
@@ -235,7 +241,8 @@ class _Program:
         ]
         self._request = {**request, "balancers": balancers}
         is_usable = is_usual and not is_following(patroni_view.config(scope) or {})
-        self._poolers = self._ask(20.0, trial=True).get("poolers") if is_usable else None
+        trial = _ask(scope, machine, {**self._request, "trial": True}) if is_usable else {}
+        self._poolers = trial.get("poolers")
 
     def out_of_reach(self) -> PatroniScope:
         """The scope with only those poolers that have to be paused from here."""
@@ -249,7 +256,7 @@ class _Program:
             otherwise()
             return {}
         answer = call_patiently(
-            partial(self._ask, LONGEST),
+            partial(_ask, self._scope, self._machine, self._request, LONGEST),
             work.of_scope(self._scope),
             what=f"{self._machine} to {'hand over' if self._request['successor'] else 'restart'}",
             patience=self._request["transaction_seconds"] + 3 * _LEADER_SECONDS,
@@ -258,17 +265,17 @@ class _Program:
             raise ClientError(f"{self._machine}: {answer['refused']}", hint="see `pgstead status`")
         return answer
 
-    def _ask(self, timeout: float, *, trial: bool = False) -> Mapping[str, Any]:
-        folder = self._scope.folders.get(self._machine)
-        text = json.dumps({**self._request, "trial": trial})
-        try:
-            if folder is not None:
-                done = folder.reach().run(
-                    as_user("postgres", [path(HANDOVER), text]), timeout=timeout
-                )
-                return dict(json.loads(done.stdout))
-        except Interrupted:
-            raise
-        except (PgsteadError, ValueError):
-            pass
-        return {}
+
+def _ask(
+    scope: PatroniScope, machine: str, request: Mapping[str, Any], timeout: float = 20.0
+) -> Mapping[str, Any]:
+    """The answer of the program on that machine; empty if there is none."""
+    try:
+        if folder := scope.folders.get(machine):
+            argv = as_user("postgres", [path(HANDOVER), json.dumps(request)])
+            return dict(json.loads(folder.reach().run(argv, timeout=timeout).stdout))
+    except Interrupted:
+        raise
+    except (PgsteadError, ValueError):
+        pass
+    return {}

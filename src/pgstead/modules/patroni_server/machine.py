@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead import agent
-from pgstead.agent.handover.stop_hook import HOOK_SOCKET
+from pgstead.agent.handover.hooks import PROMOTE_HOOK, STOP_HOOK
 from pgstead.agent.patroni.watchdog import WATCHDOG_DEVICE
 from pgstead.connection import bracketed, host_port, split_host_port
 from pgstead.errors import MissingSoftware
@@ -96,7 +96,7 @@ HOME = "/var/lib/postgresql"
 DATA = f"{HOME}/data"
 SOCKETS = "/run/postgresql"
 PRE_PROMOTE, BEFORE_DISCARD = HOOKS = f"{SCRIPTS}/pre_promote.py", f"{SCRIPTS}/before_discard.py"
-HANDOVER, BEFORE_STOP = f"{SCRIPTS}/handover", f"{SCRIPTS}/before_stop.py"
+HANDOVER, RELAY = f"{SCRIPTS}/handover", f"{SCRIPTS}/relay.py"
 HOOK_SETTINGS = f"{FOLDER}/hooks.json"
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
@@ -314,17 +314,19 @@ def _handover(context: Context) -> Software:
     text = f'#!/bin/sh\nexec {_hook(context, program)} "$@"\n'
     files = (
         *installed_program(context, program, "handover/main.py"),
-        *installed_program(context, BEFORE_STOP, "handover/before_stop.py"),
+        *installed_program(context, RELAY, "handover/relay.py"),
         File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD),
     )
     return Software(directories=folders(), files=files)
 
 
-def _before_stop(context: Context) -> str:
-    """Patroni runs it at every stop, so it starts Python only during a handover."""
-    waits = (python(context.facts), "-IS", path(BEFORE_STOP))
-    script = '[ ! -S "$0" ] || exec "$@" "$0"'
-    return shlex.join(("/bin/sh", "-c", script, path(f"{SOCKETS}/{HOOK_SOCKET}"), *waits))
+def _relayed(context: Context, socket: str, otherwise: str = "") -> str:
+    """A hook that a handover answers while its socket is there; `otherwise` is a command line."""
+    if context.unreachable:
+        return otherwise
+    script = '[ -S "$3" ] || { shift 3; exec "$@"; }; exec "$0" "$@"'
+    relay = (python(context.facts), "-IS", path(RELAY), path(f"{SOCKETS}/{socket}"))
+    return f"{shlex.join(('/bin/sh', '-c', script, *relay))} {otherwise}".rstrip()
 
 
 def _before_discard(context: Context) -> Software:
@@ -454,10 +456,10 @@ def _local_values(
         "first_copy": _first_copy_command(context),
         "rewind": path(REWIND),
         "keep_wal": _hook(context, BEFORE_DISCARD, "copy"),
-        "pre_promote": _hook(context, PRE_PROMOTE)
+        "pre_promote": _relayed(context, PROMOTE_HOOK, _hook(context, PRE_PROMOTE))
         if _has_pre_promote(variables, context)
         else None,
-        "before_stop": None if context.unreachable else _before_stop(context),
+        "before_stop": _relayed(context, STOP_HOOK),
         "pg_hba": _hba(variables, context, address),
         "users": _users(variables),
         "sites_sslmode": context.other_site.sslmode if context.other_site else "verify-full",

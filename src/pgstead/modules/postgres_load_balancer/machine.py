@@ -83,6 +83,7 @@ LEADER = "/etc/haproxy/leader.lua"
 RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 MASTER_SOCKET = f"{RUN}/master.sock"
+HANDOVER_SOCKET = f"{RUN}/hold.sock"
 STATES = f"{RUN}/servers"
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
@@ -290,8 +291,14 @@ def _leader(haproxy: HAProxy, context: Context) -> tuple[File, ...]:
     """A Lua script by which a handover holds new writers, and then names the new leader."""
     if context.unreachable or not haproxy.statistics.enabled:
         return ()
-    values = {"checked": _checked_backend(haproxy), "longest": PAUSE_SECONDS}
-    return (_lua(LEADER, render("pgstead.agent", "load_balancer/leader.lua.j2", **values)),)
+    text = render(
+        "pgstead.agent",
+        "load_balancer/leader.lua.j2",
+        socket=path(HANDOVER_SOCKET),
+        checked=_checked_backend(haproxy),
+        longest=PAUSE_SECONDS,
+    )
+    return (_lua(LEADER, text),)
 
 
 def _lua(place: str, text: str) -> File:
@@ -360,7 +367,8 @@ def _configuration(
         states=path(STATES),
         script=path(RELOAD),
         scripts=[path(file.path) for file in scripts],
-        handover_seconds=PAUSE_SECONDS if _leader(haproxy, context) else 0,
+        handover_socket=path(HANDOVER_SOCKET) if _leader(haproxy, context) else "",
+        handover_seconds=PAUSE_SECONDS + 1,
         handing_over=_members(haproxy, context),
         others=sharing_with(variables, context, address),
         steady_port=_steady_port(variables, context),

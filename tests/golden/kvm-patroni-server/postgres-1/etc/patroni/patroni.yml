@@ -34,7 +34,7 @@ postgresql:
   data_dir: "@{path:/var/lib/postgresql/data}"
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
-  before_stop: "/bin/sh -c '[ ! -S \"$0\" ] || exec \"$@\" \"$0\"' '@{path:/run/postgresql/handover}' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/before_stop.py}'"
+  before_stop: "/bin/sh -c '[ -S \"$3\" ] || { shift 3; exec \"$@\"; }; exec \"$0\" \"$@\"' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/relay.py}' '@{path:/run/postgresql/handover}'"
   create_replica_methods:
     - keep_wal
     - basebackup

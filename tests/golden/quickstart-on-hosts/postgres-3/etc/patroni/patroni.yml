@@ -36,8 +36,8 @@ postgresql:
   data_dir: "@{path:/var/lib/postgresql/data}"
   pgpass: "@{path:/var/lib/patroni/pgpass}"
   use_unix_socket: true
-  pre_promote: "/usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
-  before_stop: "/bin/sh -c '[ ! -S \"$0\" ] || exec \"$@\" \"$0\"' '@{path:/run/postgresql/handover}' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/before_stop.py}'"
+  pre_promote: "/bin/sh -c '[ -S \"$3\" ] || { shift 3; exec \"$@\"; }; exec \"$0\" \"$@\"' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/relay.py}' '@{path:/run/postgresql/promotion}' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/pre_promote.py}' '@{path:/etc/patroni/hooks.json}'"
+  before_stop: "/bin/sh -c '[ -S \"$3\" ] || { shift 3; exec \"$@\"; }; exec \"$0\" \"$@\"' /usr/bin/python3 -IS '@{path:/usr/local/lib/pgstead/relay.py}' '@{path:/run/postgresql/handover}'"
   create_replica_methods:
     - keep_wal
     - pgbackrest

@@ -2,6 +2,7 @@
 -- In a planned handover the leader's machine says what HAProxy's checks would find only later.
 -- POST /leader lets new writers wait, and POST /leader?ADDRESS sends them to that server.
 
+local SOCKET = [==[@{path:/run/haproxy/hold.sock}]==]
 local CHECKED = "primary_checks" -- the backend whose checks find the leader
 local LONGEST = 20 -- seconds; whoever lets writers wait may be killed
 
@@ -51,9 +52,20 @@ core.register_service("leader", "http", function(applet)
   applet:start_response()
 end)
 
--- HAProxy 2.6 does not wake an action that sleeps here.
+-- An action that sleeps may miss its time in HAProxy 2.6, so it waits for this service instead.
+core.register_service("end_of_handover", "tcp", function(applet)
+  while core.now().sec < held_until do core.msleep(10) end
+  applet:send("\n")
+end)
+
 core.register_action("await_handover", { "tcp-req" }, function()
   if not writers_wait() then return end
-  act.wake_time(10)
-  return act.YIELD
+  local socket = core.tcp()
+  socket:settimeout(LONGEST)
+  if socket:connect(SOCKET) then socket:receive(1) end
+  socket:close()
+end)
+
+core.register_task(function()
+  while true do core.msleep(writers_wait() and 20 or 500) end
 end)
