@@ -261,6 +261,7 @@ NAMES = {
         "operations.session": "SPARED=DRILL",
     },
     "operations.session": {"clusters.servers": "Wanted=StackSummary StackView"},
+    "operations.switchover": {"clusters.patroni.handover": "DEADLINE=LEADER_SECONDS"},
     "operations.stored_state": {"_compat": "fetch=fetch_state"},
     "operations.upgrades.major": {
         "operations.upgrades.checks": "WRITES_STOP",

@@ -55,6 +55,10 @@ FEATURES = {
         "failover|switchover|fenc(?:e|ing)|sentinel|timings",
         "test_(?:power|proxy|lifecycle)$",
     ),
+    "handover": Feature(
+        "planned work: switchovers, restarts and drains that clients hardly notice",
+        "handover|switchover|planned|drain",
+    ),
     "hosts": Feature(
         "the platform of hosts with SSH", "hosts|ssh", "unit/reach/|acceptance/production/"
     ),

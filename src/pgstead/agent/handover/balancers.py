@@ -11,9 +11,6 @@ from pgstead.agent.daemon.member import LocalMember, endpoint_of
 from pgstead.agent.daemon.web import WebLink
 from pgstead.agent.handover.poolers import Pooler
 
-PAUSING_SECONDS = 2.0
-"""For running transactions to end; all other pooled clients wait meanwhile."""
-
 _LOGIN_SECONDS, _ANSWER_SECONDS = 3.0, 0.5
 
 
@@ -63,11 +60,11 @@ class Balancers:
         parts: list[_Haproxy | Pooler] = [*self._haproxies.values(), *self.poolers.values()]
         _all([part.prepare for part in parts], _LOGIN_SECONDS)
 
-    def pause(self) -> bool:
-        """Pause the poolers; whether their transactions have ended in time."""
+    def pause(self, seconds: float) -> bool:
+        """Pause the poolers; whether their transactions have ended within that time."""
         poolers = self.poolers.values()
         _all([pooler.pause for pooler in poolers if pooler.keeps_sessions], 0)
-        return _all([one.pause for one in poolers if not one.keeps_sessions], PAUSING_SECONDS)
+        return _all([one.pause for one in poolers if not one.keeps_sessions], seconds)
 
     def hold(self) -> None:
         """Let new connections wait in HAProxy."""

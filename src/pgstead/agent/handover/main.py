@@ -45,6 +45,9 @@ _CHECKPOINT_SECONDS = 900.0
 _SHUTDOWN_SECONDS, _REPLAY_SECONDS = 20.0, 2.0
 """After these, the rest is left to Patroni."""
 
+_PAUSING_SECONDS = 1.0
+"""For running transactions to end, while all other pooled clients wait. Any longer one is long."""
+
 _SUBSCRIBER_SECONDS = 0.1
 """A shutdown waits until each subscriber has confirmed all. One that is slow reads on later."""
 
@@ -191,7 +194,7 @@ class Handover:
                 ask_all(SqlSession(self._member).rows, ["CHECKPOINT"], 3.0)
                 self._balancers.prepare()
             self._began = time.monotonic()
-            if self._balancers.pause() or is_last:
+            if self._balancers.pause(_PAUSING_SECONDS * (2 if is_last else 1)) or is_last:
                 return
             self._balancers.resume()
             time.sleep(1)  # a pause fails the logins that are under way, and PgBouncer remembers

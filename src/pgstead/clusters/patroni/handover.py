@@ -40,7 +40,7 @@ from pgstead.waiting import wait, waiting_for
 
 RESTART_SECONDS = 60
 
-_LEADER_SECONDS = 60.0
+LEADER_SECONDS = 60.0
 """Without progress, for a new leader to take over."""
 
 _ARCHIVE_SECONDS = 3.0
@@ -111,7 +111,7 @@ def _hand_over(
         def get_ready(standby: str) -> None:
             _spare_the_archive(scope, standby)
             if standbys[standby].name == successor:
-                _ask(scope, standby, {"guard_seconds": seconds_left + _LEADER_SECONDS})
+                _ask(scope, standby, {"guard_seconds": seconds_left + LEADER_SECONDS})
 
         together(get_ready, {name: name for name in standbys})
         is_usual = successor in request["standbys"] and view is not None and not view.paused
@@ -121,7 +121,7 @@ def _hand_over(
             answer = program.run(by_patroni)
             what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
             find = partial(_new_leader, scope, leader)
-            after = wait(find, deadline=_LEADER_SECONDS, what=what, progress=progress)
+            after = wait(find, deadline=LEADER_SECONDS, what=what, progress=progress)
             seconds = answer.get("seconds") or time.monotonic() - began
     together(lambda balancer: wait_left(balancer, leader), scope.balancers)
     return HandedOver(after, seconds, ended)
@@ -259,7 +259,7 @@ class _Program:
             partial(_ask, self._scope, self._machine, self._request, LONGEST),
             work.of_scope(self._scope),
             what=f"{self._machine} to {'hand over' if self._request['successor'] else 'restart'}",
-            patience=self._request["transaction_seconds"] + 3 * _LEADER_SECONDS,
+            patience=self._request["transaction_seconds"] + 3 * LEADER_SECONDS,
         )
         if "refused" in answer:
             raise ClientError(f"{self._machine}: {answer['refused']}", hint="see `pgstead status`")

@@ -98,6 +98,9 @@ SOCKETS = "/run/postgresql"
 PRE_PROMOTE, BEFORE_DISCARD = HOOKS = f"{SCRIPTS}/pre_promote.py", f"{SCRIPTS}/before_discard.py"
 HANDOVER, RELAY = f"{SCRIPTS}/handover", f"{SCRIPTS}/relay.py"
 HOOK_SETTINGS = f"{FOLDER}/hooks.json"
+_RELAYED = '[ -S "$3" ] || { shift 3; exec "$@"; }; exec "$0" "$@"'
+"""For `sh -c`. Patroni runs its hooks in failovers too, where no Python starts for nothing."""
+
 FIRST_COPY = "first_copy"
 """Patroni's name of the method that copies a server which pgstead does not manage."""
 
@@ -311,7 +314,7 @@ def _handover(context: Context) -> Software:
     if context.unreachable:
         return Software()
     program = f"{HANDOVER}.py"
-    text = f'#!/bin/sh\nexec {_hook(context, program)} "$@"\n'
+    text = f'#!/bin/sh\nset -eu\nexec {_hook(context, program)} "$@"\n'
     files = (
         *installed_program(context, program, "handover/main.py"),
         *installed_program(context, RELAY, "handover/relay.py"),
@@ -324,9 +327,8 @@ def _relayed(context: Context, socket: str, otherwise: str = "") -> str:
     """A hook that a handover answers while its socket is there; `otherwise` is a command line."""
     if context.unreachable:
         return otherwise
-    script = '[ -S "$3" ] || { shift 3; exec "$@"; }; exec "$0" "$@"'
     relay = (python(context.facts), "-IS", path(RELAY), path(f"{SOCKETS}/{socket}"))
-    return f"{shlex.join(('/bin/sh', '-c', script, *relay))} {otherwise}".rstrip()
+    return f"{shlex.join(('/bin/sh', '-c', _RELAYED, *relay))} {otherwise}".rstrip()
 
 
 def _before_discard(context: Context) -> Software:
