@@ -105,12 +105,17 @@ def _ask(reach: Reach, socket: str, question: str) -> str:
 
 
 def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
-    """Steps that reload HAProxy, and then the check; without it where HAProxy cannot be asked."""
+    """Steps that reload HAProxy, with a check of that where HAProxy can be asked.
+
+    It comes at once, since the pooler is reloaded next, and may need a new port of HAProxy.
+    """
     before = _master(platform, machine)
-    yield from steps
-    if before is not None:
-        title = f"check that HAProxy of {machine} runs with its new files"
-        yield Step(title, partial(_check, platform, machine, before))
+    for step in steps:
+        yield step
+        # On a shared host, a service's name has a prefix.
+        if before is not None and (step.reloads or "").endswith(SERVICE):
+            title = f"check that HAProxy of {machine} runs with its new files"
+            yield Step(title, partial(_check, platform, machine, before))
 
 
 def _check(platform: Platform, machine: str, before: Master) -> None:

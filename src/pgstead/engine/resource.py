@@ -112,12 +112,14 @@ Observed = Present | Unknown | None
 class Step:
     """One unit of work: recorded before and after, and safe to run again.
 
-    `stops` is the service that it stops or restarts, or `EVERY_SERVICE` of its machine.
+    `stops` is the service that it stops or restarts, or `EVERY_SERVICE` of its machine. `reloads`
+    is the one that it tells to read its files again.
     """
 
     title: str
     run: Callable[[], None] = field(repr=False)
     stops: str | None = None
+    reloads: str | None = None
 
 
 EVERY_SERVICE = "*"

@@ -53,6 +53,9 @@ KEPT = "/var/lib/pgbouncer"
 SPARE_FILES = 1000
 """What a program has open anyway."""
 
+LOGIN_SECONDS = 60
+"""How long clients wait for a leader. After that, new transactions fail until there is one."""
+
 FIXED = "1.26.1 or newer, or Debian's 1.18.0-1+deb12u2 or 1.24.1-1+deb13u3"
 """What `agent/pooler/release.sh` accepts."""
 
@@ -86,10 +89,12 @@ def pooler_software(
     context: Context | None = None,
     has_psql: bool = False,
     console_from: Sequence[str] = ANYWHERE,
+    waiting_port: int | None = None,
 ) -> Software:
     """PgBouncer in front of `server`, with the certificate `pair`; it runs as `user`.
 
-    `has_psql` tells that the machine has PostgreSQL's programs anyway.
+    `has_psql` tells that the machine has PostgreSQL's programs anyway. At `waiting_port` of the
+    server's address, new connections wait while there is no leader.
     """
     local = context is not None and context.facts.shares_kernel
     address, port = server
@@ -98,7 +103,8 @@ def pooler_software(
         "pgstead.modules.pooler",
         "pgbouncer.ini.j2",
         address=address,
-        port=port,
+        port=waiting_port or port,
+        login_seconds=LOGIN_SECONDS if waiting_port else 0,
         listen=listen,
         pooler=pooler,
         role=POOLER,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import count
 
 from pgstead.certificates import KeyPair
 from pgstead.certificates.types import LIFETIME_HOURS
@@ -59,7 +60,7 @@ from pgstead.modules.parts.containers import (
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
-from pgstead.modules.pooler.pgbouncer import pooler_cautions, pooler_software
+from pgstead.modules.pooler.pgbouncer import LOGIN_SECONDS, pooler_cautions, pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
     MetricsWithPassword,
@@ -76,6 +77,7 @@ __all__ = ["OUTPUTS", "cautions", "machine"]
 CONFIGURATION = "/etc/haproxy/haproxy.cfg"
 TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"
+POOLER_SCRIPT = "/etc/haproxy/pooler.lua"
 GRACE = "/etc/haproxy/grace.lua"
 READERS = "/etc/haproxy/readers.lua"
 ROUTE = "/etc/haproxy/route.lua"
@@ -211,6 +213,7 @@ def _haproxy(
             configuration,
             _reload(variables, context),
             *_readers(variables.haproxy, context),
+            *_pooler_script(variables, context),
             *_grace(variables.haproxy, context),
             *_route(context),
             *_leader(variables.haproxy, context),
@@ -246,6 +249,26 @@ def _reload(variables: PostgresLoadBalancer, context: Context) -> File:
         handover=bool(_leader(haproxy, context)),
     )
     return _lua(RELOAD, text)
+
+
+def _pooler_way(variables: PostgresLoadBalancer, context: Context) -> int | None:
+    """The port that HAProxy has for its pooler alone: 16432 for 6432, and never an ephemeral one.
+
+    It follows the pooler's port, which differs between stacks that share a host.
+    """
+    if variables.pooler is None or context.unreachable:  # not worth replacing a machine for
+        return None
+    first = 10_000 + variables.pooler.port % 20_000
+    return next(port for port in count(first) if port not in variables.haproxy.ports)
+
+
+def _pooler_script(variables: PostgresLoadBalancer, context: Context) -> tuple[File, ...]:
+    """A Lua script that holds the pooler's new connections until a leader answers."""
+    if _pooler_way(variables, context) is None:
+        return ()
+    checked = _checked_backend(variables.haproxy)
+    text = render("pgstead.agent", "load_balancer/pooler.lua.j2", checked=checked)
+    return (_lua(POOLER_SCRIPT, text),)
 
 
 def _checked_backend(haproxy: HAProxy) -> str:
@@ -373,6 +396,9 @@ def _configuration(
         others=sharing_with(variables, context, address),
         steady_port=_steady_port(variables, context),
         virtual_ip_script=path(LUA),
+        pooler_way=_pooler_way(variables, context),
+        pooler_script=path(POOLER_SCRIPT),
+        pooler_seconds=2 * LOGIN_SECONDS,  # the pooler gives up first
         check_options=_check_options(haproxy),
         bind_options=f" tcp-ut {tcp.user_timeout}ms" if tcp.user_timeout else "",
         held_seconds=HELD_SECONDS,
@@ -486,6 +512,7 @@ def _pooler(variables: PostgresLoadBalancer, context: Context, address: str) -> 
         user="haproxy",
         install=variables.install_dependencies,
         context=context,
+        waiting_port=_pooler_way(variables, context),
     )
 
 

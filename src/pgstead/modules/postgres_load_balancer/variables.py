@@ -209,6 +209,13 @@ class HAProxy(Model):
     )
 
     @property
+    def ports(self) -> set[int]:
+        """Those that it serves."""
+        parts = (self.read_only, self.api, self.statistics)
+        used = {self.port, *(part.port for part in parts if part.enabled)}
+        return used | ({self.metrics.port} if self.metrics else set())
+
+    @property
     def timings(self) -> Balancer:
         """Its timings; HAProxy uses `inter` for the pauses that are left out."""
         found = reads("balancer", self, module=True)
@@ -308,11 +315,7 @@ class PostgresLoadBalancer(MachineVariables):
 
     @model_validator(mode="after")
     def _pooler_has_a_port_of_its_own(self) -> Self:
-        haproxy, pooler = self.haproxy, self.pooler
-        parts = (haproxy.read_only, haproxy.api, haproxy.statistics)
-        used = {haproxy.port, *(part.port for part in parts if part.enabled)}
-        used |= {haproxy.metrics.port} if haproxy.metrics else set()
-        if pooler is not None and pooler.port in used:
+        if (pooler := self.pooler) is not None and pooler.port in self.haproxy.ports:
             raise problem(f"{pooler.port} is HAProxy's already", "pooler", "port")
         return self
 

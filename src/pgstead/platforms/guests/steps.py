@@ -38,7 +38,8 @@ class SoftwareUpdate:
         title = f"install {_installed(todo)} on" if only_installs else f"push {what(todo)} to"
         yield Step(f"{title} {name}", partial(self._push, todo, changed))
         for service in todo.reload:
-            yield Step(f"reload {service} on {name}", partial(self._reload, service))
+            reload = partial(self._reload, service)
+            yield Step(f"reload {service} on {name}", reload, reloads=service)
         for service in todo.start:
             yield Step(f"start {service} on {name}", partial(self._restart, service))
         for service in todo.restart:

@@ -60,7 +60,7 @@ def update(
     if todo.start:
         yield Step(f"start {', '.join(todo.start)}", lambda: _bring_up(services, todo.start))
     for name in todo.reload:
-        yield Step(f"reload {name}", partial(services.reload, name))
+        yield Step(f"reload {name}", partial(services.reload, name), reloads=name)
     for name in todo.restart:
         if running.get(name) == UNSUPERVISED:
             yield Step(f"take over {name}", partial(_bring_up, services, (name,)), stops=name)
