@@ -14,7 +14,7 @@ import psycopg
 import pytest
 
 from support import debian
-from support.members import eventually
+from support.members import eventually, poolers
 from support.stack import Stack, stack_in
 
 pytestmark = [
@@ -160,6 +160,22 @@ def test_a_role_of_the_file_logs_in_as_soon_as_up_has_ended(pooled: Pooled) -> N
     assert pooled.enters("till", "a-long-password")
 
 
+def test_a_new_process_leaves_the_former_one_its_clients(pooled: Pooled) -> None:
+    def processes() -> int:
+        return len(poolers(pooled.stack, "db"))
+
+    with pooled.connect() as client:
+        with client.transaction():
+            pooled.write(pooler={**pooled.pooler, "max_clients": 2500})
+            pooled.stack.up()
+            assert processes() == 2
+            assert pooled.ask() == "shop"
+        assert client.execute("select 1").fetchone() == (1,)
+        assert "(1 of the clients on a former process)" in str(pooled.stack.status())
+    eventually(lambda: processes() == 1, 30)
+    assert pooled.ask() == "shop"
+
+
 def test_more_clients_than_the_usual_pool_are_served(pooled: Pooled) -> None:
     with ExitStack() as clients:
         for _ in range(25):
@@ -231,8 +247,9 @@ def test_a_release_is_checked_beforehand_and_brought_in_by_an_upgrade(folder: Pa
         pooled = Pooled(stack, newer, {})
         newer.write_text(program)
         (here / "aside").rename(changes)
-        said = stack.run("upgrade", "--packages", str(stack.file), "--yes")
-        assert "restart pgbouncer of db" in said.stdout + said.stderr
+        with pooled.connect() as client, client.transaction():
+            stack.run("upgrade", "--packages", str(stack.file), "--yes")
+            assert client.execute("select 1").fetchone() == (1,)
         assert pooled.ask() == "shop"
         assert "PgBouncer 1.24.1" in pooled.log()
         assert stack.plan() == {}

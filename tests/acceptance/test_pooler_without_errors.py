@@ -1,22 +1,32 @@
-"""Pooled clients that never retry get no error from a failover, or from a change of their pooler."""
+"""Pooled clients that never retry get no error from a failover or a change of their pooler."""
 
 from __future__ import annotations
 
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
+from tempfile import mkdtemp
+from typing import Any
 
+import psutil
 import psycopg
 import pytest
 
+from pgstead.clients import pgbouncer
+from pgstead.clients.postgres import Login
+from pgstead.errors import ClientError
+from pgstead.membership import POOLER, StandaloneServer
 from support import debian
-from support.members import eventually, kill, mains, members, processes
+from support.members import eventually, kill, mains, members, poolers, processes, session_of
 from support.processes import suspended
 from support.stack import UNTUNED, Stack, stack_in
+from support.stack_edits import edit
+from support.strict_clients import strict_clients
 
 pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -24,20 +34,34 @@ Fault = Callable[[Stack, str], AbstractContextManager[None]]
 
 
 @pytest.fixture(scope="module", params=["trixie", "installed"])
-def stack(request: pytest.FixtureRequest, folder: Path) -> Iterator[Stack]:
-    here = folder / request.param
-    here.mkdir()
+def platform(request: pytest.FixtureRequest, folder: Path) -> dict[str, Any]:
     folder.chmod(0o755)  # the servers' user runs a program in it
-    newer = request.param == "trixie"
-    binaries = {"pgbouncer": str(debian.pgbouncer("trixie", here))} if newer else {}
+    if request.param == "installed":
+        return {"kind": "local"}
+    return {"kind": "local", "binaries": {"pgbouncer": str(debian.pgbouncer("trixie", folder))}}
+
+
+@pytest.fixture(scope="module")
+def stack(platform: dict[str, Any], folder: Path) -> Iterator[Stack]:
+    """A cluster with two load balancers, each of which closes its port while it has no leader."""
     cluster = {
         **UNTUNED,
-        "etcd": {"members": 1},
         "postgres": {"members": 2, "synchronous": {"strict": False}},
         "load_balancer": {"members": 2, "pooler": {"mode": "transaction"}},
     }
-    with stack_in(here, "t-pooler") as made:
-        made.write(cluster, platform={"kind": "local", "binaries": binaries})
+    with stack_in(Path(mkdtemp(dir=folder)), "t-pooler") as made:
+        made.write(cluster, platform=platform)
+        made.up()
+        yield made
+
+
+@pytest.fixture(scope="module")
+def server(platform: dict[str, Any], folder: Path) -> Iterator[Stack]:
+    module = {"source": "postgres-server", "name": "db", "ca": "own", "key_length": None}
+    shop = {"roles": {"shop": {}}, "databases": {"shop": {}}, "pooler": {"mode": "transaction"}}
+    with stack_in(Path(mkdtemp(dir=folder)), "t-pooler") as made:
+        modules = {"db": module | shop}
+        made.write(platform=platform, certificate_authorities={"own": {}}, modules=modules)
         made.up()
         yield made
 
@@ -50,7 +74,9 @@ def killed(stack: Stack, leader: str) -> Iterator[None]:
 
 @contextmanager
 def frozen(stack: Stack, leader: str) -> Iterator[None]:
-    with suspended(processes(stack, leader)):
+    found = processes(stack, leader)
+    children = (child.pid for one in found.values() for child in one.children())
+    with suspended({*found, *children}):
         yield
 
 
@@ -59,9 +85,8 @@ def stopping_slowly(stack: Stack, leader: str) -> Iterator[None]:
     """PostgreSQL takes connections, only to say that it shuts down."""
     asked = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
     checkpointer = int(str(members(stack).one(leader, asked)))
-    postmaster = processes(stack, leader)[checkpointer].ppid()
     os.kill(checkpointer, signal.SIGSTOP)
-    os.kill(postmaster, signal.SIGINT)
+    os.kill(psutil.Process(checkpointer).ppid(), signal.SIGINT)
     with ThreadPoolExecutor() as later:
         later.submit(lambda: (time.sleep(3), os.kill(checkpointer, signal.SIGCONT)))
         yield
@@ -96,3 +121,107 @@ def test_clients_that_wake_during_a_failover_wait_for_its_end(stack: Stack, faul
 
         with fault(stack, leader), ThreadPoolExecutor(len(clients)) as threads:
             assert set(threads.map(wake, range(len(clients)))) == {""}
+
+
+def test_changes_and_a_later_switchover_give_no_error(
+    stack: Stack, platform: dict[str, Any]
+) -> None:
+    stack.becomes_whole()
+    with strict_clients(pooled=stack.dsn("--pooled"), prepared="binaries" in platform) as clients:
+        edit(stack, load_balancer={"pooler": {"max_clients": 3000}}, timings={"idle": "20h"})
+        stack.up()
+        assert len(poolers(stack)) == 2
+        stack.run("switchover", str(stack.file), "--yes")
+    assert clients.pooled_errors == []
+    eventually(lambda: len(poolers(stack)) == 1, 30)
+
+
+def change(server: Stack, **settings: object) -> None:
+    assert edit(server, modules={"db": {"pooler": settings}})
+    server.up()
+
+
+def connect(server: Stack) -> psycopg.Connection[tuple[Any, ...]]:
+    return psycopg.connect(server.dsn("--pooled"), autocommit=True)
+
+
+def console_login(server: Stack) -> Login:
+    with session_of(server) as session:
+        one = session.machines[0].membership
+    assert isinstance(one, StandaloneServer)
+    return Login(one.address, one.pooler_port or 0, POOLER, one.pooler_password, one.ca)
+
+
+def test_a_reload_is_enough_for_the_size_of_the_pools(server: Stack) -> None:
+    before = poolers(server, "db")
+    change(server, pool_size=10)
+    assert poolers(server, "db") == before
+    with pgbouncer.console(console_login(server)) as console:
+        assert console.settings()["default_pool_size"] == "10"
+
+
+def test_a_former_process_follows_the_console_of_the_newest(
+    server: Stack, platform: dict[str, Any]
+) -> None:
+    login = console_login(server)
+    with connect(server) as client, ThreadPoolExecutor() as threads:
+        change(server, max_clients=3001)
+        with client.transaction(), pgbouncer.console(login) as console:
+            client.execute("SELECT 1")
+            with pytest.raises(ClientError, match="former processes"):
+                console.pause(1)
+            console.resume()
+        assert client.execute("SELECT 1").fetchone() == (1,)
+        with pgbouncer.console(login) as console:
+            console.pause(10)
+        held = threads.submit(client.execute, "SELECT 1")
+        eventually(lambda: pgbouncer.pools(login).waits >= 1, 15)
+        assert held.result(90).fetchone() == (1,), "the pause ends by itself"
+        if "binaries" in platform:
+            sleeping = threads.submit(client.execute, "SELECT pg_sleep(100)")
+
+            def is_canceled() -> bool:
+                client.cancel()
+                return sleeping.done()
+
+            eventually(is_canceled, 30)
+            assert isinstance(sleeping.exception(), psycopg.errors.QueryCanceled)
+
+
+def test_a_repeated_pause_lifts_the_limits_for_waiting_clients(server: Stack) -> None:
+    with pgbouncer.console(console_login(server)) as console:
+        console.pause(10)
+        with pytest.raises(ClientError, match="already"):
+            console.ask("PAUSE")
+        eventually(lambda: float(console.settings()["query_wait_timeout"]) == 0)
+        console.resume()
+        eventually(lambda: float(console.settings()["query_wait_timeout"]) > 0, 90)
+
+
+def test_a_port_that_is_taken_leaves_the_pooler_as_it_is(server: Stack) -> None:
+    before = server.dsn("--pooled")
+    with connect(server) as client:
+        edit(server, modules={"db": {"pooler": {"port": 6440}}})
+        with socket.create_server((client.info.host, 6440)):
+            said = server.run("up", str(server.file), "--yes", code=1).stderr
+        assert "Address already in use" in said
+        psycopg.connect(before).close()
+        server.up()
+        with connect(server) as moved:
+            assert moved.info.port == 6440
+        assert client.execute("SELECT 1").fetchone() == (1,)
+    eventually(lambda: len(poolers(server, "db")) == 1, 30)
+    with pytest.raises(psycopg.OperationalError, match="refused"):
+        psycopg.connect(before)
+
+
+def test_a_crash_spares_former_processes_and_a_stop_does_not(server: Stack) -> None:
+    with connect(server) as client:
+        change(server, max_clients=3002)
+        *_, former, newest = poolers(server, "db")
+        newest.kill()
+        eventually(lambda: len(set(poolers(server, "db")) - {newest}) == 2, 30)
+        assert client.execute("SELECT 1").fetchone() == (1,)
+        running = poolers(server, "db")
+        os.kill(former.ppid(), signal.SIGINT)
+        assert psutil.wait_procs(running, timeout=30)[1] == []

@@ -156,6 +156,13 @@ def mains(stack: Stack, machine: str, name: str) -> set[int]:
     return eldest(those(processes(stack, machine).values(), lambda one: one.name() == name))
 
 
+def poolers(stack: Stack, machine: str = "load-balancer-1") -> list[psutil.Process]:
+    """A machine's PgBouncers, the newest last."""
+    everyone = processes(stack, machine).values()
+    found = those(everyone, lambda one: "".join(one.cmdline()).endswith("/pgbouncer.ini"))
+    return sorted(found, key=lambda one: one.create_time())
+
+
 def kill(stack: Stack, machine: str) -> None:
     """End every process of a machine at once."""
     found = processes(stack, machine)

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import selectors
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from pgstead.agent.common.units import counted
+from pgstead.agent.pooler.console import count_pools, former_processes
 from pgstead.clients.postgres import Login, verified
-from pgstead.errors import ClientError
+from pgstead.errors import ClientError, NotReady
 from pgstead.pem_files import pem_file
+from pgstead.waiting import wait
 
 if TYPE_CHECKING:
     import psycopg
@@ -24,7 +27,8 @@ SECONDS = 3
 class Pools:
     """All pools together: clients, connections to the server, and the longest wait in seconds.
 
-    `each` are the rows of SHOW POOLS, and `most` is how many clients the pooler takes.
+    `each` are the rows of SHOW POOLS, and `most` is how many clients the pooler takes. `former` of
+    the clients are served by processes that a newer one has replaced; `each` lacks those.
     """
 
     clients: int
@@ -32,11 +36,13 @@ class Pools:
     waits: float
     each: tuple[Mapping[str, str], ...] = ()
     most: int = 0
+    former: int = 0
 
     def __str__(self) -> str:
         """E.g. `40 pooled clients on 5 connections`."""
         clients = counted(self.clients, "pooled client")
         found = f"{clients} on {counted(self.connections, 'connection')}"
+        found += f" ({self.former} of the clients on a former process)" if self.former else ""
         return f"{found}, the longest waits for {self.waits:.0f} s" if self.waits >= 1 else found
 
 
@@ -52,7 +58,18 @@ class Console:
         Raises `ClientError` if they take longer than `seconds`; the pooler is paused all the same.
         Clients in session mode keep their server until they leave, so they are not waited for.
         """
-        self.ask("PAUSE", 0.1 if self.settings()["pool_mode"] == "session" else seconds)
+        settings, ends = self.settings(), time.monotonic() + seconds
+        self.ask("PAUSE", 0.1 if settings["pool_mode"] == "session" else seconds)
+        if former_processes(settings).running:
+            try:
+                wait(
+                    lambda: not former_processes(self.settings()).running,
+                    deadline=max(ends - time.monotonic(), 0.0),
+                    what="the transactions of former processes",
+                    interval=(0.005, 0.05),
+                )
+            except NotReady as error:
+                raise ClientError(f"{self._login}: {error.message}") from None
 
     def settings(self) -> dict[str, str]:
         """The settings that it runs with."""
@@ -113,12 +130,14 @@ def console(login: Login) -> Iterator[Console]:
 def pools(login: Login) -> Pools:
     """What the pooler says of its pools. Raises `ClientError` if it does not answer."""
     with console(login) as opened:
-        rows, most = opened.ask("SHOW POOLS"), int(opened.settings()["max_client_conn"])
-    found = [row for row in rows if row["database"] != CONSOLE]
-
-    def total(prefix: str) -> int:
-        states = (f"{prefix}_{state}" for state in ("active", "waiting", "idle", "used"))
-        return sum(int(row.get(state, 0)) for row in found for state in states)
-
-    waits = max((int(row["maxwait"]) for row in found), default=0)
-    return Pools(total("cl"), total("sv"), float(waits), tuple(found), most)
+        rows, settings = opened.ask("SHOW POOLS"), opened.settings()
+    clients, connections, waits = count_pools(rows)
+    former = former_processes(settings)
+    return Pools(
+        clients + former.clients,
+        connections + former.connections,
+        float(max(waits, former.waits)),
+        tuple(row for row in rows if row["database"] != CONSOLE),
+        int(settings["max_client_conn"]),
+        former.clients,
+    )

@@ -104,6 +104,11 @@ def _ask(reach: Reach, socket: str, question: str) -> str:
     return reach.run(as_user("haproxy", command), timeout=15.0).stdout
 
 
+def reload(platform: Platform, machine: str) -> None:
+    """Have its master start itself again, from the installed program. Sessions go on."""
+    _ask(platform.reach(machine), MASTER_SOCKET, "reload")
+
+
 def reloaded(platform: Platform, machine: str, steps: Steps) -> Steps:
     """Steps that reload HAProxy, with a check of that where HAProxy can be asked.
 

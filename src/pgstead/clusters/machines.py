@@ -15,12 +15,14 @@ from pgstead.clusters.health import of_groups
 from pgstead.clusters.patroni import member as patroni_member
 from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
+from pgstead.clusters.pooler import renewal
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.restart_order import POSTGRESQL, stopped_services
 from pgstead.engine.plan import RUNNING
 from pgstead.engine.resource import EVERY_SERVICE, Data, Observed, Recorded, Resource, Step, Steps
 from pgstead.machine import Machine, OnChange
 from pgstead.membership import EtcdMember, PatroniMember, StandaloneServer
+from pgstead.modules.pooler import pgbouncer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.platforms.software import actions
 
@@ -71,15 +73,17 @@ class MachineProvider:
         if name in self.groups.standalone and any(key.startswith(RUNNING) for key in changed):
             yield from full_wal.alone(self.platform, name)
         machine = self._machine(resource.address)
+        reloads = actions(machine.software, changed).reload if machine is not None else ()
+        if balancer.SERVICE in reloads:
+            steps = balancer.reloaded(self.platform, name, steps)
+        if machine is not None and pgbouncer.SERVICE in reloads:
+            steps = renewal.reloaded(self.platform, machine, steps)
         if _disturbs(changed):
             adopted = _taken_over(changed) or _spares_postgresql(machine, changed)
             yield from self.disturbed(name, steps, adopted=adopted)
             return
         if machine is not None and isinstance(machine.membership, PatroniMember):
             steps = self.patroni.reloaded(machine, changed, steps)
-        reloads = actions(machine.software, changed).reload if machine is not None else ()
-        if balancer.SERVICE in reloads:
-            steps = balancer.reloaded(self.platform, name, steps)
         yield from steps
         if machine is not None and reloads:
             yield from self._check_files(machine)

@@ -334,8 +334,8 @@ def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> li
             disks = member.condition.disks if member.condition else ()
             free = min((one.free for one in disks), default=None)
             found += server_findings(CheckedServer(name, said, file, free))
-        if member.pools:
-            found += pooler_findings(name, member.pools.each, member.pools.most, file)
+        if pools := member.pools:
+            found += pooler_findings(name, pools.each, pools.most, file, pools.waits)
     return found
 
 

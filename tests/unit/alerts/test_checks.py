@@ -209,6 +209,8 @@ def test_only_a_long_queue_at_the_pooler_is_a_problem() -> None:
     queue, full = pooler_findings("lb", [{**pool, "maxwait": "12"}], 100, "f")
     assert queue.startswith("lb: 50 clients of role app and database app wait at the pooler")
     assert "90 of the 100 clients" in full
+    (former,) = pooler_findings("lb", [], 100, "f", 12)
+    assert "at a former process of the pooler for 12 s" in former
 
 
 def test_many_databases_are_visited_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from pgstead import agent
-from pgstead.machine import path
+from pgstead.agent.pooler.renewal import renewal
+from pgstead.machine import Machine, OnChange, path
 from pgstead.modules.base import Context, Facts
 from pgstead.modules.build import build
 from pgstead.modules.parts.scripts import script
@@ -67,6 +70,7 @@ def test_a_version_does_what_it_can(
         logins="/dev/null",
         pause_seconds=1,
         files=1000,
+        supervisor="false",
     )
     done = shell(tmp_path, ["sh", "-c", file.content], **programs)
     checked = shell(tmp_path, agent.command("pooler/unfit.sh", "pgbouncer", ""))
@@ -109,3 +113,68 @@ def test_a_standalone_server_gets_both_from_postgresql_s_repository(tmp_path: Pa
     assert len(files) == len(machine.software.files)
     (command,) = (one for one in machine.software.setup if one.argv[-1] == "pgbouncer")
     assert command.argv[2:] == ("-d", path(command.creates), "-n", "--", "pgbouncer")
+
+
+POOLER = {"password": "a-long-password"}
+
+
+def files_of(machine: Machine) -> dict[str, str]:
+    return {one.path.rpartition("/")[2]: one.content for one in machine.software.files}
+
+
+@pytest.mark.parametrize(
+    ("pooler", "haproxy", "way"), [(6432, 5432, 16432), (6432, 16432, 16433), (65535, 5432, 15535)]
+)
+def test_it_has_a_way_of_its_own_through_haproxy(
+    make: Callable[..., Machine], balancer: dict[str, Any], pooler: int, haproxy: int, way: int
+) -> None:
+    balancer["haproxy"]["port"] = haproxy
+    machine = make({**balancer, "pooler": {**POOLER, "port": pooler}})
+    files = files_of(machine)
+    assert f"* = host={machine.address} port={way}\n" in files["pgstead.ini"]
+    assert (
+        f"frontend pooler\n  bind {machine.address}:{way}\n"
+        "  tcp-request connection reject unless { src_is_local }\n"
+    ) in files["haproxy.cfg"]
+    assert {one.on_change for one in machine.software.files} == {OnChange.RELOAD}
+
+
+@pytest.mark.parametrize(
+    ("changed", "restart"),
+    [
+        ({}, False),
+        ({"pool_size": 5}, False),
+        ({"mode": "session"}, True),
+        ({"max_clients": 3000}, True),
+        ({"port": 6440}, True),
+    ],
+)
+def test_one_of_an_earlier_release_is_restarted_only_for_what_it_reads_at_its_start(
+    make: Callable[..., Machine],
+    balancer: dict[str, Any],
+    tmp_path: Path,
+    changed: dict[str, Any],
+    restart: bool,  # noqa: FBT001
+) -> None:
+    files = [tmp_path / name for name in ("pgstead.ini", "pgbouncer", "pgbouncer-logins")]
+
+    def install(machine: Machine) -> None:
+        for file in files:
+            file.write_text(files_of(machine)[file.name])
+
+    tree = {
+        "name": "unit",
+        "platform": {"kind": "libvirt", "reach": "none"},  # which keeps the files of 0.3.0
+        "certificate_authorities": {"ca": {}},
+        "modules": {"one": {**balancer, "ip": "10.1.0.9", "pooler": POOLER}},
+    }
+    stack = from_tree(tree, folder=tmp_path, environ={})
+    (earlier,) = build(stack, Context(Facts("libvirt"), FakeMaterials())).machines
+    assert "supervisor" not in files_of(earlier)["pgbouncer"]
+    install(earlier)
+    renewal("before", tmp_path, *files)
+    pooler = {**POOLER, **changed}
+    install(make({**balancer, "ip": "10.1.0.9", "pooler": pooler}, platform="libvirt"))
+    renewal("before", tmp_path, *files)  # as after an interrupted run
+    assert renewal("after", tmp_path, *files) == {"restart": restart}
+    assert renewal("always", tmp_path, *files) == {"restart": True}

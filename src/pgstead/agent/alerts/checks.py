@@ -577,9 +577,12 @@ def checks_failed(machine: str, why: str, file: object) -> Problem:
 
 
 def pooler_findings(
-    machine: str, pools: Sequence[Mapping[str, str]], most: int, file: object
+    machine: str, pools: Sequence[Mapping[str, str]], most: int, file: object, former: float = 0
 ) -> list[Problem]:
-    """By PgBouncer's SHOW POOLS; it takes at `most` so many clients."""
+    """By PgBouncer's SHOW POOLS; it takes at `most` so many clients.
+
+    `former` is the longest wait in the processes that it has replaced, in seconds.
+    """
     found, pools = [], [one for one in pools if one["database"] != "pgbouncer"]
     if late := [one for one in pools if int(one["maxwait"]) >= POOLER_SECONDS]:
         worst = max(late, key=lambda one: int(one["maxwait"]))
@@ -589,6 +592,12 @@ def pooler_findings(
             f" {shown_name(worst['database'])} wait{'s' if count == 1 else ''} at the pooler, the"
             f" first for {worst['maxwait']} s; `pgstead inspect activity {file}` shows what keeps"
             " its connections: end that, or raise pooler.pool_size"
+        )
+        found.append(Problem(words, "pooler queue"))
+    elif former >= POOLER_SECONDS:
+        words = (
+            f"a client waits at a former process of the pooler for {former:.0f} s;"
+            f" `pgstead inspect activity {file}` shows what keeps its connections"
         )
         found.append(Problem(words, "pooler queue"))
     clients = sum(int(one["cl_active"]) + int(one["cl_waiting"]) for one in pools)

@@ -21,6 +21,7 @@ from pgstead.agent.alerts.problems import ANY_FILE, Notice, Problem
 from pgstead.agent.alerts.queries import ServerReader, member_opener
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
+from pgstead.agent.pooler.console import former_processes
 
 _CHECKS_PAUSE = 60.0
 
@@ -70,4 +71,5 @@ class AgentChecks:
         with closing(SqlSession(self.member, **login)) as console:
             pools = [dict(zip(console.columns, row)) for row in console.rows("SHOW POOLS")]
             settings = {row[0]: row[1] for row in console.rows("SHOW CONFIG")}
-        return pooler_findings(pooler["machine"], pools, int(settings["max_client_conn"]), ANY_FILE)
+        most, waits = int(settings["max_client_conn"]), former_processes(settings).waits
+        return pooler_findings(pooler["machine"], pools, most, ANY_FILE, waits)

@@ -5,11 +5,14 @@ PgBouncer takes each client's key from its own login, and logs in to PostgreSQL 
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from pgstead import agent
 from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.pooler.supervisor import LOGIN_SECONDS
 from pgstead.agent.postgres.pgoptions import PINNED_SINCE, pgoptions
 from pgstead.certificates import KeyPair
 from pgstead.machine import (
@@ -30,7 +33,7 @@ from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.hba import ANYWHERE
 from pgstead.modules.parts.postgresql import from_postgresql
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
-from pgstead.modules.parts.scripts import call, folders, script
+from pgstead.modules.parts.scripts import call, folders, python, script
 from pgstead.modules.parts.software import combine
 from pgstead.passwords import unambiguous
 from pgstead.render import render
@@ -53,8 +56,11 @@ KEPT = "/var/lib/pgbouncer"
 SPARE_FILES = 1000
 """What a program has open anyway."""
 
-LOGIN_SECONDS = 60
-"""How long clients wait for a leader. After that, new transactions fail until there is one."""
+START, START_LOGINS = f"{SCRIPTS}/pgbouncer", f"{SCRIPTS}/pgbouncer-logins"
+START_FILES = (CONFIGURATION, START, START_LOGINS)
+"""Those with values that only a new process takes up."""
+
+SUPERVISOR = f"{SCRIPTS}/pgbouncer-supervisor.py"
 
 FIXED = "1.26.1 or newer, or Debian's 1.18.0-1+deb12u2 or 1.24.1-1+deb13u3"
 """What `agent/pooler/release.sh` accepts."""
@@ -115,22 +121,25 @@ def pooler_software(
         quiet=not (context and context.unreachable),  # not worth replacing a machine for
         tuned=bool(context and context.tuned),
     )
+    supervisor = _supervisor(context)
     start = script(
         "pooler/pgbouncer.sh.j2",
         service=SERVICE,
+        supervisor=supervisor,
         program=binary("pgbouncer"),
         functions=agent.source("pooler/release.sh"),
         fixed=FIXED,
         mode=pooler.mode,
         folder=path(FOLDER),
         run=path(RUN),
-        logins=path(f"{SCRIPTS}/pgbouncer-logins"),
+        logins=path(START_LOGINS),
         pause_seconds=PAUSE_SECONDS,
         files=2 * pooler.max_clients + SPARE_FILES,
     )
     logins = script(
         "pooler/pgbouncer-logins.sh.j2",
         service=SERVICE,
+        supervised=bool(supervisor),
         psql=binary("psql") if local else "psql",
         address=address,
         port=port,
@@ -144,6 +153,10 @@ def pooler_software(
         pgoptions=pgoptions(statement_timeout="5s"),
         pinned_since=PINNED_SINCE,
     )
+    scripts = [start, logins]
+    if supervisor:
+        program = File(SUPERVISOR, agent.source("pooler/supervisor.py"), mode=0o644)
+        scripts = [replace(one, on_change=OnChange.RELOAD) for one in (*scripts, program)]
     password = quote_ident(unambiguous(password))
     packages = [Package("pgbouncer"), *([] if has_psql else [Package("postgresql-client")])]
     software = Software(
@@ -160,8 +173,7 @@ def pooler_software(
             _file(CONFIGURATION, text, user),
             _file(USERS, f'"{POOLER}" {password}\n', user, secret=True),
             *_modes(pooler, user),
-            start,
-            logins,
+            *scripts,
             *_rules(allow_from, console_from, user),
             *tls_files(TLS, texts, owner=user, service="pgbouncer"),
         ),
@@ -191,6 +203,13 @@ def pooler_cautions(pooler: Pooler | None) -> Iterator[str]:
             f"pooler.pool_size is {pooler.pool_size}: in {where}, further clients of a role and"
             " database wait until one leaves. Remove pool_size to serve them."
         )
+
+
+def _supervisor(context: Context | None) -> str:
+    """The command that runs it; none where a changed file would replace the machine."""
+    if context is None or context.unreachable:
+        return ""
+    return shlex.join((python(context.facts), "-IS", *map(path, (SUPERVISOR, RUN, *START_FILES))))
 
 
 def _modes(pooler: Pooler, user: str) -> Iterator[File]:

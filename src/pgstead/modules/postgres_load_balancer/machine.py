@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from itertools import count
 
+from pgstead.agent.pooler.supervisor import LOGIN_SECONDS
 from pgstead.certificates import KeyPair
 from pgstead.certificates.types import LIFETIME_HOURS
 from pgstead.connection import as_network, bracketed, host_port
@@ -60,7 +61,7 @@ from pgstead.modules.parts.containers import (
 from pgstead.modules.parts.guest import guest, without_effect
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine
-from pgstead.modules.pooler.pgbouncer import LOGIN_SECONDS, pooler_cautions, pooler_software
+from pgstead.modules.pooler.pgbouncer import pooler_cautions, pooler_software
 from pgstead.modules.postgres_load_balancer.variables import (
     HAProxy,
     MetricsWithPassword,
@@ -86,6 +87,7 @@ RUN = "/run/haproxy"
 ADMIN_SOCKET = f"{RUN}/admin.sock"
 MASTER_SOCKET = f"{RUN}/master.sock"
 HANDOVER_SOCKET = f"{RUN}/hold.sock"
+POOLER_SOCKET = f"{RUN}/pooler.sock"
 STATES = f"{RUN}/servers"
 HELD_SECONDS = 3
 """How many seconds a new client waits while no member accepts its connection."""
@@ -266,9 +268,8 @@ def _pooler_script(variables: PostgresLoadBalancer, context: Context) -> tuple[F
     """A Lua script that holds the pooler's new connections until a leader answers."""
     if _pooler_way(variables, context) is None:
         return ()
-    checked = _checked_backend(variables.haproxy)
-    text = render("pgstead.agent", "load_balancer/pooler.lua.j2", checked=checked)
-    return (_lua(POOLER_SCRIPT, text),)
+    values = {"checked": _checked_backend(variables.haproxy), "socket": path(POOLER_SOCKET)}
+    return (_lua(POOLER_SCRIPT, render("pgstead.agent", "load_balancer/pooler.lua.j2", **values)),)
 
 
 def _checked_backend(haproxy: HAProxy) -> str:
@@ -398,6 +399,7 @@ def _configuration(
         virtual_ip_script=path(LUA),
         pooler_way=_pooler_way(variables, context),
         pooler_script=path(POOLER_SCRIPT),
+        pooler_socket=path(POOLER_SOCKET),
         pooler_seconds=2 * LOGIN_SECONDS,  # the pooler gives up first
         check_options=_check_options(haproxy),
         bind_options=f" tcp-ut {tcp.user_timeout}ms" if tcp.user_timeout else "",

@@ -9,11 +9,12 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
 
-from pgstead.clusters import condition
+from pgstead.clusters import balancer, condition
 from pgstead.clusters.decisions import decided
 from pgstead.clusters.groups import Groups, group, those_made
 from pgstead.clusters.machines import MachineProvider
 from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.clusters.pooler import renewal
 from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
 from pgstead.clusters.upgrades.versions import HAPROXY, PGBACKREST, PGBOUNCER, Program
@@ -23,7 +24,6 @@ from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.modules.patroni_server.release import TESTED
-from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
@@ -227,9 +227,8 @@ class _Upgrade:
         if others := [one for one in behind if one.name not in (PGBOUNCER, PGBACKREST)]:
             yield from self._restart(machine, others)
         if pooler := [one for one in behind if one.name == PGBOUNCER]:
-            restart = partial(self.session.platform.restart, name, pgbouncer.SERVICE)
-            title = f"restart {pgbouncer.SERVICE} of {name}"
-            yield Step(title, self._explained(machine, pooler, restart), stops=pgbouncer.SERVICE)
+            for step in renewal.replaced(self.session.platform, machine):
+                yield replace(step, run=self._explained(machine, pooler, step.run))
 
     def _restart(self, machine: Machine, behind: list[Program]) -> Steps:
         """Have the machine's main server run what is installed."""
@@ -240,6 +239,13 @@ class _Upgrade:
             reload = partial(self._reload, machine, service)
             yield Step(f"reload {service} of {name}", self._explained(machine, behind, reload))
             return
+        if behind[0].name == HAPROXY:
+            run = self._explained(machine, behind, partial(balancer.reload, platform, name))
+            step = Step(f"reload {service} of {name}", run, reloads=service)
+            yield from balancer.reloaded(platform, name, iter([step]))
+            # A script in the program's place may lead to another file by now.
+            if not any(one.name == HAPROXY and one.needs_restart for one in self.programs()[name]):
+                return
         provider = self.session.providers["machine"]
         assert isinstance(provider, MachineProvider)  # noqa: S101 - memory has no programs
         begun = False

@@ -1,0 +1,1 @@
+"""The connection pooler: what starts it, and what its console says."""
