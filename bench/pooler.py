@@ -69,10 +69,10 @@ def other_pooler(file: Path, name: str, pooled: str, to: str, port: int) -> Iter
     )
     with psycopg.connect(to) as client:
         place = f"host={client.info.host} port={client.info.port}"
-    settings = file.with_name(f"{port}.ini")
+    settings, host = file.with_name(f"{port}.ini"), conninfo_to_dict(pooled)["host"]
     settings.write_text(
         f"%include {running.cmdline()[-1]}\n[databases]\n* = {place}\n"
-        f"[pgbouncer]\nlisten_port = {port}\nunix_socket_dir =\n"
+        f"[pgbouncer]\nlisten_addr = {host}\nlisten_port = {port}\n"
     )
     dsn, user = make_conninfo(pooled, port=port), running.uids().real
     with subprocess.Popen([running.exe(), "--quiet", settings], user=user) as process:
