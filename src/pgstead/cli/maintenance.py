@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from pgstead.agent.common.units import counted
 from pgstead.cli.arguments import (
     Drain,
+    Output,
     WaitTransactions,
     Yes,
     as_called,
     at_most,
     split_file,
 )
-from pgstead.cli.terminal import confirm, out, say, stopping
+from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping
 from pgstead.errors import SpecError
+
+if TYPE_CHECKING:
+    from pgstead.operations.maintenance import Resting
 
 
 def maintenance(
@@ -28,23 +35,22 @@ def maintenance(
         bool, typer.Option("--reboot", help="Reboot the host and take it back, in one go.")
     ] = False,
     yes: Yes = False,
+    form: Output = Format.TEXT,
     transactions: WaitTransactions = None,  # noqa: ARG001 - see its callback
     drain: Drain = None,  # noqa: ARG001 - see its callback
 ) -> None:
     """Take a host out of service, to reboot it or work on it.
 
-    If the leader is there, another member takes over first. The host's machines then stay stopped,
-    also when it reboots, until you run the command again with --end.
+    If the leader is there, another member takes over first. New clients go to other hosts, and
+    present ones get time to leave. The host's machines then stay stopped, also when it reboots,
+    until you run the command again with --end.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.maintenance import Resting, begin, end  # noqa: PLC0415
+    from pgstead.operations.maintenance import begin, end  # noqa: PLC0415
 
     def accept(planned: Resting) -> bool:
-        for address in planned.virtual_ips:
-            say(
-                f"{host} holds the virtual IP {address}. It moves to another host, which ends all"
-                " connections through it: applications have to reconnect."
-            )
+        for sentence in _noticed(planned):
+            say(sentence)
         what = f"Stop {', '.join(planned.machines)}" + (f" and reboot {host}?" if reboot else "?")
         if planned.leads:
             leads = ", ".join(planned.leads)
@@ -58,13 +64,37 @@ def maintenance(
     with telling():
         if finish:
             machines = end(file, host, say=say, tell=stopping)
-            out().print(f"{host} is back: {', '.join(machines)} run again.")
+            if form is Format.JSON:
+                print_json({"host": host, "machines": machines})
+            else:
+                out().print(f"{host} is back: {', '.join(machines)} run again.")
             return
         done = begin(file, host, reboot=reboot, accept=accept, say=say, tell=stopping)
-    if done is None:
+    if form is Format.JSON:
+        print_json(asdict(done) if done else None)
+    elif done is None:
         out().print("Nothing was changed.")
     elif reboot:
         out().print(f"{host} was rebooted: {', '.join(done.machines)} run again.")
     else:
         out().print(f"{host} can be rebooted or worked on now. When it is done, take it back:")
         out().print(f"  {as_called('maintenance', file, host, '--end')}", markup=False)
+
+
+def _noticed(planned: Resting) -> Iterator[str]:
+    """What clients will notice, in sentences."""
+    host = planned.host
+    later = f"get up to {planned.drain_seconds:g} s to leave (--drain), and then end"
+    for address in planned.virtual_ips:
+        effect = "ends all connections through it" if planned.undrained else "takes new connections"
+        yield f"{host} holds the virtual IP {address}. It moves to another host, which {effect}."
+    if planned.balancer_sessions:
+        fate = f"will end, since {planned.undrained}" if planned.undrained else later
+        sessions = counted(planned.balancer_sessions, "session")
+        yield f"The load balancer on {host} has {sessions}. Its sessions {fate}."
+    if planned.server_sessions:
+        sessions = counted(planned.server_sessions, "session")
+        if planned.leads:
+            yield f"The switchover ends {sessions}: all but those pooled in transaction mode."
+        else:
+            yield f"The standby on {host} has {sessions}. Its sessions {later}."

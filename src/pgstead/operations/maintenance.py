@@ -5,37 +5,53 @@ The state notes which hosts are in maintenance, so that other commands leave the
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
 from pathlib import Path
 
+from pgstead.agent.common.units import counted
+from pgstead.clients import pgbouncer
+from pgstead.clients.postgres import Login
 from pgstead.clusters import work
+from pgstead.clusters.balancer_drain import BalancerDrain
+from pgstead.clusters.client_waits import client_waits, waiting_for_clients
 from pgstead.clusters.decisions import decided
+from pgstead.clusters.drain import await_leaving, drained
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.etcd.view import glance, peer_url
 from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, layers
-from pgstead.clusters.patroni import rolling_restart
+from pgstead.clusters.patroni import rolling_restart, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.virtual_ip import address_of, holds
 from pgstead.computer import boot_id
 from pgstead.engine.compare import make_plan
 from pgstead.engine.resource import Step, Steps
-from pgstead.errors import NotReady, PlatformError, Refused, SpecError
+from pgstead.errors import ClientError, NotReady, PlatformError, Refused, SpecError
+from pgstead.membership import POOLER, LoadBalancer, PatroniMember
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.power import started
 from pgstead.operations.session import Session, open_session
+from pgstead.parallel import together
 from pgstead.platforms.base import HasHosts
 from pgstead.waiting import wait
 
 BOOT_SECONDS = 1800.0
 """For a host to boot: large servers test their memory first."""
+
+DRAIN_SECONDS = 30.0
+"""For sessions to leave the host, unless the user says otherwise."""
+
+_SESSIONS = """SELECT count(*) FROM pg_stat_activity
+WHERE backend_type = 'client backend' AND usename <> ALL(%s)"""
 
 HINT = "see `pgstead status`; to accept an interruption, use `pgstead stop MACHINE`"
 
@@ -44,13 +60,19 @@ HINT = "see `pgstead status`; to accept an interruption, use `pgstead stop MACHI
 class Resting:
     """What is to be stopped on a host; `leads` are those machines whose Patroni leads now.
 
-    `virtual_ips` are those that it holds.
+    `virtual_ips` are those that it holds. `balancer_sessions` are its load balancer's clients, and
+    `server_sessions` those of its PostgreSQL that no pooler could move. They get `drain_seconds` to
+    leave, but not a leader's. `undrained` says why the load balancer's clients get no such time.
     """
 
     host: str
     machines: tuple[str, ...]
     leads: tuple[str, ...]
     virtual_ips: tuple[str, ...] = ()
+    balancer_sessions: int = 0
+    server_sessions: int = 0
+    drain_seconds: float = 0.0
+    undrained: str = ""
 
 
 def begin(
@@ -62,12 +84,12 @@ def begin(
     say: Callable[[str], None],
     tell: Tell = nobody,
 ) -> Resting | None:
-    """Hand over a host's roles and stop its machines; None if the user declined.
+    """Hand over a host's roles, drain it and stop its machines; None if the user declined.
 
     With `reboot`, also reboot it and take it back. Every step can be repeated. Raises `Refused` if
     the others cannot do without the host, and `NotReady` if they do not get healthy.
     """
-    with open_session(file, command="maintenance") as session:
+    with open_session(file, command="maintenance") as session, ExitStack() as draining:
         platform, machines = _on(session, host)
         if others := session.state.maintenance().keys() - {host}:
             raise Refused(
@@ -81,12 +103,11 @@ def begin(
             )
         groups = group(session.machines, session.materials.server_passwords, session.platform)
         _check(groups, machines)
-        holders = (one for one in map(session.machine, machines) if holds(session.platform, one))
-        held = tuple(filter(None, map(address_of, holders)))
-        planned = Resting(host, machines, _leading(groups, machines), held)
+        planned = _planned(session, groups, host, machines)
         if not accept(planned):
             return None
-        steps = _stop(session, groups, host, machines)
+        draining.enter_context(waiting_for_clients(drain=planned.drain_seconds))
+        steps = _stop(session, groups, planned, draining, say)
         if reboot:
             steps = chain(
                 steps,
@@ -190,6 +211,63 @@ def _check(groups: Groups, machines: tuple[str, ...]) -> None:
         raise Refused(f"{alone[0]} cannot be stopped: no other server has its data", hint=HINT)
 
 
+# -- what its clients will notice
+
+
+def _planned(session: Session, groups: Groups, host: str, machines: tuple[str, ...]) -> Resting:
+    holders = (one for one in map(session.machine, machines) if holds(session.platform, one))
+    leads, balancer = _leading(groups, machines), _balancer(session, machines)
+    seconds = client_waits().drain
+    return Resting(
+        host,
+        machines,
+        leads,
+        virtual_ips=tuple(filter(None, map(address_of, holders))),
+        balancer_sessions=balancer.sessions() if balancer else 0,
+        server_sessions=sum(
+            _server_sessions(scope, member, leads=bool(leads))
+            for scope, member in _members(groups, machines)
+        ),
+        drain_seconds=DRAIN_SECONDS if seconds is None else seconds,
+        undrained=balancer.obstacle() if balancer else "",
+    )
+
+
+def _members(groups: Groups, machines: tuple[str, ...]) -> list[tuple[PatroniScope, PatroniMember]]:
+    scopes = groups.patroni.values()
+    return [(scope, m) for scope in scopes for name, m in scope.members.items() if name in machines]
+
+
+def _balancer(session: Session, machines: tuple[str, ...]) -> BalancerDrain | None:
+    """A host has one at most."""
+    for machine in map(session.machine, machines):
+        if isinstance(machine.membership, LoadBalancer):
+            return BalancerDrain(session.platform, session.stack.name, machine, session.machines)
+    return None
+
+
+def _server_sessions(scope: PatroniScope, member: PatroniMember, *, leads: bool) -> int:
+    own = [POOLER, *(role.name for role in scope.access.roles if role.managed_by_patroni)]
+    with suppress(ClientError), slots.as_superuser(scope, member) as server:
+        shared = sum(together(_shared_connections, scope.poolers).values()) if leads else 0
+        return max(int(server.rows(_SESSIONS, own)[0][0]) - shared, 0)
+    return 0
+
+
+def _shared_connections(pooler: LoadBalancer) -> int:
+    """Those to the leader in transaction mode: no client notices when they are replaced."""
+    place = (pooler.address, pooler.pooler_port or 0)
+    with suppress(ClientError):
+        pools = pgbouncer.pools(Login(*place, POOLER, pooler.pooler_password, pooler.operator.ca))
+        return sum(
+            int(pool[f"sv_{state}"])
+            for pool in pools.each
+            if pool["pool_mode"] == "transaction" and pool["user"] != POOLER
+            for state in ("active", "idle", "used")
+        )
+    return 0
+
+
 def _leading(groups: Groups, machines: tuple[str, ...]) -> tuple[str, ...]:
     leaders = {
         scope.machine_of(patroni_view.leader(scope) or "") for scope in groups.patroni.values()
@@ -200,19 +278,60 @@ def _leading(groups: Groups, machines: tuple[str, ...]) -> tuple[str, ...]:
 # -- steps
 
 
-def _stop(session: Session, groups: Groups, host: str, machines: tuple[str, ...]) -> Steps:
-    """Load balancers first, so that their clients reconnect just before the leader changes."""
+def _stop(
+    session: Session,
+    groups: Groups,
+    planned: Resting,
+    draining: ExitStack,
+    say: Callable[[str], None],
+) -> Steps:
+    """The leader changes first, while the host's pooler can still be reached and paused.
+
+    `draining` is closed once the machines have stopped.
+    """
+    host, machines = planned.host, planned.machines
+    members = _members(groups, machines)
+    balancer = None if planned.undrained else _balancer(session, machines)
     for name, decide in _decisions(groups, machines).items():
         yield from decided(
             decide, what=f"stopping {name}", hint=HINT, progress=work.of_groups(groups)
         )
     yield Step(f"note that {host} is in maintenance", partial(_note, session, host))
+    for scope, member in members:
+        yield from patroni_steps.make_rest(scope, member.name)
+    yield Step(f"drain {host}", partial(_drain, balancer, members, draining, say))
     for layer in reversed(layers(groups.machines[name] for name in machines)):
-        for scope in groups.patroni.values():
-            for name in scope.members.keys() & set(layer):
-                yield from patroni_steps.make_rest(scope, scope.members[name].name)
+        for scope, member in _members(groups, tuple(layer)):
+            yield from patroni_steps.make_rest(scope, member.name)  # the drain may have been long
         for name in layer:
             yield Step(f"stop {name}", partial(stop_machine, session.platform, groups, name))
+            if balancer and name == balancer.name:
+                yield Step(f"end the drain of {name}", balancer.end)
+    draining.close()
+
+
+def _drain(
+    balancer: BalancerDrain | None,
+    members: list[tuple[PatroniScope, PatroniMember]],
+    draining: ExitStack,
+    say: Callable[[str], None],
+) -> None:
+    """Its load balancer and its standby share the time. One that cannot be drained stops anyway."""
+    seconds = client_waits().drain or 0.0
+    if balancer:
+        try:
+            balancer.begin(seconds)
+        except (PlatformError, NotReady) as error:
+            say(f"cannot drain {balancer.name}, so its sessions will end: {error.message}")
+            balancer = None
+    ends = time.monotonic() + seconds
+    for scope, member in members:
+        draining.enter_context(drained(scope, member.name))
+    if balancer:
+        what, seconds = f"clients to leave {balancer.name}", max(ends - time.monotonic(), 0.0)
+        if left := await_leaving(balancer.sessions, seconds, what):
+            say(f"{balancer.name} still has {counted(left, 'session')}, which will end")
+    draining.enter_context(waiting_for_clients(drain=0))  # they have had their time
 
 
 def _note(session: Session, host: str) -> None:
@@ -265,6 +384,8 @@ def _take_back(session: Session, platform: HasHosts, host: str, machines: tuple[
     """From the first start on, other commands may repair what does not start."""
     what = f"{host} to answer"
     yield Step(f"wait for {what}", partial(_wait_answers, platform, host, what))
+    if balancer := _balancer(session, machines):
+        yield Step(f"let clients in to {balancer.name}", balancer.end)  # after an interruption
     yield Step(f"note that {host} is back", partial(_note_end, session, host))
     yield from _reinstall(session, host, machines)
     yield Step(f"start {', '.join(machines)}", partial(started, session, machines))

@@ -70,7 +70,7 @@ def test_the_end_of_maintenance_says_why_patroni_does_not_start(lab: Lab, stack:
     member, host = f"postgres-{holder[-1]}", host_of(lab, stack, holder)
     file = str(stack.file)
     begun = stack.run("maintenance", file, host.name, "--yes").stderr
-    assert begun.index("ends all connections") < begun.index(f"stop {holder}")
+    assert begun.index("holds the virtual IP") < begun.index(f"stop {holder}")
     with broken_patroni(host, stack, member):
         said = stack.run("maintenance", file, host.name, "--end", code=1).stderr
         error, _, hint = said.partition("error: ")[2].partition("hint: ")

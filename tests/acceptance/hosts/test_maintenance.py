@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import re
+import signal
+from collections.abc import Iterator
 
+import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from support.hosts.lab import Host, Lab
-from support.hosts.stacks import hosts_of, leader_and_host
+from support.hosts.stacks import host_of, hosts_of, leader_and_host
 from support.ledger import writing
+from support.members import eventually
+from support.renewing import renewing
 from support.stack import Stack
+from support.stack_edits import require
+from support.strict_clients import strict_clients
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
 
@@ -37,7 +45,9 @@ def test_maintenance_hands_over_reboots_and_repairs_what_cannot_start(
     leader, host = leader_and_host(lab, stack)
     boot, before = host.boot_id, switchovers(host)
     with writing(stack.dsn()) as ledger:
-        stack.run("maintenance", str(stack.file), host.name, "--yes")
+        planned = stack.json("maintenance", str(stack.file), host.name, "--yes", "--drain", "0")
+        assert (planned["leads"], planned["server_sessions"]) == ([leader], 1)
+        assert planned["balancer_sessions"] == len(planned["virtual_ips"])
         outdate_patroni(host)
         stack.run("maintenance", str(stack.file), host.name, "--reboot", "--yes")
         ledger.goes_on(180, rows=10)
@@ -74,7 +84,7 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
     mine = [f"{kind}-{leader[-1]}" for kind in ("etcd", "postgres", "load-balancer")]
     with writing(stack.dsn()) as ledger:
         for _ in range(2):  # a repeated command changes nothing
-            stack.run("maintenance", file, name, "--yes")
+            stack.run("maintenance", file, name, "--yes", "--drain", "1")
         assert switchovers(host) == before + 1
         successor = stack.leader()
         host.power_off()
@@ -91,4 +101,71 @@ def test_a_host_in_maintenance_is_left_alone_until_its_end(lab: Lab, stack: Stac
         stack.run("maintenance", file, name, "--end")
         ledger.goes_on(180, rows=10)
     assert stack.leader() == successor != leader
+    assert stack.status(code=0)["whole"]
+
+
+def holder_of(lab: Lab, stack: Stack) -> Host:
+    (holder,) = stack.status()["virtual_ips"][0]["holders"]
+    return host_of(lab, stack, holder)
+
+
+def traces_of_a_drain(lab: Lab, stack: Stack) -> str:
+    shown = "nft list tables; ip route show table local; systemctl list-timers; ls /run"
+    changed = "cd /proc/sys/net/ipv4/conf/eth0; grep -v ^0 arp_ignore arp_announce accept_local"
+    script = f"({shown}) | grep -E 'drain|metric 4096'; {changed}"
+    return "".join(host.run("sh", "-c", script, code=None).stdout for host in hosts_of(lab, stack))
+
+
+@pytest.fixture
+def transaction_mode(stack: Stack) -> Iterator[None]:
+    require(stack, load_balancer={"pooler": {"mode": "transaction"}})
+    yield
+    require(stack, load_balancer={"pooler": {"mode": None}})
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("transaction_mode")
+def test_pools_that_renew_their_connections_get_no_error(lab: Lab, stack: Stack) -> None:
+    """First the host has the leader and the virtual IP, then a standby and the virtual IP."""
+    file, pooled, kinds = str(stack.file), stack.dsn("--pooled"), ("pool", "newcomer")
+    host = holder_of(lab, stack)
+    member = f"postgres-{hosts_of(lab, stack).index(host) + 1}"
+    if stack.leader() != member:
+        stack.run("switchover", "--yes", "--to", member)
+    everyone = ",".join(one.address for one in (host, *hosts_of(lab, stack)))
+    with (
+        strict_clients(pooled=pooled, kinds=kinds, prepared=False, renew=2) as clients,
+        renewing(make_conninfo(pooled, host=everyone)) as by_list,
+        renewing(stack.dsn("--read-only")) as reads,
+    ):
+        said = stack.run("maintenance", file, host.name, "--yes", "--drain", "600").stderr
+        assert "which will end" not in said
+        stack.run("maintenance", file, host.name, "--end")
+        host = holder_of(lab, stack)
+        if leader_and_host(lab, stack)[1] == host:
+            stack.run("switchover", "--yes", "--drain", "600")
+        with renewing(stack.dsn()) as unpooled:
+            stack.run("maintenance", file, host.name, "--reboot", "--yes", "--drain", "600")
+    assert (clients.pooled_errors, by_list, reads, unpooled) == ([], [], [], [])
+    assert not traces_of_a_drain(lab, stack)
+
+
+@pytest.mark.exhaustive
+def test_the_drain_of_a_killed_command_ends_by_itself(lab: Lab, stack: Stack) -> None:
+    host, file = holder_of(lab, stack), str(stack.file)
+    if leader_and_host(lab, stack)[1] == host:
+        stack.run("switchover", "--yes")
+    own = make_conninfo(stack.dsn(), host=host.address)
+    with psycopg.connect(stack.dsn(), autocommit=True) as kept:
+        with stack.start("maintenance", file, host.name, "--yes", "--drain", "20") as command:
+            assert command.stderr
+            next(line for line in command.stderr if "1 session still open" in line)
+            command.send_signal(signal.SIGKILL)
+        kept.execute("SELECT 1")
+        assert holder_of(lab, stack) != host
+        with pytest.raises(psycopg.OperationalError, match="refused"):
+            psycopg.connect(own)
+    eventually(lambda: not traces_of_a_drain(lab, stack), 200)
+    psycopg.connect(own).close()
+    stack.run("maintenance", file, host.name, "--end")
     assert stack.status(code=0)["whole"]
