@@ -129,7 +129,7 @@ def each_host_is_lost_in_turn(site: Site, ledger: Ledger) -> None:
 
 def a_database_host_can_be_in_maintenance(site: Site, ledger: Ledger) -> None:
     words = ("maintenance", str(site.stack.file), site.leader())
-    site.stack.run(*words, "--yes")
+    site.stack.run(*words, "--yes", "--drain", "0")
     ledger.goes_on(60, rows=20)
     site.stack.run(*words, "--end")
 

@@ -112,7 +112,7 @@ def holder_of(lab: Lab, stack: Stack) -> Host:
 def traces_of_a_drain(lab: Lab, stack: Stack) -> str:
     shown = "nft list tables; ip route show table local; systemctl list-timers; ls /run"
     changed = "cd /proc/sys/net/ipv4/conf/eth0; grep -v ^0 arp_ignore arp_announce accept_local"
-    script = f"({shown}) | grep -E 'drain|metric 4096'; {changed}"
+    script = f"({shown}) | grep -E 'pgstead.drain|metric 4096'; {changed}"
     return "".join(host.run("sh", "-c", script, code=None).stdout for host in hosts_of(lab, stack))
 
 
