@@ -152,7 +152,7 @@ Drain = Annotated[
         metavar="SECONDS",
         min=0,
         max=86400,
-        help="How long to wait for sessions to leave a standby or a host"
+        help="How long to wait for sessions to leave a standby or a host; the rest are ended"
         " (default: 5; in `maintenance` 30).",
         callback=_limit_waiting,
     ),

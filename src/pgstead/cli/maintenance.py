@@ -42,8 +42,8 @@ def maintenance(
     """Take a host out of service, to reboot it or work on it.
 
     If the leader is there, another member takes over first. New clients go to other hosts, and
-    present ones get time to leave. The host's machines then stay stopped, also when it reboots,
-    until you run the command again with --end.
+    sessions that have not left after --drain are ended. The host's machines then stay stopped, also
+    when it reboots, until you run the command again with --end.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.maintenance import begin, end  # noqa: PLC0415
