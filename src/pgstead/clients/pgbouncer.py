@@ -5,7 +5,7 @@ from __future__ import annotations
 import selectors
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -46,6 +46,10 @@ class Pools:
         return f"{found}, the longest waits for {self.waits:.0f} s" if self.waits >= 1 else found
 
 
+class Busy(ClientError):
+    """A command has not ended in time."""
+
+
 class Console:
     """A connection to the console. No command waits for its answer without a limit."""
 
@@ -55,11 +59,15 @@ class Console:
     def pause(self, seconds: float) -> None:
         """Start no more transactions, and wait for those that run.
 
-        Raises `ClientError` if they take longer than `seconds`; the pooler is paused all the same.
+        Raises `Busy` if they take longer than `seconds`; the pooler is paused all the same.
         Clients in session mode keep their server until they leave, so they are not waited for.
         """
         settings, ends = self.settings(), time.monotonic() + seconds
-        self.ask("PAUSE", 0.1 if settings["pool_mode"] == "session" else seconds)
+        if settings["pool_mode"] == "session":
+            with suppress(Busy):
+                self.ask("PAUSE", 0.1)
+        else:
+            self.ask("PAUSE", seconds)
         if former_processes(settings).running:
             try:
                 wait(
@@ -69,7 +77,7 @@ class Console:
                     interval=(0.005, 0.05),
                 )
             except NotReady as error:
-                raise ClientError(f"{self._login}: {error.message}") from None
+                raise Busy(f"{self._login}: {error.message}") from None
 
     def settings(self) -> dict[str, str]:
         """The settings that it runs with."""
@@ -102,7 +110,7 @@ class Console:
             selector.register(self._connection.socket, selectors.EVENT_READ)
             while self._connection.is_busy():
                 if not selector.select(seconds):
-                    raise ClientError(f"{self._login}: no answer within {seconds:g} s")
+                    raise Busy(f"{self._login}: no answer within {seconds:g} s")
                 self._connection.consume_input()
         return self._connection.get_result()
 

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
-from pgstead.clusters import balancer, condition, recorded_members, work
+from pgstead.clusters import balancer, recorded_members, work
 from pgstead.clusters.backups import full_wal
 from pgstead.clusters.decisions import wait_until_decided
 from pgstead.clusters.etcd import member as etcd_member
 from pgstead.clusters.groups import DataFolder, Groups, Previous, group, never
 from pgstead.clusters.health import of_groups
 from pgstead.clusters.patroni import member as patroni_member
+from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.rolling_restart import Do, Next
 from pgstead.clusters.patroni.standby_copies import StandbyCopies
 from pgstead.clusters.pooler import renewal
+from pgstead.clusters.pooler.pause import Pause, Pooled
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.restart_order import POSTGRESQL, stopped_services
 from pgstead.engine.plan import RUNNING
@@ -134,11 +137,16 @@ class MachineProvider:
         """Steps that stop a machine's services: taken once its cluster allows it.
 
         A leader hands over first, unless it is `adopted`: its PostgreSQL runs on. In the end the
-        machine serves again, if it did before.
+        machine serves again, if it did before. Whoever takes no more of the steps has to close or
+        drop them, since they may hold a pooler paused.
         """
+        with ExitStack() as pauses:
+            if name in self.groups.folders and not adopted:
+                steps = (self._stopping_cleanly(name, step, pauses) for step in steps)
+            yield from self._in_turn(name, steps, adopted=adopted)
+
+    def _in_turn(self, name: str, steps: Steps, *, adopted: bool) -> Steps:
         machine = self.groups.machines.get(name)
-        if name in self.groups.folders and not adopted:
-            steps = (self._stopping_cleanly(name, step) for step in steps)
         if machine is not None and isinstance(machine.membership, EtcdMember):
             yield from self._all_well(machine.name, space=False)
             yield from self.etcd.around(machine.membership, steps)
@@ -151,10 +159,34 @@ class MachineProvider:
                 yield from _answering(machine, machine.membership, self.groups.folders.get(name))
                 yield from self._check_files(machine)
 
-    def _stopping_cleanly(self, name: str, step: Step) -> Step:
-        if step.stops not in (EVERY_SERVICE, *condition.LOGGING):
+    def _stopping_cleanly(self, name: str, step: Step, pauses: ExitStack) -> Step:
+        """If nobody has taken over, pooled clients wait until the server is back.
+
+        After a stop of the whole machine, that is when `pauses` is closed.
+        """
+        # On a shared host, a service's name has a prefix.
+        if not (step.stops or "").endswith(tuple(POSTGRESQL)):
             return step
-        return replace(step, run=partial(work.stop_cleanly, self.groups, name, step.run))
+
+        def stop() -> None:
+            if served := self._served_by(name):
+                pauses.enter_context(Pause(served)).begin_after_transactions()
+            step.run()
+
+        def run() -> None:
+            work.stop_cleanly(self.groups, name, stop)
+            if step.stops != EVERY_SERVICE:
+                pauses.close()
+
+        return replace(step, run=run)
+
+    def _served_by(self, name: str) -> Pooled | None:
+        """The standalone server of that machine, or the cluster that it leads."""
+        member = self.groups.machines[name].membership
+        if isinstance(member, PatroniMember):
+            scope = self.groups.patroni[member.scope]
+            return scope if patroni_view.leader(scope) == member.name else None
+        return self.groups.standalone.get(name)
 
     def _all_well(self, name: str, *, space: bool = True) -> Steps:
         """Wait until every other member in the stack is healthy, whatever its cluster.

@@ -6,8 +6,11 @@ import shutil
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -18,7 +21,11 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import watched
+from pgstead.clusters.machines import MachineProvider
+from pgstead.clusters.pooler.pause import paused, settings_of
+from pgstead.engine.resource import Step
 from pgstead.errors import NotReady
+from pgstead.membership import PAUSE_SECONDS
 from pgstead.operations.alerting import View, of_conditions
 from pgstead.operations.power import start_servers
 from pgstead.operations.session import Session, open_session
@@ -26,15 +33,16 @@ from pgstead.operations.upgrades.checks import Checked
 from pgstead.operations.upgrades.fallback import back
 from pgstead.operations.upgrades.major import upgrade
 from pgstead.waiting import wait
-from support import lived_in
+from support import debian, lived_in
 from support.awkward_settings import awkward_settings
 from support.backups import SLOWLY
 from support.killed import killed_at_every_step
 from support.ledger import writing
 from support.lived_in import Contents, contents, differences
-from support.members import eventually, kill, members
+from support.members import eventually, kill, members, session_of
 from support.shared_cluster import shared_cluster
 from support.stack import SMALL, Stack, stack_in
+from support.strict_clients import strict_clients
 
 OLD, NEW = Path("/usr/lib/postgresql/15"), Path(sys.prefix) / "postgresql-17"
 NEWEST = NEW.with_name("postgresql-18")
@@ -58,7 +66,22 @@ SUM = "SELECT count(*), sum(hashtext(kept::text)::bigint), lo_get(4711) FROM kep
 
 
 def cluster(version: int, **others: Any) -> dict[str, Any]:
-    return {**SMALL, "postgres": {**SMALL["postgres"], "version": version, **others}}
+    postgres = {**SMALL["postgres"], "version": version, **others}
+    balancer = {**SMALL["load_balancer"], "pooler": {"mode": "transaction"}}
+    return {**SMALL, "postgres": postgres, "load_balancer": balancer}
+
+
+@contextmanager
+def pooled_clients_only_wait(
+    stack: Stack, version: int, *, prepared: bool = False, kinds: tuple[str, ...] = ("pool", "idle")
+) -> Iterator[None]:
+    """They get no error during the block, and new ones are then told that version."""
+    pooled = stack.dsn("--pooled")
+    with strict_clients(pooled=pooled, kinds=kinds, prepared=prepared) as clients:
+        yield
+        with psycopg.connect(pooled) as newcomer:
+            assert newcomer.info.server_version // 10000 == version
+    assert clients.pooled_errors == []
 
 
 def with_all_versions(folder: Path) -> Path:
@@ -218,11 +241,30 @@ def seventeen(folder: Path) -> Iterator[Stack]:
         yield stack
 
 
+def test_a_pause_gives_a_transaction_its_time_and_holds_nobody_meanwhile(seventeen: Stack) -> None:
+    (scope,) = members(seventeen).groups.patroni.values()
+    connect = partial(psycopg.connect, seventeen.dsn("--pooled"), autocommit=True)
+    waiting = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'pgstead'"
+    with ThreadPoolExecutor() as threads, connect() as slow, connect() as other:
+
+        def is_open_when_paused() -> bool:
+            with paused(scope, 600):
+                return slow.info.transaction_status is psycopg.pq.TransactionStatus.INTRANS
+
+        slow.execute("BEGIN")
+        was_open = threads.submit(is_open_when_paused)
+        eventually(lambda: ask(seventeen, f"SELECT EXISTS ({waiting})") or was_open.done(), 60)
+        assert other.execute("SELECT 1").fetchall() == [(1,)]
+        assert not was_open.done()
+        slow.execute("COMMIT")
+        assert not was_open.result()
+
+
 @needs_newest
 def test_a_rollback_keeps_every_row(seventeen: Stack) -> None:
     stack = seventeen
     add_tables(stack)
-    with rolled_back_with_every_row(stack, 17, 18, parameters=LIMITS):
+    with rolled_back_with_every_row(stack, 17, 18, parameters=LIMITS, pooled=True):
         stack.run("upgrade", str(stack.file), "--back", "--yes")
     (new_data,) = (place for member in stack.status()["members"] for place in member["kept"])
     assert Path(new_data, "PG_VERSION").read_text() == "18\n"
@@ -235,8 +277,9 @@ def test_a_lived_in_cluster_keeps_everything_and_no_standby_is_copied(seventeen:
     disks = give_wal_its_own_disks(stack)
     before = fill(stack)
     write(stack, 18, parameters=LIMITS, members=3)
-    with never_copied(stack), writing(stack.dsn()):
+    with never_copied(stack), writing(stack.dsn()), pooled_clients_only_wait(stack, 18):
         done = stack.run("upgrade", str(stack.file), "--yes")
+    assert "pooler on load-balancer-1 wait and get no error" in " ".join(done.stderr.split())
     for said in (done.stderr, done.stdout):  # the question, and the result
         assert "view slowest depends on" in " ".join(said.split())
     holds_everything(stack, before, 18)
@@ -386,6 +429,7 @@ def test_a_standby_is_copied_only_while_another_has_everything(both: Path) -> No
         with (
             always_two_copies(stack),
             patch.dict(os.environ, HOME=str(stack.folder / "home")),
+            pooled_clients_only_wait(stack, 15),
             pytest.raises(NotReady, match=f"15 as before.*{other} is missing.*too few standbys"),
         ):
             upgrade(stack.file, accept=accept, say=print)
@@ -478,13 +522,13 @@ def test_a_fallback_keeps_every_row_although_it_is_killed_at_every_step(three: S
 
 @contextmanager
 def rolled_back_with_every_row(
-    stack: Stack, old: int = 15, new: int = 17, **others: Any
+    stack: Stack, old: int = 15, new: int = 17, *, pooled: bool = False, **others: Any
 ) -> Iterator[None]:
     """Upgrade and change rows; the block rolls back while a client writes; no row may be lost."""
     file = str(stack.file)
     another = """INSERT INTO "o'%s" DEFAULT VALUES RETURNING id"""
     write(stack, new, **FALLBACK, **others)
-    with writing(stack.dsn()):
+    with writing(stack.dsn()), pooled_clients_only_wait(stack, old) if pooled else nullcontext():
         (done,) = stack.json("upgrade", file, "--yes")
         assert "is possible until" in done["way_back"]
         assert stack.plan() == {}
@@ -585,21 +629,60 @@ def no_rollback_is_made_that_would_lose_something(stack: Stack) -> None:
     leaves_nothing(stack)
 
 
+def upgrade_slowly(stack: Stack) -> None:
+    """It outlasts a pause that is not renewed. The limits for clients are off only meanwhile."""
+    (server,) = members(stack).groups.standalone.values()
+
+    def limits() -> list[float]:
+        (settings,) = settings_of(server).values()
+        assert settings is not None
+        return [float(settings[name]) for name in ("query_wait_timeout", "client_login_timeout")]
+
+    def say(title: str) -> None:
+        if title.startswith("upgrade the data"):
+            time.sleep(1.5 * PAUSE_SECONDS)  # the time of a large schema
+            during[:] = limits()
+
+    before, during = limits(), list[float]()
+    with patch.dict(os.environ, HOME=str(stack.folder / "home")):
+        upgrade(stack.file, accept=lambda _: True, say=say)
+    assert during == [0, 0]
+    eventually(lambda: limits() == before, 3 * PAUSE_SECONDS)
+
+
+@pytest.mark.exhaustive
+def test_a_lone_members_pooled_clients_wait_for_its_restart(both: Path) -> None:
+    with lived_in_stack(both, 15, members=1) as stack, session_of(stack) as session:
+        provider = session.providers["machine"]
+        assert isinstance(provider, MachineProvider)
+        restart = partial(session.platform.restart, "postgres-1", "patroni")
+        started = members(stack).started()
+        with pooled_clients_only_wait(stack, 15):
+            for step in provider.disturbed("postgres-1", iter([Step("", restart, "patroni")])):
+                step.run()
+        assert members(stack).started() != started
+
+
 @pytest.mark.exhaustive
 def test_a_server_of_its_own(both: Path) -> None:
     """Debian 12's pgBackRest does not know PostgreSQL 17: better no upgrade than no backups."""
-    server = {
+    server: dict[str, Any] = {
         "source": "postgres-server",
         "name": "db",
         "ca": "own",
         "key_length": None,
         "certificate_validity_period": 8760,
         "certificate_early_renewal": 720,
+        "pooler": {},
+        "roles": {"app": {}},
+        "databases": {"app": {}},
     }
+    newer = {"pgbouncer": str(debian.pgbouncer("trixie", both))}
     with stack_in(both, "t-alone", deadline=600) as stack:
 
         def write(version: int, **others: Any) -> None:
             others |= {"certificate_authorities": {"own": {}}, "platform": platform(stack)}
+            others["platform"]["binaries"] |= newer
             stack.write(modules={"db": {**server, "version": version}}, **others)
 
         (both / "backups").mkdir()
@@ -614,8 +697,15 @@ def test_a_server_of_its_own(both: Path) -> None:
         stack.up()
         (disk,) = give_wal_its_own_disks(stack)
         before = fill(stack, tablespaces=True)
+        clients = partial(pooled_clients_only_wait, stack, prepared=True, kinds=("pgbench", "idle"))
+        server["parameters"] = {"max_connections": 120}
+        write(15)
+        with clients(15):
+            stack.up()
+        assert ask(stack, "SHOW max_connections") == "120"
         write(17)
-        stack.run("upgrade", str(stack.file), "--yes")
+        with clients(17):
+            upgrade_slowly(stack)
         admin = stack.dsn("--admin", "--with-password")
         assert differences(before, contents(admin)) == []
         assert (data_folders(stack)[0] / "pg_wal").readlink() == disk

@@ -116,7 +116,7 @@ def _hand_over(
         together(get_ready, {name: name for name in standbys})
         is_usual = successor in request["standbys"] and view is not None and not view.paused
         program = _Program(scope, machine, request, is_usual=is_usual)
-        with paused(program.out_of_reach()):
+        with paused(program.out_of_reach(), seconds_left):
             began = time.monotonic()
             answer = program.run(by_patroni)
             what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
@@ -139,7 +139,7 @@ def restart_leader(scope: PatroniScope, machine: str) -> None:
         api(scope.members[machine]).restart, timeout=RESTART_SECONDS, only_pending=True
     )
     program = _Program(scope, machine, request, is_usual=True)
-    with paused(program.out_of_reach()):
+    with paused(program.out_of_reach(), seconds_left):
         program.run(restart)
 
 

@@ -10,7 +10,9 @@ from pgstead.agent.alerts.checks import collation_words
 from pgstead.agent.common.units import format_size, some
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.catalog import LONGEST
+from pgstead.clusters.client_waits import client_waits
 from pgstead.clusters.patroni import slots
+from pgstead.clusters.pooler.pause import settings_of
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import WayBack
 from pgstead.clusters.upgrades.standbys import Layout, refusals
@@ -18,6 +20,7 @@ from pgstead.errors import (
     MissingSoftware,
     Refused,
 )
+from pgstead.membership import PAUSE_SECONDS
 from pgstead.operations.backups import pgbackrest_release
 from pgstead.operations.package_sources import check_machines
 from pgstead.operations.preflight import check_start
@@ -183,7 +186,11 @@ class Checks(Members):
             names = some(found["subscriptions"])
             yield f"its own subscriptions lose their position, and must be made again: {names}"
         if (found["longest"] or 0) > 1:
-            yield f"open transactions are aborted; the oldest has run for {found['longest']:.0f} s"
+            yield (
+                f"transactions that do not end within {client_waits().transactions:g} s are aborted"
+                f" (--wait-transactions); the oldest has run for {found['longest']:.0f} s"
+            )
+        yield from self.pooled_clients()
         if found["altered"]:
             yield f"settings made with ALTER SYSTEM are dropped: {', '.join(found['altered'])}"
         if found["code"]:
@@ -193,6 +200,14 @@ class Checks(Members):
                 " outage leaves out the time for it"
             )
         yield from left_to_do(found)
+
+    def pooled_clients(self) -> Iterator[str]:
+        """Sentences about what the clients of connection poolers notice."""
+        poolers: dict[str, list[str]] = {}
+        for name, settings in settings_of(self.served).items():
+            poolers.setdefault(_notice(settings), []).append(name)
+        for words, names in poolers.items():
+            yield f"clients of the connection pooler on {some(names)} {words}"
 
     def _install(self) -> None:
         """Install the new version beside the old one."""
@@ -211,6 +226,20 @@ class Checks(Members):
                 )
 
         together(install, {one: one for one in self.everyone})
+
+
+def _notice(settings: Mapping[str, str] | None) -> str:
+    """What the clients of a pooler with these settings notice."""
+    if settings is None:
+        return "get errors, since it does not answer and cannot be paused"
+    if settings["pool_mode"] == "session":
+        return "are disconnected, since it is in session mode; new ones wait"
+    if settings["listen_addr"]:  # a supervised PgBouncer is lent its sockets
+        return (
+            f"wait, but may get errors after {PAUSE_SECONDS} s: if an earlier release of pgstead"
+            " has started it, run `pgstead up` and restart it first"
+        )
+    return "wait and get no error, unless a timeout of their own ends first"
 
 
 def copies_all(machine: str, why: str) -> str:

@@ -32,6 +32,7 @@ from pgstead.operations.session import UPGRADE, Session, open_session
 from pgstead.operations.site_refusals import refuse_followed
 from pgstead.operations.status import await_serving
 from pgstead.operations.upgrades.major import (
+    HOLD_CLIENTS,
     NEAR,
     STOP_SECONDS,
     Upgrade,
@@ -71,13 +72,17 @@ def back(
             work.send()
             if left.kept:
                 return work.run(tell)
-            work.serve_again()
+            with work.poolers:
+                work.serve_again()
         work, seen = _found(session, say)
         if seen.ended:
             raise Refused(str(seen), hint="nothing was stopped; pg_dump can carry the data back")
         refuse_followed(session, "a rollback")
         work.find_leader("be rolled back")
-        if not accept(work.target.name, work.await_following()):
+        seen = work.await_following()
+        for sentence in work.pooled_clients():
+            say(sentence)
+        if not accept(work.target.name, seen):
             return None
         work.send()
         return work.run(tell)
@@ -133,7 +138,7 @@ class _Return(Upgrade):
         assert self.note.way is not None  # noqa: S101 - there is no return without one
         return self.note.way
 
-    def run(self, tell: Tell) -> Upgraded:
+    def _run(self, tell: Tell) -> Upgraded:
         """Go back, or do what is left of it."""
         name, note = self.target.name, self.note
         again = f"`pgstead upgrade {self.session.file} --back`"
@@ -172,6 +177,7 @@ class _Return(Upgrade):
                 yield Step(f"switch over to {way.source}", self._switch_to_source)
             yield Step("note what is about to be done", self._write)
             yield Step("pause automatic failover", self._pause)
+            yield Step(HOLD_CLIENTS, self._hold_clients)
             yield Step(f"stop PostgreSQL {way.new}, and check that nothing is missing", self._stop)
             yield Step("carry the sequences over", self._set_sequences)
         if not self.note.converted:
@@ -243,6 +249,7 @@ class _Return(Upgrade):
 
     def _start(self) -> None:
         self._try_writing()
+        self.poolers.begin(0)  # after a run that was killed
 
         def prepare(machine: str) -> None:
             if machine != self.way.follower:
@@ -254,6 +261,7 @@ class _Return(Upgrade):
         self._await_leader(self.way.old)  # Patroni waits 5 s after a copy that came too early
         waiting = (one for one in self.everyone if one != self.way.follower)
         together(self._update, {one: one for one in waiting if not self._serves(one)})
+        self.poolers.end()
 
     def _name_outdated(self) -> None:
         if names := self._call(servers.leading(self.target), "survey")["apart"]:
@@ -270,6 +278,7 @@ class _Return(Upgrade):
         self.session.hold_agents(UPGRADE)
         everyone = {one: one for one in self.everyone}
         if self.note.stopping:
+            self.poolers.begin(0)
             self._stop_member(self.way.source)
             together(self._stop_member, everyone)
             self._forget(self.way.source, following=True)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,7 @@ from pgstead.clusters.groups import api, status_of
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.pooler.pause import Pause
 from pgstead.clusters.servers import leading
 from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following
@@ -43,6 +44,7 @@ from pgstead.errors import (
 from pgstead.machine import OnChange
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
+from pgstead.modules.pooler.pgbouncer import SERVICE as PGBOUNCER
 from pgstead.operations import plan as planning
 from pgstead.operations.backups.places import note_upgrade
 from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
@@ -74,6 +76,8 @@ TAKES_KEY = 15.0
 
 CATCHES_UP, NEAR = 60.0, 16 << 20
 """Seconds for the old version to get closer, until it follows within so many bytes."""
+
+HOLD_CLIENTS = "wait for long transactions, and pause connection poolers"
 
 OF_VERSION = ("file:", "service:")
 """Prefixes of attributes that name the folder of PostgreSQL's programs."""
@@ -204,8 +208,18 @@ class Upgrade(Checks):
     layouts: dict[str, Layout] = field(default_factory=dict)
     left_to_do: tuple[str, ...] = ()
 
+    @cached_property
+    def poolers(self) -> Pause:
+        """Their clients wait while no version serves."""
+        return Pause(self.served)
+
     def run(self, tell: Tell) -> Upgraded:
-        """Do it, or what is left of it; where it fails, bring the old version back."""
+        """Do it, or what is left of it."""
+        with self.poolers:
+            return self._run(tell)
+
+    def _run(self, tell: Tell) -> Upgraded:
+        """Where it fails, bring the old version back."""
         note, session = self.note, self.session
         message = f"interrupted: {self.target.name} is not upgraded yet"
         try:
@@ -257,6 +271,7 @@ class Upgrade(Checks):
                 yield Step("pause automatic failover", self._pause)
             else:
                 yield Step("write a checkpoint", self._checkpoint)
+            yield Step(HOLD_CLIENTS, self._hold_clients)
             yield Step(f"stop PostgreSQL {old}", self._stop)
             yield Step(f"upgrade the data to PostgreSQL {new}", self._convert)
         if not self.note.serving:
@@ -267,6 +282,8 @@ class Upgrade(Checks):
             if self.note.standbys:
                 yield Step("have the others follow", self._follow)
             yield Step("wait until it takes writes", self._serve)
+        if self.target.server and self.target.server.pooler_port:
+            yield Step("update the connection pooler", self._update_pooler)
         if way := self.note.way:
             yield Step(
                 f"keep PostgreSQL {old} on {way.follower}", partial(self._keep, way.follower)
@@ -331,6 +348,10 @@ class Upgrade(Checks):
 
         wait(resumed, deadline=PAUSE_SECONDS, what="a member to end the pause")
 
+    def _hold_clients(self) -> None:
+        for transaction in self.poolers.begin_after_transactions():
+            self.say(f"abort the transaction of {transaction}")
+
     def _stop(self) -> None:
         """Stop the leader's PostgreSQL while the standbys stream."""
         leader = self.note.leader
@@ -342,7 +363,7 @@ class Upgrade(Checks):
                 self._call(leader, "drain")
             self._stop_service(leader)
             ended = self._call(leader, "stop")
-        stop_servers(self.session, leader, self.target.service)
+        self._stop_servers(leader)
         self.position = ended["position"]
         self._write(system=ended["system"])
 
@@ -350,6 +371,13 @@ class Upgrade(Checks):
         """A paused Patroni leaves PostgreSQL running, and ends sooner while that still answers."""
         if self.session.platform.kind == "local":
             self.session.local_platform.stop_service(machine, self.target.service)
+        else:
+            stop_servers(self.session, machine, self.target.service)
+
+    def _stop_servers(self, machine: str) -> None:
+        """A standalone server's pooler runs on, also where a whole machine would be stopped."""
+        if self.target.scope is None:
+            self._stop_service(machine)
         else:
             stop_servers(self.session, machine, self.target.service)
 
@@ -454,7 +482,22 @@ class Upgrade(Checks):
             f"running:{one.name}": OnChange.RESTART for one in wanted.body.software.services
         }
         _, changed = self._changed(machine)
-        for step in self.session.platform.update(wanted, _of_version(wanted) | changed | starting):
+        self._apply(wanted, _of_version(wanted) | changed | starting)
+
+    def _apply(self, wanted: Resource, changes: Mapping[str, OnChange]) -> None:
+        """Make the changes, but none of a pooler on that machine: its clients are waiting."""
+        spared = _of_pooler(wanted)
+        changes = {key: effect for key, effect in changes.items() if key not in spared}
+        for step in self.session.platform.update(wanted, changes):
+            step.run()
+
+    def _update_pooler(self) -> None:
+        """A standalone server's; its files may name PostgreSQL's programs."""
+        wanted, (_, changed) = self.wanted[self.note.leader], self._changed(self.note.leader)
+        files = {key: OnChange.RELOAD for key in wanted.attributes if key.startswith("file:")}
+        keys = _of_pooler(wanted)
+        changes = {key: effect for key, effect in (files | changed).items() if key in keys}
+        for step in self.session.providers["machine"].update(wanted, changes):
             step.run()
 
     def _serves(self, machine: str) -> bool:
@@ -480,9 +523,11 @@ class Upgrade(Checks):
         confirming = self._setting("synchronous_node_count") or 0
         ready = [one for one in self.linked if one not in self.behind]
         self._try_writing()
+        self.poolers.begin(0)  # after a run that was killed
         together(started, {one: one for one in (self.note.leader, *ready[:confirming])})
         if self.target.scope is not None:
             self._await_leader(self.note.new)
+        self.poolers.end()
 
     def _start_primary(self) -> None:
         """Have the leader's paused Patroni start PostgreSQL, and end the pause.
@@ -592,6 +637,10 @@ class Upgrade(Checks):
 
         Raises `Refused` if the new one has taken writes, or changed the only copy of the old data.
         """
+        with self.poolers:
+            self._bring_back()
+
+    def _bring_back(self) -> None:
         note, target = self.note, self.target
         self.say(f"bring PostgreSQL {note.old} back")
         self.session.hold_agents(UPGRADE)
@@ -603,6 +652,7 @@ class Upgrade(Checks):
         if not note.undoing:
             self._stop_new()
             self._write(undoing=True)
+        self.poolers.begin(0)
         whole = together(
             lambda one: self._call(one, "back", strict=self._is_strict(one))["whole"],
             {one: one for one in self.everyone},
@@ -623,6 +673,7 @@ class Upgrade(Checks):
             start_servers(self.session, first, target.service)
             self._start_primary()
         lead(self.session, self.target, first)
+        self.poolers.end()
         others = {one: one for one in self.everyone if one != first}
         if others:
             together(lambda one: self._restore(old[one], whole=whole[one]), others)
@@ -635,12 +686,14 @@ class Upgrade(Checks):
         with suppress(NotReady):  # a server that starts or stops does not answer
             if self._has_written():
                 raise too_late(self.session, self.note)
-        together(lambda one: stop_servers(self.session, one, service), everyone)
+        self.poolers.begin(0)
+        together(self._stop_servers, everyone)
         self._call_all("stop_new")  # a paused Patroni leaves PostgreSQL running
         if self._has_written():
             together(lambda one: start_servers(self.session, one, service), everyone)
             if self.target.scope is not None:
                 self._start_primary()
+            self.poolers.end()
             raise too_late(self.session, self.note)
 
     def _has_written(self) -> bool:
@@ -652,10 +705,10 @@ class Upgrade(Checks):
         if not whole:
             self._call(old.body.name, "clear")
         if self.note.converted:
-            for step in self.session.platform.update(old, _of_version(old)):
-                step.run()
+            self._apply(old, _of_version(old))
 
     def _end(self) -> None:
+        self.poolers.end()
         await_serving(self.session, self.everyone)
         self.clean()
         self.session.upgrading.clear()
@@ -664,6 +717,12 @@ class Upgrade(Checks):
 def _of_version(machine: Resource) -> dict[str, OnChange]:
     """Changes that write everything which may name a version."""
     return {key: OnChange.RELOAD for key in machine.attributes if key.startswith(OF_VERSION)}
+
+
+def _of_pooler(machine: Resource) -> set[str]:
+    """The keys of its pooler's attributes."""
+    files = (one.path for one in machine.body.software.files if one.service == PGBOUNCER)
+    return {f"service:{PGBOUNCER}", f"running:{PGBOUNCER}", *(f"file:{path}" for path in files)}
 
 
 def ignoring(config: Mapping[str, Any], names: Iterable[str]) -> list[Any]:

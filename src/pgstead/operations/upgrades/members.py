@@ -13,6 +13,7 @@ from pgstead.clusters.backups.catalog import LONGEST
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import view as patroni_view
+from pgstead.clusters.pooler.pause import Pooled
 from pgstead.clusters.servers import Servers, every_server
 from pgstead.clusters.upgrades.fallback import WayBack
 from pgstead.connection import passfile_line
@@ -84,11 +85,14 @@ class Members:
         return targets(self.session)[self.note.owner]
 
     @property
+    def served(self) -> Pooled:
+        served = self.target.scope or self.target.server
+        assert served is not None  # noqa: S101 - a target is one of both
+        return served
+
+    @property
     def access(self) -> PostgresAccess:
-        scope, server = self.target.scope, self.target.server
-        held = scope or server
-        assert held is not None  # noqa: S101 - a target is one of both
-        return held.access
+        return self.served.access
 
     @property
     def scope(self) -> PatroniScope:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -84,7 +85,8 @@ def upgrade_packages(
         if not accept(versions.sentences(behind)):
             return None
         began = time.monotonic()
-        run_steps(session, UPGRADE, "packages", work.steps(), say=say, **stopping, tell=tell)
+        with closing(work.steps()) as steps:  # see `MachineProvider.disturbed`
+            run_steps(session, UPGRADE, "packages", steps, say=say, **stopping, tell=tell)
         left = versions.sentences(work.programs())
         return Upgraded(tuple(work.done), time.monotonic() - began, left)
 
@@ -175,7 +177,7 @@ class _Upgrade:
             )
         return seen
 
-    def steps(self) -> Steps:
+    def steps(self) -> Generator[Step, None, None]:
         """Steps until no server is behind."""
         while True:
             seen: dict[str, tuple[Program, ...]] = {}
