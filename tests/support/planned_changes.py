@@ -10,6 +10,7 @@ from typing import Any
 
 from pgstead.clusters.groups import Groups, PatroniScope, group
 from pgstead.clusters.patroni.rolling_restart import Node, View
+from pgstead.clusters.restart_order import Restarts, restarts_of
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Plan
 from pgstead.engine.resource import Present, Recorded, Value
@@ -27,6 +28,10 @@ class Planned:
     @property
     def scope(self) -> PatroniScope:
         return self.groups.patroni["shop"]
+
+    @property
+    def restarts(self) -> Restarts:
+        return restarts_of(self.plan, self.scope, self.groups.machines, self.view)
 
 
 def planned(

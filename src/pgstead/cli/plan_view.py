@@ -11,7 +11,7 @@ from rich.text import Text
 
 from pgstead.clusters.losses import Loss, Writes
 from pgstead.engine import plan_words
-from pgstead.engine.plan import Action, Change, Difference, Plan
+from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
 from pgstead.engine.resource import Unknown
 from pgstead.modules.tuning.servers import Tuned
 from pgstead.operations.results import Footprint
@@ -38,7 +38,10 @@ WRITES = {
 def show(
     plan: Plan, console: Console, uses: Footprint | None = None, losses: Sequence[Loss] = ()
 ) -> None:
-    """Print every change with its reasons, what the stack will use and survive, and a summary."""
+    """Print every change with its reasons, what the stack will use and survive, and a summary.
+
+    For a stack that is up, it also says what clients will notice.
+    """
     for change in plan.changes:
         if change.action is not Action.NONE:
             _change(change, console)
@@ -50,7 +53,16 @@ def show(
             console.print(Text.assemble((f"  {label:<12}", "dim"), words), soft_wrap=True)
     for line in _losses(losses, detailed=bool(plan.pending)):
         console.print(line, soft_wrap=True)
+    if plan.pending and not plan.refused and any(change.recorded for change in plan.changes):
+        show_impacts(plan.impacts, console)
     console.print(Text(plan.summary, style="bold"))
+
+
+def show_impacts(impacts: Sequence[Impact], console: Console) -> None:
+    """Print what clients will notice, each thing once."""
+    console.print("What clients will notice:" if impacts else plan_words.UNNOTICED)
+    for sentence in plan_words.sentences(impacts):
+        console.print(Text(f"  {sentence}", style="yellow"), soft_wrap=True)
 
 
 def _losses(losses: Sequence[Loss], *, detailed: bool) -> Iterator[Text]:
@@ -171,6 +183,7 @@ def as_json(
         "pending": len(plan.pending),
         "uses": asdict(uses) if uses else None,
         "losses": [{**asdict(one), "survived": one.survived} for one in losses],
+        "clients": _impacts(plan.impacts),
         "notes": [
             f"{change.address} {reason}"
             for change in plan.changes
@@ -191,7 +204,15 @@ def _json(change: Change) -> dict[str, Any]:
         "reasons": list(change.reasons),
         "unseen": [asdict(one) for one in change.unseen],
         "differences": [_difference(difference) for difference in change.differences],
+        "clients": _impacts(change.impacts),
     }
+
+
+def _impacts(impacts: Sequence[Impact]) -> list[dict[str, str]]:
+    return [
+        {"kind": one.kind, "subject": one.subject, "text": one.text}
+        for one in dict.fromkeys(impacts)
+    ]
 
 
 def _difference(difference: Difference) -> dict[str, Any]:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from pgstead.clusters.upgrades.fallback import Following
+    from pgstead.engine.plan import Impact
     from pgstead.operations.upgrades.checks import Checked
     from pgstead.operations.upgrades.major import Upgraded
 
@@ -162,17 +163,22 @@ def _told(checked: Checked) -> Iterator[str]:
 
 
 def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
+    from pgstead.cli.plan_view import show_impacts  # noqa: PLC0415 - start-up time
+    from pgstead.cli.progress import telling  # noqa: PLC0415
     from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
+
+    impacts: list[Impact] = []
 
     def accept(older: tuple[str, ...]) -> bool:
         for sentence in older:
             err().print(sentence, markup=False)
-        question = "Upgrade these, one server at a time? A leader hands over before it restarts."
-        return confirm(question, yes=yes)
+        show_impacts(impacts, err())
+        return confirm("Upgrade these, one server at a time?", yes=yes)
 
     with telling():
-        done = upgrade_packages(file, accept=accept, say=say, tell=stopping)
+        done = upgrade_packages(
+            file, accept=accept, say=say, tell=stopping, announce=impacts.extend
+        )
     if form is Format.JSON:
         print_json(asdict(done) if done else {})
         return

@@ -194,7 +194,7 @@ def _known(facts: Facts) -> dict[str, Any]:
         "picture": drawn,
         "leader": leader(status) if status else "",
         "changes": changes(plan) if plan else (),
-        "costs": costs(plan, leader(status) if status else "") if plan else (),
+        "costs": costs(plan) if plan else (),
         "curves": (lag(facts.points, facts.outages, servers), latency(facts.points, facts.outages)),
         "command": lambda kind, *words: command(facts, kind, *words),
     }
@@ -420,19 +420,9 @@ def _action(change: Change) -> str:
     return plan_words.WORDS.get(change.action, change.action.value)
 
 
-def costs(plan: Plan, first: str) -> tuple[str, ...]:
+def costs(plan: Plan) -> tuple[str, ...]:
     """What applying a plan means for those who use the database."""
-    # A new member joins alone, too, but restarts nothing.
-    disturbed = [one for one in plan.pending if one.exclusive and one.action is not Action.CREATE]
-    told = []
-    if any(one.address == f"{MACHINE}.{first}" or one.kind != MACHINE for one in disturbed):
-        told.append(
-            "Servers restart one at a time, standbys first. The leader hands over before its turn:"
-            " there is a write outage of about 2 s, and applications reconnect."
-        )
-    elif disturbed:
-        names = ", ".join(one.address.partition(".")[2] for one in disturbed)
-        told.append(f"Restarts {names}, one at a time. No write outage.")
+    told = plan_words.sentences(plan.impacts)
     if gone := [one for one in plan.pending if one.action is Action.DELETE]:
         names = ", ".join(one.address.partition(".")[2] for one in gone)
         told.append(f"Removes {names}; data is kept.")

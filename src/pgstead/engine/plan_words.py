@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from pgstead.engine.plan import Action, Change, Difference
+from collections.abc import Iterable
+
+from pgstead.engine.plan import Action, Change, Difference, Impact
 from pgstead.machine import OnChange
 
 WORDS = {
@@ -13,11 +15,9 @@ WORDS = {
 """Actions whose own names would not be understood."""
 
 EFFECTS = {
-    OnChange.RELOAD: "reload, no downtime",
-    OnChange.RESTART: "restart, one member at a time",
+    OnChange.RELOAD: "reload",
+    OnChange.RESTART: "restart",
     OnChange.IN_PLACE: "change in place",
-    OnChange.REPLACE: "replace, data kept",
-    OnChange.REFUSE: "refused",
 }
 
 
@@ -30,14 +30,22 @@ RUNS = {
 DAMAGED = "damaged"
 """The attribute of standbys whose data is too damaged to serve."""
 
-STARTED = "start, no downtime"
+UNNOTICED = "These changes interrupt no client."
 
 
 def effect(change: Change) -> str:
-    """What an update does to the service; empty if there is nothing to say."""
+    """What an update does to the service, and what clients notice of any change; maybe empty."""
+    noticed = ", ".join(dict.fromkeys(one.brief for one in change.impacts if one.brief))
     if change.action is not Action.UPDATE or change.effect not in EFFECTS:
-        return ""
-    return STARTED if _only_starts(change) else EFFECTS[change.effect]
+        return noticed
+    how = "start" if _only_starts(change) else EFFECTS[change.effect]
+    return f"{how}, {noticed or 'no downtime'}"
+
+
+def sentences(impacts: Iterable[Impact]) -> list[str]:
+    """What clients notice, each thing once: what concerns writers first."""
+    found = sorted(impacts, key=lambda one: one.kind not in ("switchover", "restart", "repeated"))
+    return list(dict.fromkeys(one.text for one in found))
 
 
 def differences(change: Change) -> list[Difference]:

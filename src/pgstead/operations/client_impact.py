@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
+from pgstead.clusters import client_impact
+from pgstead.clusters.client_impact import Cluster, Pooling, Running, Stops
+from pgstead.clusters.client_waits import client_waits
 from pgstead.clusters.groups import Groups, PatroniScope, group, those_made
+from pgstead.clusters.patroni import sites
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.config import needing_restart
 from pgstead.clusters.patroni.rolling_restart import Node, View
 from pgstead.clusters.patroni.slots import as_superuser
+from pgstead.clusters.pooler.pause import Pooled, settings_of
 from pgstead.clusters.postgres.content import is_guc
 from pgstead.clusters.postgres.parameters import alike
-from pgstead.clusters.restart_order import in_order, parameter_of, restarts_of
-from pgstead.engine.plan import Change, Difference, Plan
+from pgstead.clusters.restart_order import POSTGRESQL, in_order, parameter_of, restarts_of
+from pgstead.engine.plan import MACHINE, Change, Difference, Impact, Plan
 from pgstead.errors import ClientError
 from pgstead.machine import OnChange
+from pgstead.modules.patroni_server.machine import HANDOVER
+from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.session import Session
+from pgstead.parallel import together
+from pgstead.platforms.guests.attributes import SOFTWARE
 from pgstead.spec.parameters.known import may_need_restart
 
 
@@ -26,7 +36,7 @@ def with_restarts(session: Session, plan: Plan) -> Plan:
 
     These are for parameters of extensions, those that are removed, and those of ALTER SYSTEM.
     """
-    scopes = _groups(session).patroni.values()
+    scopes = () if session.platform.kind == "memory" else _groups(session).patroni.values()
     owners = {address: one for one in scopes for address in (one.address, one.postgres_address)}
     changes = (
         _with_restarts(change, owners[change.address]) if change.address in owners else change
@@ -62,15 +72,75 @@ def _is_in_effect(difference: Difference, scope: PatroniScope) -> bool:
 
 
 def arranged(session: Session, plan: Plan) -> Plan:
-    """The plan in the order that interrupts clients least."""
-    groups = _groups(session)
-    seen = _views(session, groups) if any(map(_may_restart, plan.pending)) else ()
-    clusters = [(scope, restarts_of(plan, scope, groups.machines, view)) for scope, view in seen]
-    return in_order(plan, clusters)
+    """The plan in the order that interrupts clients least, with what they notice of each change."""
+    running = Running(_groups(session), has_new_authority=session.materials.signs_anew())
+    if any(map(_may_restart, plan.pending)):
+        running = _asked(session, plan, running)
+    plan = in_order(plan, [(one.scope, one.restarts) for one in running.clusters])
+    return client_impact.with_impacts(plan, running)
+
+
+def of_upgrade(session: Session, stops: Stops) -> tuple[Impact, ...]:
+    """What clients notice when these services get new programs; PgBouncer may not have to stop."""
+    running = _asked(session, Plan(()), Running(_groups(session)))
+    stops = {
+        name: services if name in running.fragile_poolers else services - {pgbouncer.SERVICE}
+        for name, services in stops.items()
+    }
+    clusters = []
+    for one in running.clusters:
+        stopped = tuple(name for name in one.scope.members if stops.get(name, set()) & POSTGRESQL)
+        clusters.append(replace(one, restarts=replace(one.restarts, stopped=stopped)))
+    return client_impact.of_stops(stops, replace(running, clusters=clusters))
 
 
 def _may_restart(change: Change) -> bool:
-    return change.exclusive or change.kind == "patroni"
+    is_of_pooler = any(f"file:{file}" in change.changed for file in pgbouncer.START_FILES)
+    return change.exclusive or change.kind == "patroni" or is_of_pooler
+
+
+def _asked(session: Session, plan: Plan, running: Running) -> Running:
+    """With what the clusters and the poolers say."""
+    groups, recorded = running.groups, session.state.recorded()
+    clusters = []
+    for scope, view in _views(session, groups):
+        restarts = restarts_of(plan, scope, groups.machines, view)
+        clusters.append(Cluster(scope, restarts, _why_slow(session, scope, restarts.leader)))
+    targets: dict[str, Pooled] = {
+        name: groups.standalone[name] for name in those_made(groups.standalone, recorded)
+    }
+    for name, scope in groups.patroni.items():
+        made = {one: scope.poolers[one] for one in those_made(scope.poolers, recorded)}
+        targets[name] = replace(scope, poolers=made)
+    poolers = together(partial(_pooler_settings, session), targets)
+    return replace(
+        running,
+        clusters=clusters,
+        pooling={name: Pooling.of(found.values()) for name, found in poolers.items()},
+        transaction_seconds=client_waits().transactions,
+        fragile_poolers=frozenset(
+            machine
+            for found in poolers.values()
+            for machine, settings in found.items()
+            if settings and settings["listen_addr"]  # else its supervisor lends it the sockets
+        ),
+    )
+
+
+def _pooler_settings(session: Session, target: Pooled) -> Mapping[str, Mapping[str, str] | None]:
+    return {} if session.platform.kind == "memory" else settings_of(target)
+
+
+def _why_slow(session: Session, scope: PatroniScope, leader: str) -> str:
+    """Why the handover cannot run on the leader's machine (`clusters.patroni.handover`)."""
+    known = session.state.recorded().get(f"{MACHINE}.{leader}")
+    if scope.first.other_site and session.platform.kind != "memory" and sites.follows(scope):
+        return "it follows another site"
+    if known is None or f"file:{HANDOVER}" in known.values:
+        return ""
+    if SOFTWARE in known.values:
+        return "pgstead cannot reach the leader's machine"
+    return "the leader still has the files of an earlier pgstead"
 
 
 def _groups(session: Session) -> Groups:

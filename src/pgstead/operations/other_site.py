@@ -15,7 +15,7 @@ from pgstead.clusters.groups import patch_config
 from pgstead.clusters.patroni.sites import follows
 from pgstead.engine import plan_words
 from pgstead.engine.apply import Progress
-from pgstead.engine.plan import Action, Change, Plan
+from pgstead.engine.plan import Action, Change, Impact, Plan
 from pgstead.errors import ClientError, Interrupted, PgsteadError, Refused, StateError
 from pgstead.membership import SITE_SLOT, OtherSite
 from pgstead.modules.sites import LIMIT, PASSWORD, keep_pairing, pairing_of
@@ -44,9 +44,13 @@ def with_other_site(session: Session, made: Plan) -> Plan:
             wanted = _description(session)
             if _knows(other, session, wanted):
                 return made
-            name = other.stack.name
+            name, impacts = other.stack.name, tuple[Impact, ...]()
             try:
-                reasons = tuple(_in_words(_planned(other, session, wanted)))
+                there = _planned(other, session, wanted)
+                reasons = tuple(_in_words(there))
+                impacts = tuple(
+                    replace(one, text=f"At {name}: {one.text}") for one in there.impacts
+                )
             except Refused:
                 if wanted is not None:
                     raise
@@ -58,7 +62,8 @@ def with_other_site(session: Session, made: Plan) -> Plan:
             session.warn(_untold(session, error, parts=_description(session) is None))
         return made
     reasons = (f"at the other site, {sites.other_file(session)}:", *reasons)
-    return replace(made, changes=(Change(f"{KIND}.{name}", Action.UPDATE, reasons), *made.changes))
+    change = Change(f"{KIND}.{name}", Action.UPDATE, reasons, impacts=impacts)
+    return replace(made, changes=(change, *made.changes))
 
 
 def prepare(session: Session, asking: Asking, apply: Apply) -> None:
@@ -197,8 +202,7 @@ def _note(other: Session, session: Session, wanted: OtherSite | None, *, is_appl
 def _in_words(made: Plan) -> Iterator[str]:
     for change in made.pending:
         labels = ", ".join(one.label for one in plan_words.differences(change))
-        effect = "restarts, one member at a time" if change.exclusive else "reload, no downtime"
-        yield f"{change.address} ({effect}): {labels}"
+        yield f"{change.address} ({plan_words.effect(change)}): {labels}"
     if not made.pending:
         yield "only its state changes"
 

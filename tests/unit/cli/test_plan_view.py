@@ -74,6 +74,7 @@ def test_what_differs_is_told_beside_what_was_not_seen() -> None:
         "~ machine.a update (reload, no downtime)",
         f"{SILENT}: 2 attributes not checked",
         "file three: y -> x (changed by hand)",
+        "These changes interrupt no client.",
     ]
 
 

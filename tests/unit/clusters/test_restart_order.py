@@ -12,7 +12,7 @@ from pgstead.clients.patroni import ClusterView
 from pgstead.clusters.groups import never
 from pgstead.clusters.patroni import config, settings
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.clusters.restart_order import in_order, restarts_of, stopped_by, stopped_services
+from pgstead.clusters.restart_order import in_order, stopped_by, stopped_services
 from pgstead.engine.apply import Run, apply
 from pgstead.engine.plan import Action, Change, Difference, Phase, Plan
 from pgstead.engine.resource import EVERY_SERVICE, Present, Resource, Step, Steps
@@ -23,8 +23,7 @@ RAISED = (cluster(max_connections=100), cluster(max_connections=200))
 
 
 def ordered(made: Planned) -> Plan:
-    restarts = restarts_of(made.plan, made.scope, made.groups.machines, made.view)
-    return in_order(made.plan, [(made.scope, restarts)])
+    return in_order(made.plan, [(made.scope, made.restarts)])
 
 
 class Servers:

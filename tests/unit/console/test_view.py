@@ -20,7 +20,7 @@ from pgstead.console import view
 from pgstead.console.facts import Archive, Event, Facts, Planned
 from pgstead.console.jobs import Job
 from pgstead.console.record import Outage, Point, takes_writes
-from pgstead.engine.plan import Action, Change, Difference, Plan
+from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
 from pgstead.machine import OnChange
@@ -208,17 +208,10 @@ def test_drift_is_marked_in_the_picture_and_in_the_plan() -> None:
 
 
 def test_what_a_plan_costs() -> None:
-    assert view.costs(drifted(), "pg-1") == ("No downtime.",)
-    restart = Plan((replace(drifted("pg-1").changes[0], exclusive=True),))
-    assert "a write outage of about 2 s" in view.costs(restart, "pg-1")[0]
-    assert view.costs(restart, "pg-2") == ("Restarts pg-1, one at a time. No write outage.",)
-    down = Difference("running:patroni", "patroni", "stopped", "running", OnChange.RESTART)
-    start = Plan((Change("machine.pg-2", Action.UPDATE, (), (down,)),))
-    assert view.costs(start, "pg-1") == ("No downtime.",)
-    new = Plan((Change("machine.pg-3", Action.CREATE, exclusive=True),))
-    assert view.costs(new, "pg-1") == ("No downtime.",)
-    gone = Plan((Change("machine.pg-3", Action.DELETE),))
-    assert view.costs(gone, "pg-1") == ("Removes pg-3; data is kept.",)
+    assert view.costs(drifted()) == ("No downtime.",)
+    impacts = (Impact("readers", "shop", "", "Readers reconnect."),)
+    gone = Plan(tuple(Change(f"machine.pg-{n}", Action.DELETE, impacts=impacts) for n in (3, 4)))
+    assert view.costs(gone) == ("Readers reconnect.", "Removes pg-3, pg-4; data is kept.")
 
 
 @pytest.mark.parametrize("may_change", [True, False])

@@ -215,6 +215,11 @@ class Authorities:
         """Whether steps are left, and only of internal authorities: users have no part in them."""
         return bool(self._left(internal=True)) and not self._left(internal=False)
 
+    def signs_anew(self) -> bool:
+        """Whether an authority that users' clients know is replaced by another in this run."""
+        steps = (step for name, step in self._steps.items() if name not in self._parents)
+        return any(step.action is trust.RotationAction.SIGN for step in steps)
+
     def _left(self, *, internal: bool) -> tuple[str, ...]:
         found = (
             trust.internal_after(self._parents[name], step.action)

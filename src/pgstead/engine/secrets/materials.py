@@ -140,6 +140,11 @@ class StoredMaterials:
         with self._guard:
             return self._authorities.goes_on()
 
+    def signs_anew(self) -> bool:
+        """Whether clients need another authority's certificate once this run is done."""
+        with self._guard:
+            return self._authorities.signs_anew()
+
     # -- values to remember
 
     def recall(self, name: str) -> str | None:

@@ -20,11 +20,13 @@ from pgstead.clusters.upgrades import order, versions
 from pgstead.clusters.upgrades.order import Do, Kind, Next, Server
 from pgstead.clusters.upgrades.versions import HAPROXY, PGBACKREST, PGBOUNCER, Program
 from pgstead.clusters.work import of_groups
+from pgstead.engine.plan import Impact
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import Interrupted, NotReady, PgsteadError, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.modules.patroni_server.release import TESTED
+from pgstead.operations import client_impact
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import UPGRADE, Session, open_session
@@ -63,10 +65,12 @@ def upgrade_packages(
     accept: Callable[[tuple[str, ...]], bool],
     say: Callable[[str], None],
     tell: Tell = nobody,
+    announce: Callable[[tuple[Impact, ...]], None] = lambda _: None,
 ) -> Upgraded | None:
     """Install what is newer and restart what runs an older version; None if the user declined.
 
     `accept` gets a sentence for each version that is brought in; `say` gets each step's title.
+    Before the question, `announce` gets what clients will notice.
     Nothing is changed if a source of packages does not answer (`PlatformError`). If a server does
     not come back, `NotReady` says what to do, and no other one is touched.
     """
@@ -82,6 +86,7 @@ def upgrade_packages(
         behind = {name: [p for p in found if p.is_behind] for name, found in seen.items()}
         if not any(behind.values()):
             return Upgraded((), 0.0, versions.sentences(seen))
+        announce(client_impact.of_upgrade(session, work.stops(behind)))
         if not accept(versions.sentences(behind)):
             return None
         began = time.monotonic()
@@ -176,6 +181,17 @@ class _Upgrade:
                 hint="`pgstead status` shows whether these machines answer",
             )
         return seen
+
+    def stops(self, behind: dict[str, list[Program]]) -> dict[str, frozenset[str]]:
+        """The services that get a new process, by machine; HAProxy is only reloaded."""
+        return {
+            name: frozenset(
+                "pgbouncer" if one.name == PGBOUNCER else KINDS[type(machine.membership)][1]
+                for one in behind.get(name, ())
+                if one.name not in (HAPROXY, PGBACKREST)
+            )
+            for name, machine in self.machines.items()
+        }
 
     def steps(self) -> Generator[Step, None, None]:
         """Steps until no server is behind."""
