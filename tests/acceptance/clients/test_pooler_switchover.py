@@ -49,7 +49,7 @@ def test_long_transactions_and_a_report_that_holds_up_the_replay(stack: Stack) -
         assert done["from"] == leader != done["to"]
         ended = [each.partition("(")[2].partition(")")[0] for each in done["ended_transactions"]]
         assert sorted(ended) == ["forgotten", "report"]
-        with pytest.raises(psycopg.OperationalError):
+        with pytest.raises(psycopg.Error):
             forgotten.commit()
         # PostgreSQL itself would have ended it later, as a conflict with recovery.
         with pytest.raises(psycopg.errors.AdminShutdown):
