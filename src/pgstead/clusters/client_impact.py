@@ -315,7 +315,7 @@ def _is_slot(key: str) -> bool:
 def _of_content(target: Target, changed: set[str], name: str, running: Running) -> Iterator[Impact]:
     for machine in target.servers:
         if restart_key(machine) in changed:
-            yield _restart(machine, machine, replace(running, pooling={}))
+            yield _restart(machine, machine, running)
     roles = [
         role.name
         for role in target.access.roles

@@ -25,6 +25,7 @@ from pgstead.clusters.patroni import own_settings, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.bootstrap import FIRST_START_SECONDS, Attempts
+from pgstead.clusters.pooler.pause import Pause
 from pgstead.clusters.postgres import content, grants, lost_password, obstacles, server_log
 from pgstead.clusters.postgres import parameters as in_effect
 from pgstead.clusters.provider import ClusterProvider
@@ -419,7 +420,11 @@ class PostgresProvider(ClusterProvider):
 
     def _restart(self, machine: str) -> None:
         service = self.machines[machine].software.services[0].name
-        self.platform.restart(machine, service)
+        server = self.machines[machine].membership
+        assert isinstance(server, StandaloneServer)  # noqa: S101 - Patroni restarts the others
+        with Pause(server) as pooler:
+            pooler.begin_after_transactions()
+            self.platform.restart(machine, service)
 
     def _connect(
         self, target: Target, machine: str, seconds: int = CONNECT_SECONDS
