@@ -300,20 +300,19 @@ def parameters_roll_through_standbys_first_lowered_ones_leader_first(stack: Stac
     standby = {"pg-1": "pg-2", "pg-2": "pg-1"}[leader]
     done = [t for t in stack.update("patroni.lab") if not t.startswith("wait")]
     prefix = "set postgresql.parameters."
-    assert done[:3] == [
+    assert done[:2] == [
         f"{prefix}work_mem: 5MB, postgresql.parameters.max_worker_processes: 12"
         if done[0].startswith(f"{prefix}work_mem")
         else done[0],
         f"restart PostgreSQL of {standby}",
-        f"switch over from {leader} to {standby}",
     ]
-    assert done[3:5] == [
+    assert done[2:4] == [
         f"{prefix}max_connections: 40",
-        f"restart PostgreSQL of {standby} (lowered on the primary first)",
+        f"restart PostgreSQL of {leader} (lowered on the primary first)",
     ]
     # Only then it is over, and there is nothing any more to go back to.
-    *restarts, seen, forgotten = done[5:]
-    assert set(restarts) == {f"restart PostgreSQL of {leader}"}
+    *restarts, seen, forgotten = done[4:]
+    assert set(restarts) == {f"restart PostgreSQL of {standby}"}
     assert seen == "check that PostgreSQL runs with these settings"
     assert forgotten == "forget the former settings"
     assert stack.wrong("patroni.lab") == {}
