@@ -141,7 +141,8 @@ WaitTransactions = Annotated[
         "--wait-transactions",
         metavar="SECONDS",
         min=0,
-        help="How long to wait for long transactions before the leader stops (default: 10).",
+        help="How long to wait for long transactions before the leader stops; then they are"
+        " rolled back (default: 10).",
         callback=_limit_waiting,
     ),
 ]

@@ -23,7 +23,8 @@ def switchover(
 ) -> None:
     """Make a standby the new leader.
 
-    No data is lost. Pooled clients wait for under a second; other clients reconnect once.
+    No data is lost. Clients of the pooler in transaction mode wait for about a second, or some
+    seconds with two members. Other clients reconnect once.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.switchover import switchover as run  # noqa: PLC0415
@@ -43,6 +44,8 @@ def switchover(
         out().print(
             f"{done.after} is the new leader, after {done.seconds:.1f} s (before: {done.before})"
         )
+        if done.slower_since:
+            out().print(f"It took longer than usual: {done.slower_since}.", markup=False)
         for transaction in done.ended:
             out().print(f"Ended a long transaction: {transaction}", markup=False)
         if done.needs_reindex:

@@ -205,7 +205,7 @@ class SwitchedOver:
     """The old and the new leader, and for how many seconds clients could not write.
 
     The new leader `needs_reindex` if it sorts text differently from the indexes. `ended` are the
-    long transactions that did not end in time, in words.
+    long transactions that did not end in time, and `slower_since` why it did not go the quick way.
     """
 
     before: str
@@ -213,3 +213,4 @@ class SwitchedOver:
     seconds: float
     needs_reindex: bool = False
     ended: tuple[str, ...] = ()
+    slower_since: str = ""

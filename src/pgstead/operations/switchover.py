@@ -142,4 +142,6 @@ def _switch(scope: PatroniScope, leader: str, named: str) -> SwitchedOver:
         step.run()
     done = hand_over(scope, leader, named)
     slots.after_switchover(scope, leader)
-    return SwitchedOver(leader, done.leader, done.seconds, ended=done.ended)
+    return SwitchedOver(
+        leader, done.leader, done.seconds, ended=done.ended, slower_since=done.slower_since
+    )

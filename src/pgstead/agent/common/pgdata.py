@@ -33,16 +33,21 @@ def is_running(data: str | os.PathLike[str]) -> bool:
     return False
 
 
-def shutdown_checkpoint(data: str) -> int:
-    """The position of the last record of a primary that was shut down cleanly; else 0.
+SHUT_DOWN, IN_PRODUCTION = 1, 6
+"""Of `DBState` in pg_control.h."""
 
-    It is read from ControlFileData (pg_control.h), since a program would take too long to start.
+
+def read_control(data: str) -> tuple[int, int]:
+    """The server's state, and the position of its last checkpoint.
+
+    They are read from ControlFileData (pg_control.h), since a program would take too long to start.
     The server may be writing it, so two reads must agree.
     """
     with open(f"{data}/global/pg_control", "rb") as file:
-        first, second = (os.pread(file.fileno(), 512, 0) for _ in range(2))
-    _, _, _, state, _, position = struct.unpack_from("QIIiqQ", first)
-    return int(position) if state == 1 and first == second else 0
+        while (content := os.pread(file.fileno(), 512, 0)) != os.pread(file.fileno(), 512, 0):
+            pass
+    _, _, _, state, _, position = struct.unpack_from("QIIiqQ", content)
+    return state, position
 
 
 def data_version(data: str) -> int:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from pgstead.agent.common.wait import ask_all
@@ -12,6 +14,7 @@ from pgstead.agent.daemon.web import WebLink
 from pgstead.agent.handover.poolers import Pooler
 
 _LOGIN_SECONDS, _ANSWER_SECONDS = 3.0, 0.5
+_RENEW_SECONDS = 5.0
 
 
 class _Haproxy:
@@ -22,9 +25,10 @@ class _Haproxy:
         self.prepare()
 
     def prepare(self) -> None:
-        """Connect. Raises `OSError`."""
+        """Connect. Raises `OSError`, also if its page of statistics answers instead."""
         self._link.close()
-        self._link.request("GET", "/leader", timeout=_LOGIN_SECONDS)
+        if self._link.request("GET", "/leader", timeout=_LOGIN_SECONDS) != (200, ""):
+            raise OSError(f"{self._link.place} has no such service")
 
     def tell(self, leader: str) -> None:
         """`leader` is an address; while it is empty, new connections wait."""
@@ -35,7 +39,10 @@ class _Haproxy:
 
 
 class Balancers:
-    """Those that answer. `places` have a `name`, an `address`, and ports that may be None."""
+    """Those that answer. `places` have a `name`, an `address`, and ports that may be None.
+
+    A pooler is left out with its HAProxy: it would be resumed before that has found the leader.
+    """
 
     def __init__(
         self, member: LocalMember, places: Sequence[Mapping[str, Any]], password: str
@@ -53,33 +60,54 @@ class Balancers:
 
         kinds = ("pooler_port", "statistics_port")
         ask_all(reach, [(place, kind) for place in places for kind in kinds], _LOGIN_SECONDS)
-        self._haproxies, self.poolers = dict(haproxies), dict(poolers)
+        self._haproxies = dict(haproxies)
+        self._poolers = {name: poolers[name] for name in self._haproxies if name in poolers}
+        self._resumed, self._turn = threading.Event(), threading.Lock()
+
+    @property
+    def reached(self) -> dict[str, list[str]]:
+        return {"haproxies": list(self._haproxies), "poolers": list(self._poolers)}
 
     def prepare(self) -> None:
         """Renew the connections, after a long wait or a pause that was given up."""
-        parts: list[_Haproxy | Pooler] = [*self._haproxies.values(), *self.poolers.values()]
+        parts: list[_Haproxy | Pooler] = [*self._haproxies.values(), *self._poolers.values()]
         _all([part.prepare for part in parts], _LOGIN_SECONDS)
 
     def pause(self, seconds: float) -> bool:
         """Pause the poolers; whether their transactions have ended within that time."""
-        poolers = self.poolers.values()
+        poolers = self._poolers.values()
         _all([pooler.pause for pooler in poolers if pooler.keeps_sessions], 0)
         return _all([one.pause for one in poolers if not one.keeps_sessions], seconds)
 
     def hold(self) -> None:
-        """Let new connections wait in HAProxy."""
-        ask_all(lambda haproxy: haproxy.tell(""), list(self._haproxies.values()), _ANSWER_SECONDS)
+        """Let new connections wait in HAProxy, and keep that and the pause up until `resume`."""
+
+        def tell() -> None:
+            _all([partial(one.tell, "") for one in self._haproxies.values()], 3 * _ANSWER_SECONDS)
+
+        def renew() -> None:
+            while not self._resumed.wait(_RENEW_SECONDS):
+                with self._turn:
+                    if not self._resumed.is_set():
+                        tell()
+                        _all([pooler.renew for pooler in self._poolers.values()], _ANSWER_SECONDS)
+
+        tell()
+        self._resumed.clear()
+        threading.Thread(target=renew, daemon=True).start()
 
     def resume(self, leader: str = "") -> None:
         """Let all clients go on, to the server at that address if it is known."""
 
         def one_after_the_other(name: str) -> None:
-            if leader and name in self._haproxies:
+            if leader:
                 self._haproxies[name].tell(leader)
-            if name in self.poolers:
-                self.poolers[name].resume()
+            if name in self._poolers:
+                self._poolers[name].resume()
 
-        ask_all(one_after_the_other, list({*self._haproxies, *self.poolers}), _LOGIN_SECONDS)
+        self._resumed.set()
+        with self._turn:
+            ask_all(one_after_the_other, list(self._haproxies), _LOGIN_SECONDS)
 
 
 def _all(calls: Sequence[Callable[[], None]], seconds: float) -> bool:

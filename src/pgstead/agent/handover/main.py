@@ -24,7 +24,13 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.common.pgdata import is_running, read_postmaster, shutdown_checkpoint
+from pgstead.agent.common.pgdata import (
+    IN_PRODUCTION,
+    SHUT_DOWN,
+    is_running,
+    read_control,
+    read_postmaster,
+)
 from pgstead.agent.common.wait import ask_all, attempts, wait_until
 from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.daemon.etcd import Etcd
@@ -37,7 +43,7 @@ from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.handover.balancers import Balancers
 from pgstead.agent.handover.hooks import STOP_HOOK, Hook
 from pgstead.agent.handover.successor import guard_ahead
-from pgstead.agent.postgres.transactions import END_LONG_TRANSACTIONS, LONG_TRANSACTIONS
+from pgstead.agent.postgres.transactions import transactions_older_than
 
 _CHECKPOINT_SECONDS = 900.0
 """For Patroni's own checkpoint, which comes before its hook."""
@@ -45,16 +51,17 @@ _CHECKPOINT_SECONDS = 900.0
 _SHUTDOWN_SECONDS, _REPLAY_SECONDS = 20.0, 2.0
 """After these, the rest is left to Patroni."""
 
-_PAUSING_SECONDS = 1.0
-"""For running transactions to end, while all other pooled clients wait. Any longer one is long."""
+_PAUSING_SECONDS, _LONGEST_PAUSING = 2.0, 8.0
+"""For running transactions to end, while all other pooled clients wait: at first, and at last."""
 
-_SUBSCRIBER_SECONDS = 0.1
-"""A shutdown waits until each subscriber has confirmed all. One that is slow reads on later."""
+_SENDER_SECONDS = 0.25
+"""A shutdown waits for every reader of WAL, a subscriber until it has confirmed all. Those that are
+slower read on from the new leader."""
 
-_LEADER_SECONDS = 60.0
+_LEADER_SECONDS, _COMMIT_SECONDS = 60.0, 15.0
 _CLOSELY = 0.004
 
-_SUBSCRIBERS = "SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active"
+_SENDERS = "SELECT pid, application_name FROM pg_stat_replication"
 _COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 _REPLAYED = "SELECT pg_last_wal_replay_lsn()"
 
@@ -66,8 +73,8 @@ class Refused(Exception):
 class Handover:
     """Without a `successor` in the request, the leader is restarted and goes on leading.
 
-    `standbys` are the members that may take over. `candidate` and `restart` are for the request
-    to Patroni. Long transactions get `transaction_seconds`.
+    `standbys` are the members that may confirm commits. `candidate` and `restart` are for the
+    request to Patroni. Long transactions get `transaction_seconds`.
     """
 
     def __init__(
@@ -83,16 +90,17 @@ class Handover:
         self._sessions = {
             name: SqlSession(member, address, crowded=True)
             for name, address in self._addresses.items()
-            if name in request.get("standbys", [member.name])
+            if name in request.get("standbys", ())
         }
         self._primaries = queue.SimpleQueue[str]()
         self._began = 0.0
+        self._ended: list[list[str]] = []
         self._marks: dict[str, float] = {}
         if self._successor:
             self._reach_standbys()
 
     def run(self) -> dict[str, object]:
-        """Who leads, and the `seconds` until its first commit; without them if that is unknown."""
+        """Who leads, if that is known, and the `seconds` until its first commit, if one came."""
         postmaster = read_postmaster(self._member.data).pid
         leader = ""
         with closing(Hook(self._member.sockets, STOP_HOOK)) as hook:
@@ -108,10 +116,10 @@ class Handover:
             finally:
                 self._balancers.resume(self._addresses.get(leader, ""))
             self._mark("resumed")
-            if not (leader and self._began and self._commits(leader)):
-                return {}
-        self._mark("confirmed")
-        return {"leader": leader, "seconds": self._marks["confirmed"], "steps": self._marks}
+            if leader and self._began and self._commits(leader):
+                self._mark("confirmed")
+        seconds = self._marks.get("confirmed")
+        return {"leader": leader, "seconds": seconds, "ended": self._ended, "steps": self._marks}
 
     def _let_patroni_go(self, hook: Hook) -> None:
         """At once if commits will wait for this member; else its work would only be in the way."""
@@ -124,9 +132,9 @@ class Handover:
         self._marks[step] = round(time.monotonic() - self._began, 3)
 
     def _is_up(self, postmaster: str) -> bool:
-        """Whether the server that is to be restarted has not begun to stop."""
+        """Whether that server has not begun to stop."""
         now = read_postmaster(self._member.data)
-        return not self._successor and now.pid == postmaster and now.status == "ready"
+        return now.pid == postmaster and now.status == "ready"
 
     def _reach_standbys(self) -> None:
         names = list(self._sessions)
@@ -172,53 +180,70 @@ class Handover:
         is_as_asked = view.cluster.failover or not self._successor
         if view.leader != self._member.name or not is_as_asked:
             return  # Patroni stops the server for a reason of its own
-        subscribers = [int(pid) for (pid,) in self._own.rows(_SUBSCRIBERS)]
         self._pause(hook)
+        senders = [int(pid) for pid, name in self._own.rows(_SENDERS) if name != self._successor]
         self._balancers.hold()
         self._mark("paused")
-        if self._successor and hook.holds() and (last := self._stop(hook, subscribers)):
+        if hook.holds() and (last := self._stop(hook, senders)):
             self._mark("stopped")
-            self._give_key(view, last)
+            if self._successor:
+                self._give_key(view, last)
 
     def _pause(self, hook: Hook) -> None:
-        """A transaction that turns out to be long gets its time, while the others go on."""
+        """Transactions that outlast a pause get their time while the other clients go on.
+
+        The next pause may then be longer: such transactions may never cease to overlap.
+        """
         deadline = time.monotonic() + self._request["transaction_seconds"]
+        since, seconds = time.monotonic() - _PAUSING_SECONDS, _PAUSING_SECONDS
+
+        def older(*, end: bool = False) -> list[list[str]]:
+            return self._own.rows(transactions_older_than(time.monotonic() - since, end=end))
+
         while hook.holds():
             began = time.monotonic()
-            wait_until(
-                lambda: not (hook.holds() and self._own.rows(LONG_TRANSACTIONS)), deadline - began
-            )
-            is_last = time.monotonic() >= deadline
-            self._own.rows(END_LONG_TRANSACTIONS)
+            wait_until(lambda: not (hook.holds() and older()), deadline - began)
+            if is_last := time.monotonic() >= deadline:
+                self._ended += older(end=True)
             if self._began or time.monotonic() - began > 1:
                 ask_all(SqlSession(self._member).rows, ["CHECKPOINT"], 3.0)
                 self._balancers.prepare()
-            self._began = time.monotonic()
-            if self._balancers.pause(_PAUSING_SECONDS * (2 if is_last else 1)) or is_last:
+            since = self._began = time.monotonic()
+            if not hook.holds() or self._balancers.pause(seconds):
+                return
+            if is_last:
+                self._ended += older(end=True)
                 return
             self._balancers.resume()
+            hook.holds()
+            seconds = min(2 * seconds, _LONGEST_PAUSING)
             time.sleep(1)  # a pause fails the logins that are under way, and PgBouncer remembers
 
-    def _stop(self, hook: Hook, subscribers: list[int]) -> int:
+    def _stop(self, hook: Hook, senders: list[int]) -> int:
         """A fast shutdown. Gives the position of its checkpoint, or 0 if it wrote none in time.
 
-        The postmaster then still waits for the archive and for every standby, which takes longer.
+        The postmaster then still waits for the archive and for every standby. Patroni ends it when
+        it sees that the leader key has moved; the standbys archive the last segment.
         """
         data = self._member.data
         if not is_running(data):
             return 0
         os.kill(int(read_postmaster(data).pid), signal.SIGINT)
 
-        def has_ended() -> bool:
-            return bool(shutdown_checkpoint(data)) or not (is_running(data) and hook.holds())
+        def has_begun() -> bool:
+            return read_control(data)[0] != IN_PRODUCTION
 
-        if subscribers and not wait_until(has_ended, _SUBSCRIBER_SECONDS, _CLOSELY):
-            for pid in subscribers:
+        def has_ended() -> bool:
+            return read_control(data)[0] == SHUT_DOWN or not (is_running(data) and hook.holds())
+
+        if not wait_until(has_begun, _SENDER_SECONDS, _CLOSELY):
+            for pid in senders:
                 with suppress(OSError):
                     if os.path.samefile(data, f"/proc/{pid}/cwd"):
                         os.kill(pid, signal.SIGTERM)
         wait_until(has_ended, _SHUTDOWN_SECONDS, _CLOSELY)
-        return shutdown_checkpoint(data)
+        state, position = read_control(data)
+        return position if state == SHUT_DOWN else 0
 
     def _give_key(self, view: EtcdView, last: int) -> None:
         """Only if the successor has replayed the `last` record, and the key is still the same."""
@@ -241,24 +266,30 @@ class Handover:
             self._mark("handed")
 
     def _first_primary(self) -> str:
-        """The member whose PostgreSQL says that it takes writes; empty if none does in time."""
+        """The member whose PostgreSQL says that it takes writes; empty if none does in time.
+
+        Any may, also this one: the successor can fail, and Patroni then holds an election.
+        """
+        expected = self._successor if "handed" in self._marks else ""
 
         def watch(name: str) -> None:
-            is_expected = name == self._successor and "handed" in self._marks
-            for _ in attempts(_LEADER_SECONDS, _CLOSELY if is_expected else 0.03):
+            seconds = (_CLOSELY if name == expected else 0.25) if expected else 0.03
+            for _ in attempts(_LEADER_SECONDS, seconds):
                 with suppress(SqlError):
                     if self._sessions[name].rows("SELECT pg_is_in_recovery()") == [["f"]]:
                         self._primaries.put(name)
                         return
 
-        for name in self._sessions:
-            threading.Thread(target=watch, args=[name], daemon=True).start()
+        for name in self._addresses if self._successor else [self._member.name]:
+            session = SqlSession(self._member, self._addresses[name], crowded=True)
+            is_new = self._sessions.setdefault(name, session) is session
+            threading.Timer(1.0 if is_new and expected else 0, watch, [name]).start()
         with suppress(queue.Empty):
             return self._primaries.get(timeout=_LEADER_SECONDS)
         return ""
 
     def _commits(self, leader: str) -> bool:
-        (answer,) = ask_all(self._sessions[leader].rows, [_COMMIT], _LEADER_SECONDS)
+        (answer,) = ask_all(self._sessions[leader].rows, [_COMMIT], _COMMIT_SECONDS)
         return not isinstance(answer, Exception)
 
 
@@ -280,7 +311,7 @@ def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
     try:
         handover = Handover(member, balancers, request)
         if request.get("trial"):
-            return {"poolers": list(balancers.poolers)}
+            return dict(balancers.reached)
         fcntl.flock(os.open(member.sockets, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
         return handover.run()
     except BlockingIOError:

@@ -36,18 +36,29 @@ class Pooler:
         """Log in for a `pause`. The session of an earlier one may still wait for its answer."""
         self._pausing = self._console()
         self._pausing.rows("SHOW VERSION")
+        self._is_resumed = False
 
     def pause(self) -> None:
         """Start no more transactions; returns when all have ended. Raises `SqlError`."""
         with closing(self._pausing) as console:
             if not self.keeps_sessions:
                 _wait_while(lambda: is_logging_in(_pools(console)), _LOGIN_SECONDS)
+            if self._is_resumed:  # it took so long to answer
+                return
             console.rows("PAUSE")
             if self._has_former:
                 _wait_while(lambda: former_processes(_settings(console)).running, _FORMER_SECONDS)
 
+    def renew(self) -> None:
+        """A further PAUSE is refused, and starts the time anew after which a pause ends."""
+        with suppress(SqlError), closing(self._console()) as console:
+            console.rows("SHOW VERSION")
+            if not self._is_resumed:
+                console.rows("PAUSE")
+
     def resume(self) -> None:
         """A pooler that this does not reach ends its pause by itself."""
+        self._is_resumed = True
         with suppress(SqlError):
             self._resuming.rows("RESUME")
 

@@ -1,13 +1,15 @@
 """The transactions that planned work waits for."""
 
-# ruff: noqa: S608 - constants
+# ruff: noqa: S608 - only a number is put in
 
-_OF_CLIENTS = """pg_stat_activity WHERE backend_type = 'client backend'
-  AND pid <> pg_backend_pid() AND xact_start < now() - interval '1 second'"""
 
-LONG_TRANSACTIONS = f"""
+def transactions_older_than(seconds: float, *, end: bool = False) -> str:
+    """SQL that lists them, or also ends them. Their statements may hold secrets, and are left out.
+
+    A wait asks with its own duration added, so that it is not for ever new ones.
+    """
+    return f"""
 SELECT pid, usename, datname, application_name, state, extract(epoch FROM now() - xact_start)::int
-FROM {_OF_CLIENTS} ORDER BY xact_start"""
-"""Without their statements, which may hold secrets."""
-
-END_LONG_TRANSACTIONS = f"SELECT pg_terminate_backend(pid) FROM {_OF_CLIENTS}"
+  {", pg_terminate_backend(pid)" if end else ""}
+FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
+  AND xact_start < now() - interval '{seconds:.3f} seconds' ORDER BY xact_start"""

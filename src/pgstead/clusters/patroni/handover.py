@@ -9,28 +9,35 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.daemon.keys import FENCED_NOTE
+from pgstead.agent.failover.cluster import FOLLOWS
+from pgstead.agent.postgres.collations import collations_rank
 from pgstead.clients.patroni import GOES_ON, HANDING_OVER
+from pgstead.clients.postgres import PostgresClient
 from pgstead.clusters import work
 from pgstead.clusters.drain import drained
 from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.cache import warm_cache
-from pgstead.clusters.patroni.rolling_restart import View
+from pgstead.clusters.patroni.rolling_restart import PAUSED, Node, View
 from pgstead.clusters.pooler.pause import paused, wait_left
 from pgstead.clusters.postgres.replay import unhindered
-from pgstead.clusters.postgres.transactions import wait_for_transactions
+from pgstead.clusters.postgres.transactions import (
+    Awaited,
+    describe_transaction,
+    wait_for_transactions,
+)
 from pgstead.errors import ClientError, Interrupted, NotReady, PgsteadError
 from pgstead.machine import path
-from pgstead.membership import PatroniMember, is_following
+from pgstead.membership import LoadBalancer, PatroniMember, is_following
 from pgstead.modules.parts.scripts import AGENT_NOTES
 from pgstead.modules.patroni_server.machine import HANDOVER
 from pgstead.parallel import first_answer, together
@@ -49,53 +56,42 @@ _ARCHIVE_SECONDS = 3.0
 _REPLAY_SECONDS = 10.0
 """Without progress."""
 
-_NEAR = 1 << 20
-"""Bytes of WAL that a standby replays in a moment."""
-
 _UNARCHIVED = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
-_LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::int8
+_LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::int8,
+  pg_current_wal_flush_lsn() - replay_lsn < 1048576 OR replay_lag < '0.5 s'
 FROM pg_stat_replication WHERE replay_lsn IS NOT NULL"""
+"""Each standby's bytes to replay, and whether that takes only a moment."""
+
+_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 
 
 @dataclass(frozen=True, slots=True)
 class HandedOver:
     """The new leader, and the seconds from the clients' pause to its first commit.
 
-    `ended` are the long transactions that did not end in time, in words.
+    `ended` are the long transactions that did not end in time. `slower_since` is why it did not go
+    the quick way. Both are in words.
     """
 
     leader: str
     seconds: float
     ended: tuple[str, ...] = ()
+    slower_since: str = ""
 
 
-def hand_over(scope: PatroniScope, leader: str, candidate: str = "") -> HandedOver:
+def hand_over(
+    scope: PatroniScope, leader: str, candidate: str = "", *, needs_commit: bool = True
+) -> HandedOver:
     """Make the `candidate` the leader, or else the best standby. All are members' names.
 
-    Raises `ClientError` if Patroni refuses, and `NotReady` if no other member takes over.
+    Raises `ClientError` if Patroni refuses, and `NotReady` if no other member takes over or, if it
+    `needs_commit`, the new leader completes none.
     """
-    view = patroni_view.look(scope)
-    able = [node.name for node in view.candidates(view.expected)] if view else []
-    successor = candidate or next(iter(able), "")
-    with drained(scope, successor) if successor else nullcontext():
-        return _hand_over(scope, view, leader, candidate, successor)
-
-
-def _hand_over(
-    scope: PatroniScope, view: View | None, leader: str, candidate: str, successor: str
-) -> HandedOver:
     machine = scope.machine_of(leader) or next(iter(scope.members))
-    standbys = _standbys(scope, view)
-    slots.wait_copied(scope)
-    if successor:
-        warm_cache(scope, leader, successor)
-    ended, seconds_left = _prepare(scope, machine, standbys)
-    request: dict[str, Any] = {
-        "successor": successor,
-        "candidate": {"candidate": candidate} if candidate else {},
-        "standbys": [member.name for member in standbys.values()],
-        "transaction_seconds": seconds_left,
-    }
+    view = patroni_view.look(scope) or View((), frozenset())
+    successor = candidate or _best(scope, machine, view)
+    serving = {node.name for node in view.nodes if node.serving} - {leader, *view.never_leading}
+    standbys = {name: member for name, member in scope.members.items() if member.name in serving}
 
     def by_patroni() -> None:
         with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
@@ -105,48 +101,63 @@ def _hand_over(
                 if GOES_ON not in error.message and not _new_leader(scope, leader):
                     raise
 
-    with unhindered(scope):
-        _wait_replayed(scope, machine, standbys, successor)
-
-        def get_ready(standby: str) -> None:
-            _spare_the_archive(scope, standby)
-            if standbys[standby].name == successor:
-                _ask(scope, standby, {"guard_seconds": seconds_left + LEADER_SECONDS})
-
-        together(get_ready, {name: name for name in standbys})
-        is_usual = successor in request["standbys"] and view is not None and not view.paused
-        program = _Program(scope, machine, request, is_usual=is_usual)
-        with paused(program.out_of_reach(), seconds_left):
+    with ExitStack() as meanwhile:
+        if successor:
+            meanwhile.enter_context(drained(scope, successor))
+            warm_cache(scope, leader, successor)
+        slots.wait_copied(scope)
+        awaited = _prepare(scope, machine, standbys)
+        meanwhile.enter_context(unhindered(scope))
+        _wait_replayed(scope, machine, serving - {successor}, successor, view.node_count)
+        request = {
+            "successor": successor,
+            "candidate": {"candidate": candidate} if candidate else {},
+            "standbys": sorted(serving),
+        }
+        program = _Program(scope, machine, request, awaited.seconds_left, paused=view.paused)
+        _get_ready(scope, standbys, successor, awaited.seconds_left)
+        with program.pausing_the_rest():
             began = time.monotonic()
             answer = program.run(by_patroni)
+            if answer.get("leader") == leader:
+                message = f"{successor} did not take over, and {leader} leads again"
+                raise NotReady(message, hint=f"see `pgstead logs {successor}`")
             what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
             find = partial(_new_leader, scope, leader)
             after = wait(find, deadline=LEADER_SECONDS, what=what, progress=progress)
-            seconds = answer.get("seconds") or time.monotonic() - began
+        if needs_commit and not (answer.get("seconds") or program.follows):
+            _commit(scope, after)
+        seconds = answer.get("seconds") or time.monotonic() - began
     together(lambda balancer: wait_left(balancer, leader), scope.balancers)
-    return HandedOver(after, seconds, ended)
+    ended = [describe_transaction(leader, row) for row in answer.get("ended", ())]
+    ended += awaited.readers if answer else awaited.still_open
+    return HandedOver(after, seconds, tuple(ended), program.slower_since)
 
 
 def restart_leader(scope: PatroniScope, machine: str) -> None:
     """Restart its PostgreSQL for pending settings, while its clients wait. Raises `ClientError`."""
-    _, seconds_left = _prepare(scope, machine, {})
-    request = {
-        "successor": "",
-        "restart": {"timeout": RESTART_SECONDS, "restart_pending": True},
-        "transaction_seconds": seconds_left,
-    }
-    restart = partial(
-        api(scope.members[machine]).restart, timeout=RESTART_SECONDS, only_pending=True
-    )
-    program = _Program(scope, machine, request, is_usual=True)
-    with paused(program.out_of_reach(), seconds_left):
-        program.run(restart)
+    request = {"successor": "", "restart": {"timeout": RESTART_SECONDS, "restart_pending": True}}
+    program = _Program(scope, machine, request, _prepare(scope, machine, {}).seconds_left)
+    with program.pausing_the_rest():
+        client = api(scope.members[machine])
+        program.run(partial(client.restart, timeout=RESTART_SECONDS, only_pending=True))
 
 
-def _standbys(scope: PatroniScope, view: View | None) -> dict[str, PatroniMember]:
-    """Those that stream, by machine."""
-    names = {node.name for node in view.nodes if node.serving and not node.leader} if view else ()
-    return {machine: member for machine, member in scope.members.items() if member.name in names}
+def _best(scope: PatroniScope, machine: str, view: View) -> str:
+    """Of the standbys that are equally fit to lead, one that has replayed most; empty for none."""
+    lags: Mapping[str, int] = {}
+    with suppress(ClientError), slots.as_superuser(scope, scope.members[machine]) as server:
+        lags = _lags(server)
+
+    def rank(node: Node) -> tuple[int, bool, int]:
+        return collations_rank(node.collations), node.pending, lags.get(node.name, 0)
+
+    candidates = view.candidates(view.expected)
+    return min(candidates, key=rank).name if candidates else ""
+
+
+def _lags(leader: PostgresClient) -> dict[str, int]:
+    return {name: 0 if is_near else lag for name, lag, is_near in leader.rows(_LAGS)}
 
 
 def _new_leader(scope: PatroniScope, former: str) -> str | None:
@@ -160,10 +171,24 @@ def _new_leader(scope: PatroniScope, former: str) -> str | None:
     return first_answer(leads, {k: m for k, m in scope.members.items() if m.name != former})
 
 
-def _prepare(
-    scope: PatroniScope, machine: str, standbys: Mapping[str, PatroniMember]
-) -> tuple[tuple[str, ...], float]:
-    """Gives the transactions that are still open, and the seconds that are left for others."""
+def _commit(scope: PatroniScope, leader: str) -> None:
+    """Raises `NotReady`."""
+
+    def commit() -> None:
+        with slots.as_superuser(scope, scope.members[scope.machine_of(leader) or leader]) as server:
+            server.unhurried()
+            server.rows(_COMMIT)
+
+    what = f"the first commit of the new leader {leader}"
+    try:
+        call_patiently(commit, work.of_scope(scope), what=what, patience=LEADER_SECONDS)
+    except NotReady as error:
+        hint = "commits wait for a standby; `pgstead status` says why none follows"
+        raise NotReady(error.message, hint=hint) from None
+
+
+def _prepare(scope: PatroniScope, machine: str, standbys: Mapping[str, PatroniMember]) -> Awaited:
+    """What a shutdown would wait for: the checkpoint, the archive, and long transactions."""
     leader = scope.members[machine]
     work.write_checkpoint(machine, leader, scope.folders.get(machine))
     with suppress(ClientError, NotReady), slots.as_superuser(scope, leader) as server:
@@ -173,32 +198,30 @@ def _prepare(
             _ARCHIVE_SECONDS,
         )
     members = (leader, *standbys.values())
-    awaited = wait_for_transactions(
+    return wait_for_transactions(
         {member.name: partial(slots.as_superuser, scope, member) for member in members}
     )
-    return awaited.still_open, awaited.seconds_left
 
 
 def _wait_replayed(
-    scope: PatroniScope, machine: str, standbys: Mapping[str, PatroniMember], successor: str
+    scope: PatroniScope, machine: str, others: Collection[str], successor: str, needed: int
 ) -> None:
     """A standby is promoted, or confirms the new leader's commits, only once it has replayed all.
 
-    Raises `NotReady` if the successor does not get there. One of the others is enough.
+    Raises `NotReady` if the successor does not get there. Of the `others`, `needed` are enough.
     """
-    others = {member.name for member in standbys.values()} - {successor}
     with suppress(ClientError), slots.as_superuser(scope, scope.members[machine]) as server:
 
-        def behind(names: set[str]) -> int:
-            lags = (lag for name, lag in server.rows(_LAGS) if name in names)
-            return max(min(lags, default=0) - _NEAR, 0)
+        def behind(names: Collection[str], count: int) -> int:
+            lags = sorted(lag for name, lag in _lags(server).items() if name in names)
+            return max(lags[:count], default=0)
 
         with suppress(NotReady):
-            _wait_less(partial(behind, others), "a standby to replay", _REPLAY_SECONDS)
+            _wait_less(partial(behind, others, needed), "the standbys to replay", _REPLAY_SECONDS)
         try:
-            _wait_less(partial(behind, {successor}), f"{successor} to replay", _REPLAY_SECONDS)
+            _wait_less(partial(behind, {successor}, 1), f"{successor} to replay", _REPLAY_SECONDS)
         except NotReady as error:
-            hint = "the leader has not changed; try again when there are fewer writes"
+            hint = "the leader has not changed; `pgstead status` shows the standbys' lag"
             raise NotReady(error.message, hint=hint) from None
 
 
@@ -213,57 +236,92 @@ def _wait_less(left: Callable[[], int], what: str, seconds: float) -> None:
         wait(lambda: not left(), deadline=seconds, what=what, progress=progress)
 
 
-def _spare_the_archive(scope: PatroniScope, machine: str) -> None:
-    """For a minute, that standby asks the archive for nothing: writes would wait for the answer."""
-    if folder := scope.folders.get(machine):
-        with suppress(PgsteadError):
-            folder.reach().run(as_user("postgres", ["touch", path(f"{AGENT_NOTES}/{FENCED_NOTE}")]))
+def _get_ready(
+    scope: PatroniScope, standbys: Mapping[str, PatroniMember], successor: str, seconds: float
+) -> None:
+    """Start the successor's guard. For a minute, no standby waits for an answer of the archive."""
+
+    def get_ready(machine: str) -> None:
+        if folder := scope.folders.get(machine):
+            with suppress(PgsteadError):
+                note = path(f"{AGENT_NOTES}/{FENCED_NOTE}")
+                folder.reach().run(as_user("postgres", ["touch", note]))
+        if standbys[machine].name == successor:
+            _ask(scope, machine, {"guard_seconds": seconds + LEADER_SECONDS})
+
+    together(get_ready, {machine: machine for machine in standbys})
 
 
 class _Program:
     """The handover's program on the leader's machine, if it has one and can use it.
 
-    A cluster that follows another has no shutdown checkpoint by which to hand over.
+    Long transactions get the `seconds`. A cluster that `follows` another has no shutdown checkpoint
+    by which to hand over, and a Patroni that is `paused` does not promote whoever has the key.
     """
 
     def __init__(
-        self, scope: PatroniScope, machine: str, request: Mapping[str, Any], *, is_usual: bool
+        self,
+        scope: PatroniScope,
+        machine: str,
+        request: Mapping[str, Any],
+        seconds: float,
+        *,
+        paused: bool = False,
     ) -> None:
-        self._scope, self._machine = scope, machine
-        balancers = [
-            {
-                "name": name,
-                "address": balancer.address,
-                "statistics_port": balancer.statistics_port,
-                "pooler_port": balancer.pooler_port if name in scope.poolers else None,
-            }
-            for name, balancer in {**scope.balancers, **scope.poolers}.items()
-        ]
-        self._request = {**request, "balancers": balancers}
-        is_usable = is_usual and not is_following(patroni_view.config(scope) or {})
-        trial = _ask(scope, machine, {**self._request, "trial": True}) if is_usable else {}
-        self._poolers = trial.get("poolers")
+        self._scope, self._machine, self._seconds = scope, machine, seconds
+        self.follows = is_following(patroni_view.config(scope) or {})
+        balancers = {**scope.balancers, **scope.poolers}
+        trial: Mapping[str, Any]
+        if self.follows or paused:
+            trial = {"refused": FOLLOWS if self.follows else PAUSED}
+        elif "standbys" in request and not request["successor"]:
+            trial = {"refused": "no standby is known to be able to take over"}
+        else:
+            places = _places(balancers, scope.poolers)
+            trial = _ask(scope, machine, {**request, "balancers": places, "trial": True})
+        self._is_usable = "poolers" in trial
+        reached = {name: balancers[name] for name in trial.get("haproxies", ())}
+        self._rest = {k: m for k, m in scope.poolers.items() if k not in trial.get("poolers", ())}
+        self._request = {
+            **request,
+            "balancers": _places(reached, trial.get("poolers", ())),
+            "transaction_seconds": 0 if self._rest else seconds,
+        }
+        lacks = f"pgstead cannot start the handover on {machine}; `pgstead up` installs it"
+        self.slower_since = "" if self._is_usable else trial.get("refused", lacks)
+        if self._is_usable and self._rest:
+            self.slower_since = f"{machine} cannot pause the pooler of {', '.join(self._rest)}"
 
-    def out_of_reach(self) -> PatroniScope:
-        """The scope with only those poolers that have to be paused from here."""
-        poolers = self._scope.poolers.items()
-        left = {name: pooler for name, pooler in poolers if name not in (self._poolers or ())}
-        return replace(self._scope, poolers=left)
+    def pausing_the_rest(self) -> AbstractContextManager[None]:
+        """Pause from here the poolers that the program cannot."""
+        return paused(replace(self._scope, poolers=self._rest), self._seconds)
 
     def run(self, otherwise: Callable[[], None]) -> Mapping[str, Any]:
         """Its answer; empty if that got lost, or there is no program. Raises `ClientError`."""
-        if self._poolers is None:
+        if not self._is_usable:
             otherwise()
             return {}
         answer = call_patiently(
             partial(_ask, self._scope, self._machine, self._request, LONGEST),
             work.of_scope(self._scope),
             what=f"{self._machine} to {'hand over' if self._request['successor'] else 'restart'}",
-            patience=self._request["transaction_seconds"] + 3 * LEADER_SECONDS,
+            patience=self._seconds + 3 * LEADER_SECONDS,
         )
         if "refused" in answer:
             raise ClientError(f"{self._machine}: {answer['refused']}", hint="see `pgstead status`")
         return answer
+
+
+def _places(balancers: Mapping[str, LoadBalancer], poolers: Collection[str]) -> list[object]:
+    return [
+        {
+            "name": name,
+            "address": balancer.address,
+            "statistics_port": balancer.statistics_port,
+            "pooler_port": balancer.pooler_port if name in poolers else None,
+        }
+        for name, balancer in balancers.items()
+    ]
 
 
 def _ask(

@@ -176,7 +176,7 @@ def switch_over(scope: PatroniScope, leader: str, candidate: str, *, stops: bool
     An old leader that `stops` next need not come back before: a Patroni whose Python was replaced
     under it cannot start PostgreSQL until its own restart.
     """
-    hand_over(scope, leader, candidate)
+    hand_over(scope, leader, candidate, needs_commit=not stops)
     try:
         wait_serving(scope, leader, _REJOIN_SECONDS if stops else BOOTSTRAP_SECONDS, or_failed=True)
     except NotReady:
