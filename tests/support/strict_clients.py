@@ -245,7 +245,7 @@ def unnoticed(stack: Stack) -> Iterator[Clients]:
     pooled, balanced = stack.dsn("--pooled"), stack.dsn()
     with strict_clients(pooled=pooled, balanced=balanced, prepared=False) as clients:
         yield clients
-    assert clients.pooled_errors == []
+    assert not clients.pooled_errors, clients.pooled_errors
     assert clients.seen["writer"].reconnects <= 1, clients.seen["writer"]
 
 

@@ -38,7 +38,7 @@ def assert_no_pooler_is_paused(cluster: PooledCluster) -> None:
     for host in hosts_of(cluster.lab, cluster.stack):
         with cluster.clients(host, kinds=["idle"]) as clients:
             pass
-        assert clients.pooled_errors == []
+        assert not clients.pooled_errors, clients.pooled_errors
 
 
 @pytest.mark.parametrize("step", STEPS)
@@ -53,7 +53,7 @@ def test_a_kill_at_each_step(
         cluster.await_other_leader(former)
     assert_no_pooler_is_paused(cluster)
     if (kill, step) != (program, "asked"):  # then Patroni stops a server whose poolers run
-        assert clients.pooled_errors == []
+        assert not clients.pooled_errors, clients.pooled_errors
 
 
 @pytest.mark.parametrize("step", STEPS[1:])
