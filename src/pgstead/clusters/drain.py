@@ -16,10 +16,10 @@ from pgstead.agent.common.units import counted
 from pgstead.clients.haproxy import Server
 from pgstead.clusters import balancer
 from pgstead.clusters.client_waits import client_waits
-from pgstead.clusters.condition import LOGGING
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.engine.resource import EVERY_SERVICE, Step
+from pgstead.clusters.restart_order import POSTGRESQL
+from pgstead.engine.resource import Step
 from pgstead.errors import NotReady, PgsteadError
 from pgstead.parallel import side_by_side
 from pgstead.waiting import wait
@@ -143,5 +143,5 @@ def after_draining(scope: PatroniScope, name: str, step: Step) -> Step:
             step.run()
 
     # On a shared host, a service's name has a prefix.
-    stops = (step.stops or "").endswith((EVERY_SERVICE, *LOGGING))
+    stops = (step.stops or "").endswith(tuple(POSTGRESQL))
     return replace(step, run=run) if stops else step

@@ -21,7 +21,7 @@ from pgstead.engine.resource import EVERY_SERVICE, Step
     ],
 )
 def test_only_a_step_that_stops_postgresql_drains(
-    monkeypatch: pytest.MonkeyPatch, stops: str | None, drains: bool
+    monkeypatch: pytest.MonkeyPatch, stops: str | None, *, drains: bool
 ) -> None:
     events: list[str] = []
 
