@@ -25,7 +25,8 @@ def _errors(configuration: str, *urls: str) -> dict[str, str]:
     server = config["postgresql"]
     needed = (f"{server.get('bin_dir')}/postgres", *shlex.split(server.get("pre_promote") or ""))
     for file in filter(os.path.isabs, needed):
-        if not os.access(file, os.R_OK):
+        # The hook also names a socket, which is there only during a handover.
+        if not (os.access(file, os.R_OK) or file.endswith("/promotion")):
             sys.exit(f"{file} is missing or cannot be read")
     client, errors = import_module("patroni.request").PatroniRequest(config), {}
     for url in urls:

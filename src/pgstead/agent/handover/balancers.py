@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,7 +13,6 @@ from pgstead.agent.daemon.web import WebLink
 from pgstead.agent.handover.poolers import Pooler
 
 _LOGIN_SECONDS, _ANSWER_SECONDS = 3.0, 0.5
-_RENEW_SECONDS = 5.0
 
 
 class _Haproxy:
@@ -62,7 +60,6 @@ class Balancers:
         ask_all(reach, [(place, kind) for place in places for kind in kinds], _LOGIN_SECONDS)
         self._haproxies = dict(haproxies)
         self._poolers = {name: poolers[name] for name in self._haproxies if name in poolers}
-        self._resumed, self._turn = threading.Event(), threading.Lock()
 
     @property
     def reached(self) -> dict[str, list[str]]:
@@ -80,21 +77,8 @@ class Balancers:
         return _all([one.pause for one in poolers if not one.keeps_sessions], seconds)
 
     def hold(self) -> None:
-        """Let new connections wait in HAProxy, and keep that and the pause up until `resume`."""
-
-        def tell() -> None:
-            _all([partial(one.tell, "") for one in self._haproxies.values()], 3 * _ANSWER_SECONDS)
-
-        def renew() -> None:
-            while not self._resumed.wait(_RENEW_SECONDS):
-                with self._turn:
-                    if not self._resumed.is_set():
-                        tell()
-                        _all([pooler.renew for pooler in self._poolers.values()], _ANSWER_SECONDS)
-
-        tell()
-        self._resumed.clear()
-        threading.Thread(target=renew, daemon=True).start()
+        """Let new connections wait in HAProxy."""
+        _all([partial(one.tell, "") for one in self._haproxies.values()], 3 * _ANSWER_SECONDS)
 
     def resume(self, leader: str = "") -> None:
         """Let all clients go on, to the server at that address if it is known."""
@@ -105,9 +89,7 @@ class Balancers:
             if name in self._poolers:
                 self._poolers[name].resume()
 
-        self._resumed.set()
-        with self._turn:
-            ask_all(one_after_the_other, list(self._haproxies), _LOGIN_SECONDS)
+        ask_all(one_after_the_other, list(self._haproxies), _LOGIN_SECONDS)
 
 
 def _all(calls: Sequence[Callable[[], None]], seconds: float) -> bool:

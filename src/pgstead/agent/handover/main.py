@@ -93,14 +93,14 @@ class Handover:
             if name in request.get("standbys", ())
         }
         self._primaries = queue.SimpleQueue[str]()
-        self._began = 0.0
+        self._began = self._given_up = 0.0
         self._ended: list[list[str]] = []
         self._marks: dict[str, float] = {}
         if self._successor:
             self._reach_standbys()
 
     def run(self) -> dict[str, object]:
-        """Who leads, if that is known, and the `seconds` until its first commit, if one came."""
+        """Who leads, if known, and the `seconds` of the longest pause; 0 without a commit."""
         postmaster = read_postmaster(self._member.data).pid
         leader = ""
         with closing(Hook(self._member.sockets, STOP_HOOK)) as hook:
@@ -118,7 +118,7 @@ class Handover:
             self._mark("resumed")
             if leader and self._began and self._commits(leader):
                 self._mark("confirmed")
-        seconds = self._marks.get("confirmed")
+        seconds = max(self._marks["confirmed"], self._given_up) if "confirmed" in self._marks else 0
         return {"leader": leader, "seconds": seconds, "ended": self._ended, "steps": self._marks}
 
     def _let_patroni_go(self, hook: Hook) -> None:
@@ -181,7 +181,9 @@ class Handover:
         if view.leader != self._member.name or not is_as_asked:
             return  # Patroni stops the server for a reason of its own
         self._pause(hook)
-        senders = [int(pid) for pid, name in self._own.rows(_SENDERS) if name != self._successor]
+        # Without strict replication, any member may be promoted with just the WAL that it has.
+        spared = [self._successor] if view.cluster.is_strict and self._successor else view.members
+        senders = [int(pid) for pid, name in self._own.rows(_SENDERS) if name not in spared]
         self._balancers.hold()
         self._mark("paused")
         if hook.holds() and (last := self._stop(hook, senders)):
@@ -214,8 +216,9 @@ class Handover:
             if is_last:
                 self._ended += older(end=True)
                 return
-            self._balancers.resume()
             hook.holds()
+            self._balancers.resume()
+            self._given_up = time.monotonic() - since
             seconds = min(2 * seconds, _LONGEST_PAUSING)
             time.sleep(1)  # a pause fails the logins that are under way, and PgBouncer remembers
 

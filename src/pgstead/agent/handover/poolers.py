@@ -49,13 +49,6 @@ class Pooler:
             if self._has_former:
                 _wait_while(lambda: former_processes(_settings(console)).running, _FORMER_SECONDS)
 
-    def renew(self) -> None:
-        """A further PAUSE is refused, and starts the time anew after which a pause ends."""
-        with suppress(SqlError), closing(self._console()) as console:
-            console.rows("SHOW VERSION")
-            if not self._is_resumed:
-                console.rows("PAUSE")
-
     def resume(self) -> None:
         """A pooler that this does not reach ends its pause by itself."""
         self._is_resumed = True

@@ -28,7 +28,7 @@ from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.cache import warm_cache
 from pgstead.clusters.patroni.rolling_restart import PAUSED, Node, View
-from pgstead.clusters.pooler.pause import paused, wait_left
+from pgstead.clusters.pooler.pause import paused, settings_of, wait_left
 from pgstead.clusters.postgres.replay import unhindered
 from pgstead.clusters.postgres.transactions import (
     Awaited,
@@ -281,7 +281,9 @@ class _Program:
             trial = _ask(scope, machine, {**request, "balancers": places, "trial": True})
         self._is_usable = "poolers" in trial
         reached = {name: balancers[name] for name in trial.get("haproxies", ())}
-        self._rest = {k: m for k, m in scope.poolers.items() if k not in trial.get("poolers", ())}
+        rest = {k: m for k, m in scope.poolers.items() if k not in trial.get("poolers", ())}
+        answers = settings_of(replace(scope, poolers=rest))
+        self._rest = {name: pooler for name, pooler in rest.items() if answers.get(name)}
         self._request = {
             **request,
             "balancers": _places(reached, trial.get("poolers", ())),
