@@ -40,6 +40,8 @@ class LabReach:
 class LabPlatform:
     """As much of a platform as the providers of clusters need, on a `Lab`."""
 
+    kind = "lab"
+
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
 
