@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import signal
 import socket
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -36,9 +39,15 @@ Fault = Callable[[Stack, str], AbstractContextManager[None]]
 @pytest.fixture(scope="module", params=["trixie", "installed"])
 def platform(request: pytest.FixtureRequest, folder: Path) -> dict[str, Any]:
     folder.chmod(0o755)  # the servers' user runs a program in it
-    if request.param == "installed":
-        return {"kind": "local"}
-    return {"kind": "local", "binaries": {"pgbouncer": str(debian.pgbouncer("trixie", folder))}}
+    binaries = {"haproxy": shutil.copy("/usr/sbin/haproxy", str(folder))}
+    if request.param == "trixie":
+        binaries["pgbouncer"] = str(debian.pgbouncer("trixie", folder))
+    return {"kind": "local", "binaries": binaries}
+
+
+def is_newer(platform: dict[str, Any]) -> bool:
+    """Whether its PgBouncer keeps prepared statements, and passes cancel requests on."""
+    return "pgbouncer" in platform["binaries"]
 
 
 @pytest.fixture(scope="module")
@@ -127,13 +136,28 @@ def test_changes_and_a_later_switchover_give_no_error(
     stack: Stack, platform: dict[str, Any]
 ) -> None:
     stack.becomes_whole()
-    with strict_clients(pooled=stack.dsn("--pooled"), prepared="binaries" in platform) as clients:
+    with strict_clients(pooled=stack.dsn("--pooled"), prepared=is_newer(platform)) as clients:
         edit(stack, load_balancer={"pooler": {"max_clients": 3000}}, timings={"idle": "20h"})
         stack.up()
         assert len(poolers(stack)) == 2
         stack.run("switchover", str(stack.file), "--yes")
     assert clients.pooled_errors == []
     eventually(lambda: len(poolers(stack)) == 1, 30)
+
+
+def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -> None:
+    stack.becomes_whole()
+    program = Path(platform["binaries"]["haproxy"])
+    running = re.search(rb"\d\.\d\.\d+-\d", subprocess.check_output([program, "-v"]))
+    assert running
+    newer = program.with_name("newer")
+    newer.write_bytes(program.read_bytes().replace(running[0], b"9" + running[0][1:]))
+    newer.chmod(0o755)
+    newer.replace(program)
+    with psycopg.connect(stack.dsn("--pooled")) as client, client.transaction():
+        said = stack.run("upgrade", "--packages", str(stack.file), "--yes")
+        assert "reload haproxy of load-balancer-1" in said.stdout + said.stderr
+        assert client.execute("SELECT 1").fetchone() == (1,)
 
 
 def change(server: Stack, **settings: object) -> None:
@@ -177,7 +201,7 @@ def test_a_former_process_follows_the_console_of_the_newest(
         held = threads.submit(client.execute, "SELECT 1")
         eventually(lambda: pgbouncer.pools(login).waits >= 1, 15)
         assert held.result(90).fetchone() == (1,), "the pause ends by itself"
-        if "binaries" in platform:
+        if is_newer(platform):
             sleeping = threads.submit(client.execute, "SELECT pg_sleep(100)")
 
             def is_canceled() -> bool:
