@@ -6,7 +6,10 @@ former one goes on until its last client has left. It is not told to shut down, 
 take no cancel request and could not be resumed.
 
 The port leads to the newest process only. So its PAUSE and RESUME are passed on to the former ones,
-and its console shows a report of them (`console.py`). SIGUSR1 only reloads them all.
+and its console shows a report of them (`console.py`).
+
+SIGUSR1 only reloads them all. SIGUSR2 tells that the primary was lost, and reloads those that have
+no connection to a server (see `pgbouncer-logins.sh.j2`).
 """
 
 from __future__ import annotations
@@ -141,12 +144,15 @@ class Process:
             return await asyncio.wait_for(_ask(self.folder / _CONSOLE, command), seconds)
         return []
 
-    async def reload(self) -> None:
+    async def reload(self, *, unless_served: bool) -> None:
         """Have it read its files again, between two logins to the server."""
         deadline = time.monotonic() + (0 if self.keeps_sessions else LOGIN_SECONDS)
         async with self.reloading:
             while time.monotonic() < deadline:
-                if not is_logging_in(await self.ask("SHOW POOLS")):
+                pools = await self.ask("SHOW POOLS")
+                if unless_served and count_pools(pools)[1]:
+                    return
+                if not is_logging_in(pools):
                     break
                 await asyncio.sleep(0.02)
             await self.ask("RELOAD")
@@ -207,6 +213,7 @@ class Supervisor:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGHUP, self._hang_up)
         loop.add_signal_handler(signal.SIGUSR1, lambda: self._begin(self._reload()))
+        loop.add_signal_handler(signal.SIGUSR2, lambda: self._begin(self._reload(lost=True)))
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._stop, number)
         for stale in self.run.glob("[0-9]*"):
@@ -241,8 +248,8 @@ class Supervisor:
 
         self.reloading = self._begin(renew_and_reload())
 
-    async def _reload(self) -> None:
-        await asyncio.gather(*(one.reload() for one in self.processes))
+    async def _reload(self, *, lost: bool = False) -> None:
+        await asyncio.gather(*(one.reload(unless_served=lost) for one in self.processes))
         await self._report()
 
     async def _renew(self, *, always: bool = False) -> str:
