@@ -173,6 +173,7 @@ def test_a_new_process_leaves_the_former_one_its_clients(pooled: Pooled) -> None
         assert client.execute("select 1").fetchone() == (1,)
         assert "(1 of the clients on a former process)" in str(pooled.stack.status())
     eventually(lambda: processes() == 1, 30)
+    assert "access from unix socket" not in pooled.log()
     assert pooled.ask() == "shop"
 
 
