@@ -151,7 +151,8 @@ def test_a_new_haproxy_ends_no_session(stack: Stack, platform: dict[str, Any]) -
     running = re.search(rb"\d\.\d\.\d+-\d", subprocess.check_output([program, "-v"]))
     assert running
     newer = program.with_name("newer")
-    newer.write_bytes(program.read_bytes().replace(running[0], b"9" + running[0][1:]))
+    patched = running[0][:4] + b"9" + running[0][5:]  # 2.6.92 for 2.6.12
+    newer.write_bytes(program.read_bytes().replace(running[0], patched))
     newer.chmod(0o755)
     newer.replace(program)
     with psycopg.connect(stack.dsn("--pooled")) as client, client.transaction():
