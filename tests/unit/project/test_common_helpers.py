@@ -13,6 +13,7 @@ RULES = {
         {
             "agent/backups/recovery.py": "it changes bytes of a WAL segment in place",
             "agent/files/package_folder.py": "it replaces a link",
+            "agent/pooler/supervisor.py": "it moves a file within /run",
         },
     ),
     "run_program": (
