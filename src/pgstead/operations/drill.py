@@ -145,7 +145,7 @@ def drill(
             setup, swap = _swapping(pair, wanted, watching.happened)
             chosen = [swap]
         else:
-            setup = _setup(session, wanted, watching.happened)
+            setup = _setup(session, wanted.patience, watching.happened, direct=wanted.direct)
         seen = setup.look() if session.brought_back else _cluster(session)
         left_out = {f.name: why for f in chosen if (why := f.refused(seen))}
         able = [fault for fault in chosen if fault.name not in left_out]
@@ -287,7 +287,9 @@ def _check_production(file: Path, *, really: bool) -> None:
         )
 
 
-def _setup(session: Session, wanted: Wanted, tell: Callable[[str], None]) -> DrillSetup:
+def _setup(
+    session: Session, patience: float, tell: Callable[[str], None], *, direct: bool = False
+) -> DrillSetup:
     """What the rounds need of this stack.
 
     Raises `Refused` unless the stack is healthy, or was just repaired after an earlier drill.
@@ -305,7 +307,7 @@ def _setup(session: Session, wanted: Wanted, tell: Callable[[str], None]) -> Dri
         session.check_held()
         wait(
             lambda: not trouble(),
-            deadline=wanted.patience,
+            deadline=patience,
             what="the cluster to be healthy before the next round",
             error=trouble,
             sleep=stop.pause,
@@ -328,7 +330,7 @@ def _setup(session: Session, wanted: Wanted, tell: Callable[[str], None]) -> Dri
 
     def start_for(cluster: DrilledCluster, fault: str) -> Clients:
         frozen, used = fault in FREEZING, endpoints
-        if wanted.direct:
+        if direct:
             used = _with_direct(endpoints, [session], cluster.leader, frozen=frozen)
         if cluster.host is None:
             if cluster.no_host != NO_HOSTS:
@@ -348,7 +350,7 @@ def _setup(session: Session, wanted: Wanted, tell: Callable[[str], None]) -> Dri
         stop,
         lambda: session.sentinels_held(DRILL),  # not the agents: that would delay their failover
         lambda since: sorted((*_done(session, since), *agents.events(since))),
-        wanted.patience,
+        patience,
         start_for,
     )
 

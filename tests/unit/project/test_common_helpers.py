@@ -33,6 +33,7 @@ RULES = {
             "agent/failover/guard.py": "it waits for as long as the proof is missing",
             "agent/failover/probes.py": "the rounds of a service",
             "agent/failover/watch.py": "the rounds of a service",
+            "agent/handover/main.py": "the time in which clients work between two pauses",
             "agent/patroni/before_discard.py": "it waits for as long as no member is promoted",
         },
     ),
