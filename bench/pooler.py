@@ -70,12 +70,17 @@ def other_pooler(file: Path, name: str, pooled: str, to: str, port: int) -> Iter
     with psycopg.connect(to) as client:
         place = f"host={client.info.host} port={client.info.port}"
     settings, host = file.with_name(f"{port}.ini"), conninfo_to_dict(pooled)["host"]
-    settings.write_text(
-        f"%include {running.cmdline()[-1]}\n[databases]\n* = {place}\n"
-        f"[pgbouncer]\nlisten_addr = {host}\nlisten_port = {port}\n"
-    )
+    given = Path(running.cmdline()[-1]).read_text().splitlines()
+    # A section that begins again loses its values, so these lines must continue [pgbouncer].
+    lines = [
+        *(line for line in given if not line.endswith("peers.ini")),
+        f"listen_addr = {host}",
+        f"listen_port = {port}",
+        f"[databases]\n* = {place}\n",
+    ]
+    settings.write_text("\n".join(lines))
     dsn, user = make_conninfo(pooled, port=port), running.uids().real
-    with subprocess.Popen([running.exe(), "--quiet", settings], user=user) as process:
+    with subprocess.Popen([running.exe(), settings], user=user) as process:
         try:
             wait(lambda: pq.PGconn.ping(dsn.encode()) == pq.Ping.OK, deadline=30, what="PgBouncer")
             yield dsn
