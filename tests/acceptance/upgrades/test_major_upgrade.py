@@ -698,7 +698,7 @@ def test_a_server_of_its_own(both: Path) -> None:
         (disk,) = give_wal_its_own_disks(stack)
         before = fill(stack, tablespaces=True)
         clients = partial(pooled_clients_only_wait, stack, prepared=True, kinds=("pgbench", "idle"))
-        server["parameters"] = {"max_connections": 120}
+        server["postgres_params"] = "-c max_connections=120"
         write(15)
         with clients(15):
             stack.up()
