@@ -14,6 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Self
 
+from pgstead.agent.pooler.console import is_logging_in
 from pgstead.clients import pgbouncer
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.postgres import Login, answers, connect
@@ -24,7 +25,7 @@ from pgstead.clusters.postgres.transactions import Awaited, Connect, wait_for_tr
 from pgstead.errors import ClientError, NotReady
 from pgstead.membership import POOLER, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.parallel import first_answer, together
-from pgstead.waiting import pause, wait
+from pgstead.waiting import latest, pause, wait
 
 DRAIN_SECONDS = 2.0
 """For running transactions to end; all other clients wait meanwhile."""
@@ -111,14 +112,14 @@ class Pause:
 
             # All are reached before one is paused: no client waits for a pooler that is down.
             consoles = {name: one for name, one in together(reach, logins).items() if one}
-            for name in consoles:
-                renewal = threading.Thread(target=self._renew, args=(logins[name],), daemon=True)
+            for login in logins.values():
+                renewal = threading.Thread(target=self._renew, args=(login,), daemon=True)
                 renewal.start()
                 self._renewals.append(renewal)
             return all(together(_drain, consoles).values())
 
     def _renew(self, login: Login) -> None:
-        """Keep a pooler paused, also one that was restarted, and resume it in the end."""
+        """Keep a pooler paused, also one that answers late or was restarted, and then resume it."""
         while not self._ended.wait(RENEW_SECONDS):
             with suppress(ClientError), pgbouncer.console(login) as console:
                 console.ask("PAUSE", RENEW_SECONDS)
@@ -232,6 +233,8 @@ def _sessions(target: Pooled) -> dict[str, Connect]:
 def _drain(console: pgbouncer.Console) -> bool:
     """Pause; False if transactions still run. A run that was killed may have paused it already."""
     try:
+        pools = partial(console.ask, "SHOW POOLS")
+        latest(pools, lambda rows: not is_logging_in(rows), deadline=0.2, interval=(0.005, 0.02))
         console.pause(DRAIN_SECONDS)
     except ClientError as error:
         return not isinstance(error, pgbouncer.Busy)
