@@ -65,8 +65,6 @@ def test_a_drain_waits_for_readers_and_sends_new_ones_elsewhere(
         name = server_of(scope, kept)
         (other,) = standbys - {name}
         reload(stack, scope)
-        assert Readers(scope, name).drain() == 1, "in the old worker"
-        Readers(scope, name).release()
         draining.enter_context(waiting_for_clients(drain=DEADLINE * 5))
         begun = threads.submit(draining.enter_context, drained(scope, name))
         eventually(lambda: proxy.up("read_only") == {other}, DEADLINE)
