@@ -44,12 +44,14 @@ class Target(StrEnum):
 class Endpoint:
     """Hosts with their ports, and what libpq should look for among several of them.
 
-    `options` are further parameters of libpq with their values.
+    `options` are further parameters of libpq with their values. It is `pooled` if it leads to
+    connection poolers.
     """
 
     hosts: Sequence[tuple[str, int]]
     session: str | None = None
     options: tuple[tuple[str, str], ...] = ()
+    pooled: bool = False
 
 
 @dataclass(frozen=True, slots=True)

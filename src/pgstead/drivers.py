@@ -41,6 +41,10 @@ _PATIENT = {
 }
 """Without `tcp_user_timeout`, which also fires if a living server does not read."""
 
+_POOLED_LOGIN_SECONDS = "120"
+"""A login waits while its pooler is paused, and with one address there is no other to try. JDBC's
+timeouts end before the login."""
+
 _SERVER_TYPES = {"primary": "primary", "prefer-standby": "preferSecondary"}
 """JDBC's `targetServerType` for libpq's `target_session_attrs`."""
 
@@ -84,7 +88,10 @@ def connection_string(connection: Connection, driver: Driver, *, with_password: 
 def _for(connection: Connection, driver: Driver) -> Connection:
     """The connection with the hosts and the options that the driver takes."""
     endpoint = connection.endpoint
-    options = {**(_PATIENT if driver is Driver.DUMP else TIMEOUTS), **dict(endpoint.options)}
+    options = dict(_PATIENT if driver is Driver.DUMP else TIMEOUTS)
+    if endpoint.pooled and len(endpoint.hosts) == 1 and driver is not Driver.JDBC:
+        options["connect_timeout"] = _POOLED_LOGIN_SECONDS
+    options |= endpoint.options
     if driver is Driver.DUMP:
         options.pop("tcp_user_timeout", None)
     elif driver is Driver.ASYNCPG:

@@ -191,7 +191,11 @@ def _postgres(
     if single:
         server = single[0]
         ports = {Target.PRIMARY: server.port, Target.POOLED: server.pooler_port}
-        here = {one: Endpoint([(server.address, port)]) for one, port in ports.items() if port}
+        here = {
+            target: Endpoint([(server.address, port)], pooled=target is Target.POOLED)
+            for target, port in ports.items()
+            if port
+        }
         return address, server.access, server.ca, here
     balancers = [] if direct else [m for m in members if isinstance(m, LoadBalancer)]
     first = patroni[0]
@@ -226,7 +230,7 @@ def _usual_endpoints(
         endpoints[Target.REPLICA] = Endpoint(tuple(replicas), options=options)
     pooled = dict.fromkeys((address, b.pooler_port) for address, b in places if b.pooler_port)
     if pooled:
-        endpoints[Target.POOLED] = Endpoint(tuple(pooled), options=options)
+        endpoints[Target.POOLED] = Endpoint(tuple(pooled), options=options, pooled=True)
     return endpoints
 
 

@@ -102,3 +102,12 @@ def test_without_a_load_balancer_the_driver_looks_for_the_leader() -> None:
 def test_a_shell_reads_the_environment_file_as_it_was_meant(odd: str) -> None:
     script = f'value={_quoted(odd)}\nprintf %s "$value"'
     assert subprocess.check_output(["sh", "-c", script], text=True) == odd
+
+
+def test_a_login_at_the_only_pooler_outlasts_a_pause() -> None:
+    def timeout(hosts: Hosts, **options: str) -> str:
+        made = connection(hosts, **options)
+        pooled = replace(made, endpoint=replace(made.endpoint, pooled=True))
+        return for_libpq(pooled, Driver.LIBPQ)["connect_timeout"]
+
+    assert (timeout(ONE), timeout(THREE), timeout(ONE, connect_timeout="7")) == ("120", "2", "7")
