@@ -40,7 +40,7 @@ from pgstead.machine import path
 from pgstead.membership import LoadBalancer, PatroniMember, is_following
 from pgstead.modules.parts.scripts import AGENT_NOTES
 from pgstead.modules.patroni_server.machine import HANDOVER
-from pgstead.parallel import first_answer, together
+from pgstead.parallel import together
 from pgstead.reach.base import as_user
 from pgstead.reach.work import LONGEST, call_patiently
 from pgstead.waiting import wait, waiting_for
@@ -92,13 +92,14 @@ def hand_over(
     successor = candidate or _best(scope, machine, view)
     serving = {node.name for node in view.nodes if node.serving} - {leader, *view.never_leading}
     standbys = {name: member for name, member in scope.members.items() if member.name in serving}
+    new_leader = partial(patroni_view.serving_leader, scope, but=leader)
 
     def by_patroni() -> None:
         with waiting_for(f"Patroni to switch over from {leader}", HANDING_OVER):
             try:
                 api(scope.members[machine]).switchover(leader, candidate or None)
             except ClientError as error:
-                if GOES_ON not in error.message and not _new_leader(scope, leader):
+                if GOES_ON not in error.message and not new_leader():
                     raise
 
     with ExitStack() as meanwhile:
@@ -123,8 +124,7 @@ def hand_over(
                 message = f"{successor} did not take over, and {leader} leads again"
                 raise NotReady(message, hint=f"see `pgstead logs {successor}`")
             what, progress = f"{candidate or 'another member'} to lead", work.of_scope(scope)
-            find = partial(_new_leader, scope, leader)
-            after = wait(find, deadline=LEADER_SECONDS, what=what, progress=progress)
+            after = wait(new_leader, deadline=LEADER_SECONDS, what=what, progress=progress)
         if needs_commit and not (answer.get("seconds") or program.follows):
             _commit(scope, after)
         seconds = answer.get("seconds") or time.monotonic() - began
@@ -158,17 +158,6 @@ def _best(scope: PatroniScope, machine: str, view: View) -> str:
 
 def _lags(leader: PostgresClient) -> dict[str, int]:
     return {name: 0 if is_near else lag for name, lag, is_near in leader.rows(_LAGS)}
-
-
-def _new_leader(scope: PatroniScope, former: str) -> str | None:
-    """Another member, once it says itself that it leads."""
-
-    def leads(member: PatroniMember) -> str | None:
-        with suppress(ClientError):
-            return member.name if api(member).has_taken_over() else None
-        return None
-
-    return first_answer(leads, {k: m for k, m in scope.members.items() if m.name != former})
 
 
 def _commit(scope: PatroniScope, leader: str) -> None:

@@ -50,6 +50,17 @@ def promoted_leader(scope: PatroniScope) -> str | None:
     return None if name is None or awaits_promotion(scope, name) else name
 
 
+def serving_leader(scope: PatroniScope, *, but: str = "") -> str | None:
+    """The member that says itself that it leads, which it does only once it is promoted."""
+
+    def leads(member: PatroniMember) -> str | None:
+        with suppress(ClientError):
+            return member.name if api(member).has_taken_over() else None
+        return None
+
+    return first_answer(leads, {k: m for k, m in scope.members.items() if m.name != but})
+
+
 def awaits_promotion(scope: PatroniScope, holder: str) -> bool:
     """Whether the holder of the leader key says that it is still a standby. That may last."""
     machine = scope.machine_of(holder)

@@ -19,12 +19,13 @@ from pgstead.clients import pgbouncer
 from pgstead.clients.haproxy import HaproxyClient
 from pgstead.clients.postgres import Login, answers, connect
 from pgstead.clusters.client_waits import client_waits, waiting_for_clients
-from pgstead.clusters.groups import PatroniScope, api
+from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni.slots import as_superuser
+from pgstead.clusters.patroni.view import serving_leader
 from pgstead.clusters.postgres.transactions import Awaited, Connect, wait_for_transactions
 from pgstead.errors import ClientError, NotReady
-from pgstead.membership import POOLER, LoadBalancer, PatroniMember, StandaloneServer
-from pgstead.parallel import first_answer, together
+from pgstead.membership import POOLER, LoadBalancer, StandaloneServer
+from pgstead.parallel import together
 from pgstead.waiting import latest, pause, wait
 
 DRAIN_SECONDS = 2.0
@@ -81,7 +82,7 @@ class Pause:
         if self._renewals or not logins:
             return
         if isinstance(scope := self._target, PatroniScope):
-            self._leader, self._routes = _leader(scope), together(_primaries, scope.poolers)
+            self._leader, self._routes = serving_leader(scope), together(_primaries, scope.poolers)
         while not self._pause(logins) and ends_at - time.monotonic() > _SERVED_SECONDS:
             self._resume()
             pause(_SERVED_SECONDS)
@@ -138,7 +139,7 @@ class Pause:
             is_back, what = partial(answers, _superuser(target)), f"{target.name} to answer"
             wait(is_back, deadline=PRIMARY_SECONDS, what=what, interval=_QUICKLY)
             return
-        find, what = partial(_leader, target), "a member to lead"
+        find, what = partial(serving_leader, target), "a member to lead"
         leader = wait(find, deadline=PRIMARY_SECONDS, what=what, interval=_QUICKLY)
         has_moved = self._leader not in (None, leader)
 
@@ -239,17 +240,6 @@ def _drain(console: pgbouncer.Console) -> bool:
     except ClientError as error:
         return not isinstance(error, pgbouncer.Busy)
     return True
-
-
-def _leader(scope: PatroniScope) -> str | None:
-    """The holder of the lock is read-only until it is promoted, so it has to say that it leads."""
-
-    def leads(member: PatroniMember) -> str | None:
-        with suppress(ClientError):
-            return member.name if api(member).has_taken_over() else None
-        return None
-
-    return first_answer(leads, scope.members)
 
 
 def _primaries(balancer: LoadBalancer) -> frozenset[str] | None:
