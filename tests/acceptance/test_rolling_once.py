@@ -61,7 +61,7 @@ def settings_and_each_patroni_take_one_switchover(stack: Stack) -> None:
     for name in stack.roles():
         with (stack.machine(name) / "etc/patroni/identity.yml").open("a") as file:
             file.write("# by hand\n")
-    assert "switches over, with a pause of under a second" in applied(stack, "switchover")
+    assert "switches over, with a pause of about a second" in applied(stack, "switchover")
 
 
 def raised_and_lowered_limits_take_one_restart(stack: Stack) -> None:

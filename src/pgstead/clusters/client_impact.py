@@ -195,7 +195,7 @@ def _switchover(cluster: Cluster, running: Running) -> Impact:
     why = [cluster.slow, "commits wait for the former leader to come back" * is_needed]
     reasons = " and ".join(filter(None, why))
     length = "3 to 6 s" if all(why) else "about 3 s" if cluster.slow else "about 4 s"
-    pause = f"{length}, since {reasons}" if reasons else "under a second"
+    pause = f"{length}, since {reasons}" if reasons else "about a second"
     text = f"{scope.name} switches over, with a pause of {pause}. {_clients(scope.name, running)}"
     return _impact(Kind.SWITCHOVER, scope.name, text)
 

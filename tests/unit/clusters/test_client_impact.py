@@ -57,7 +57,7 @@ def test_each_change_has_a_few_words_and_each_sentence_comes_once(raised: Planne
     assert text.getvalue().splitlines()[-4:-1] == [
         "What clients will notice:",
         (
-            "  shop switches over, with a pause of under a second. Pooled clients wait without an"
+            "  shop switches over, with a pause of about a second. Pooled clients wait without an"
             " error; other clients reconnect once. Open transactions get 10 s to end."
         ),
         "  Readers of shop are drained from a standby for some seconds; those that stay reconnect.",
@@ -177,4 +177,4 @@ def test_an_upgrade_of_packages_is_told_in_the_same_words(tmp_path: Path) -> Non
     with open_session(file) as session:
         found = of_upgrade(session, stops)
     assert {one.kind for one in found} == {"readers", "switchover"}
-    assert "a pause of under a second" in plan_words.sentences(found)[0]
+    assert "a pause of about a second" in plan_words.sentences(found)[0]
