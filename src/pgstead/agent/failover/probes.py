@@ -31,7 +31,7 @@ WHERE NOT pg_is_in_recovery() AND backend_type = 'client backend'
   AND (wait_event_type = 'IO' OR wait_event IN ('SyncRep', 'BufferIO', 'WALWrite', 'WALInsert'))
 LIMIT 1"""
 
-_TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
+TRIAL_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 """The least that makes a commit wait for the disk and for a standby."""
 
 _LARGE_QUERY = f"SELECT '{'x' * 10000}'"
@@ -134,7 +134,7 @@ class CommitProbe(Probe):
         if asked - self._own.advanced < self.interval / 2:
             return
         if session.rows(_SESSIONS_WAIT):
-            session.rows(_TRIAL_COMMIT)
+            session.rows(TRIAL_COMMIT)
         elif asked - self._large_passed > _LARGE_PAUSE:
             self._is_large_lost = True
             session.rows(_LARGE_QUERY)

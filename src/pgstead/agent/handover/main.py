@@ -39,6 +39,7 @@ from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.leader_key import give_leader_key
 from pgstead.agent.failover.observation import EtcdView, etcd_view
+from pgstead.agent.failover.probes import TRIAL_COMMIT
 from pgstead.agent.failover.proof import roster_from
 from pgstead.agent.handover.balancers import Balancers
 from pgstead.agent.handover.hooks import STOP_HOOK, Hook
@@ -62,7 +63,6 @@ _LEADER_SECONDS, _COMMIT_SECONDS = 60.0, 15.0
 _CLOSELY = 0.004
 
 _SENDERS = "SELECT pid, application_name FROM pg_stat_replication"
-_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 _REPLAYED = "SELECT pg_last_wal_replay_lsn()"
 
 
@@ -292,7 +292,7 @@ class Handover:
         return ""
 
     def _commits(self, leader: str) -> bool:
-        (answer,) = ask_all(self._sessions[leader].rows, [_COMMIT], _COMMIT_SECONDS)
+        (answer,) = ask_all(self._sessions[leader].rows, [TRIAL_COMMIT], _COMMIT_SECONDS)
         return not isinstance(answer, Exception)
 
 

@@ -18,6 +18,7 @@ from typing import Any
 from pgstead.agent.common.progress import Amount
 from pgstead.agent.daemon.keys import FENCED_NOTE
 from pgstead.agent.failover.cluster import FOLLOWS
+from pgstead.agent.failover.probes import TRIAL_COMMIT
 from pgstead.agent.postgres.collations import collations_rank
 from pgstead.clients.patroni import GOES_ON, HANDING_OVER
 from pgstead.clients.postgres import PostgresClient
@@ -61,8 +62,6 @@ _LAGS = """SELECT application_name, (pg_current_wal_flush_lsn() - replay_lsn)::i
   pg_current_wal_flush_lsn() - replay_lsn < 1048576 OR replay_lag < '0.5 s'
 FROM pg_stat_replication WHERE replay_lsn IS NOT NULL"""
 """Each standby's bytes to replay, and whether that takes only a moment."""
-
-_COMMIT = "SELECT pg_logical_emit_message(true, 'pgstead', '')"
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +165,7 @@ def _commit(scope: PatroniScope, leader: str) -> None:
     def commit() -> None:
         with slots.as_superuser(scope, scope.members[scope.machine_of(leader) or leader]) as server:
             server.unhurried()
-            server.rows(_COMMIT)
+            server.rows(TRIAL_COMMIT)
 
     what = f"the first commit of the new leader {leader}"
     try:
