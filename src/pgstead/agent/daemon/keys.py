@@ -61,6 +61,9 @@ ALERTS_TASK = "alerts"
 FENCED_NOTE = "fenced"
 """A file in the agent's folder, as old as its last refusal of a leader. For `restore_command`."""
 
+HANDED_OVER_NOTE = "handed-over"
+"""A file beside PostgreSQL's sockets, as old as its last stop in a handover. For the archiver."""
+
 ALERT_NOTES, ALERT_TEST = "alerts.json", "alerts-test"
 """Files in the agent's folder: its copy of the notes, and without etcd the request for a test."""
 

@@ -34,6 +34,7 @@ from pgstead.agent.common.pgdata import (
 from pgstead.agent.common.wait import ask_all, attempts, wait_until
 from pgstead.agent.common.wal import parse_lsn
 from pgstead.agent.daemon.etcd import Etcd
+from pgstead.agent.daemon.keys import HANDED_OVER_NOTE
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.member import LocalMember, member_from
 from pgstead.agent.daemon.web import web_request
@@ -225,12 +226,15 @@ class Handover:
     def _stop(self, hook: Hook, senders: list[int]) -> int:
         """A fast shutdown. Gives the position of its checkpoint, or 0 if it wrote none in time.
 
-        The postmaster then still waits for the archive and for every standby. Patroni ends it when
-        it sees that the leader key has moved; the standbys archive the last segment.
+        The postmaster then still waits for every standby. Patroni ends it when it sees that the
+        leader key has moved. The successor archives the last segment.
         """
         data = self._member.data
         if not is_running(data):
             return 0
+        if self._successor:
+            with suppress(OSError):
+                Path(self._member.sockets, HANDED_OVER_NOTE).touch()
         os.kill(int(read_postmaster(data).pid), signal.SIGINT)
 
         def has_begun() -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from pgstead.agent.backups.repository_names import FIRST, SECOND
-from pgstead.agent.daemon.keys import FENCED_NOTE
+from pgstead.agent.daemon.keys import FENCED_NOTE, HANDED_OVER_NOTE
 from pgstead.connection import passfile_line
 from pgstead.errors import SpecError
 from pgstead.machine import (
@@ -371,6 +371,7 @@ def _script(context: Context, server: Server, repositories: Mapping[str, Backups
         second_conf=path(configuration_of(SECOND)) if SECOND in repositories else None,
         notes=path(NOTES),
         fenced=path(f"{AGENT_NOTES}/{FENCED_NOTE}"),
+        handed_over=path(f"{server.sockets}/{HANDED_OVER_NOTE}"),
         data=path(server.data),
         folders=list(places.values()),
         programs=directory_of("postgresql"),
