@@ -99,19 +99,20 @@ def drained(scope: PatroniScope, name: str) -> Iterator[None]:
     seconds = SECONDS if chosen is None else chosen
 
     def renew() -> None:
-        while not ending.wait(LEASE / 6):
+        while not ending.wait(LEASE / 3):
             readers.drain()
 
     if seconds:
         readers.await_alternative()
     renewal = threading.Thread(target=renew, name="drain", daemon=True)
-    renewal.start()
     try:
         await_leaving(readers.drain, seconds, f"readers to leave {name}")
+        renewal.start()
         yield
     finally:
         ending.set()
-        renewal.join()
+        if renewal.is_alive():
+            renewal.join()
         readers.release()
 
 

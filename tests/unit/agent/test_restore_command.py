@@ -20,7 +20,7 @@ def script_in(folder: Path) -> str:
     pgbackrest, fenced = folder / "pgbackrest", folder / "fenced"
     places = ("python", "program", "program_settings", "conf", "notes", "data", "programs")
     values = dict.fromkeys(places, folder) | {"folders": [""], "queue": 1, "processes": 1}
-    values |= {"paired": False, "second_conf": None}
+    values |= {"paired": False, "second_conf": None, "handed_over": folder / "handed-over"}
     return script(
         "backups/pgbackrest.sh.j2", pgbackrest=pgbackrest, fenced=fenced, **values
     ).content
@@ -55,6 +55,26 @@ def test_only_a_standby_in_a_failover_does_without_the_archive(
         check=False,
     )
     assert (done.returncode, (tmp_path / "asked").exists()) == (1, asks)
+
+
+@pytest.mark.parametrize(
+    ("state", "handed_over_ago", "pushes"),
+    [("stopping", 1, False), ("stopping", 7200, True), ("ready", -60, True)],
+)
+def test_only_a_leader_that_stops_in_a_handover_leaves_its_last_segment(
+    tmp_path: Path, state: str, handed_over_ago: int, *, pushes: bool
+) -> None:
+    """A note from the future is what a clock leaves that is set back."""
+    (tmp_path / "postmaster.pid").write_text("1\n" * 7 + f"{state}\n")
+    for name, ago in (("postmaster.opts", 3600), ("handed-over", handed_over_ago)):
+        (tmp_path / name).touch()
+        os.utime(tmp_path / name, (time.time() - ago,) * 2)
+    file = tmp_path / "script"
+    file.write_text(script_in(tmp_path))
+    argv = ["/bin/sh", file, "push", f"pg_wal/{1:024X}", "1", str(1 << 24)]
+    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, check=False)
+    assert (tmp_path / "delivering").exists() == pushes
+    assert pushes or done.returncode == 126
 
 
 def test_pg_rewind_gets_its_segment_although_the_repository_was_slow(tmp_path: Path) -> None:

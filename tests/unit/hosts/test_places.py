@@ -73,3 +73,10 @@ def test_too_few_hosts_are_refused() -> None:
     names = ("etcd-1", "etcd-2", "etcd-3")
     with pytest.raises(PlatformError, match="no host for etcd-3: each of the 2 hosts has an etcd"):
         place(names, {}, HOSTS[:2], kinds(*names))
+
+
+def test_a_drop_in_lies_beside_the_unit_that_its_service_has_on_the_host() -> None:
+    path = "/etc/systemd/system/patroni.service.d/one.conf"
+    place = PLACES.of(path)
+    assert place == "/etc/systemd/system/pgstead_shop_thing-1_patroni.service.d/one.conf"
+    assert (PLACES.of(place), PLACES.inside(place)) == (place, path)

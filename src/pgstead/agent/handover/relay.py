@@ -31,4 +31,4 @@ def _relay(place: str, *command: str) -> int:
 
 
 if __name__ == "__main__":
-    posix._exit(_relay(*sys.argv[1:]))
+    sys.exit(_relay(*sys.argv[1:]))

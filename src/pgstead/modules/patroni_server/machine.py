@@ -153,6 +153,7 @@ def machine(variables: PatroniServer, context: Context) -> Machine:
         _before_discard(context),
         _pre_promote(variables, context),
         _handover(context),
+        _no_delay(context),
         _first_copy(context),
         Software(
             users=(User("postgres"),),
@@ -321,6 +322,22 @@ def _handover(context: Context) -> Software:
         File(HANDOVER, text, mode=0o755, on_change=OnChange.RELOAD),
     )
     return Software(directories=folders(), files=files)
+
+
+def _no_delay(context: Context) -> Software:
+    """A drop-in, so that a running Patroni need not restart: it gets this at its next start."""
+    if context.unreachable or context.facts.shares_kernel:
+        return Software()
+    folder = f"{SCRIPTS}/patroni-site"
+    drop_in = f'[Service]\nEnvironment="PYTHONPATH={path(folder)}"\n'
+    files = {
+        f"{folder}/sitecustomize.py": agent.text_of("patroni/no_delay.py"),
+        "/etc/systemd/system/patroni.service.d/pgstead-no-delay.conf": drop_in,
+    }
+    return Software(
+        directories=(*folders(), Directory(folder, mode=0o755)),
+        files=tuple(File(*file, mode=0o644, on_change=OnChange.RELOAD) for file in files.items()),
+    )
 
 
 def _relayed(context: Context, socket: str, otherwise: str = "") -> str:

@@ -14,6 +14,7 @@ from typing import Any
 from pgstead.agent.on_call.cards import is_on_call
 from pgstead.machine import Machine, unit_prefix
 from pgstead.platforms.cloud_init import SetupFiles, conventional_text, located
+from pgstead.platforms.cloud_init.units import UNITS
 from pgstead.spec.hosts import FOLDER
 
 SOCKET_BYTES = 107
@@ -89,6 +90,8 @@ class Places:
         """The place on the host for a path of the machine; one on the host stays as it is."""
         if path.startswith((f"{self.folder}/", f"{self.runtime}/")) or is_on_call(path):
             return path
+        if path.startswith(f"{UNITS}/"):  # a drop-in of one of its services
+            return f"{UNITS}/{self.service(path.removeprefix(f'{UNITS}/'))}"
         if path == RUN or path.startswith(f"{RUN}/"):
             return f"{self.runtime}{path.removeprefix(RUN)}"
         return f"{self.folder}{path}"
@@ -97,6 +100,8 @@ class Places:
         """The path on the machine for a place on the host."""
         if place.startswith(f"{self.runtime}/"):
             return f"{RUN}{place.removeprefix(self.runtime)}"
+        if place.startswith(f"{UNITS}/"):
+            return place.replace(self.units, "", 1)
         return place.removeprefix(self.folder)
 
     def service(self, name: str) -> str:

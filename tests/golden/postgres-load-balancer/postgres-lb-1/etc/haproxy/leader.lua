@@ -67,5 +67,5 @@ core.register_action("await_handover", { "tcp-req" }, function()
 end)
 
 core.register_task(function()
-  while true do core.msleep(writers_wait() and 20 or 500) end
+  while true do core.msleep(writers_wait() and 100 or 500) end
 end)
