@@ -19,7 +19,7 @@ from functools import cache
 from pgstead.agent._joining import joined
 from pgstead.agent._package import PACKAGES, launcher, package, text_of
 
-__all__ = ["PACKAGES", "command", "joined", "launcher", "package", "source"]
+__all__ = ["PACKAGES", "command", "joined", "launcher", "package", "source", "text_of"]
 
 _HEADER = re.compile(r"\A(?:#.*\n)+")
 _INCLUDE = re.compile(r"^\. (\.\.?/\S+\.sh)\n", re.MULTILINE)

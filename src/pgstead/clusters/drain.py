@@ -27,8 +27,9 @@ from pgstead.waiting import wait
 SECONDS = 5.0
 """For readers to leave, unless the user says otherwise."""
 
-LEASE = 30
-"""Seconds after its last renewal when a drain ends."""
+LEASE = 60
+"""Seconds after its last renewal when a drain ends. Most handovers need no renewal, which would
+take processor time from their pause."""
 
 _RETURN_SECONDS = 10.0
 """For HAProxy's checks to find a standby that Patroni already sees streaming."""

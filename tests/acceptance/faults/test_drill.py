@@ -70,7 +70,8 @@ def every_client_wrote_before_and_after(drilled: Mapping[str, Any]) -> None:
 
 
 def the_cluster_is_whole_and_the_table_gone(stack: Stack) -> None:
-    assert stack.status()["whole"]
+    """A drill waits for the members. Their agents and checks may report a moment later."""
+    stack.becomes_whole(30)
     assert not has_table(stack)
     page = (stack.folder / "drill.html").read_text(encoding="utf-8")
     assert page.count("<svg") == len(STRUCK)

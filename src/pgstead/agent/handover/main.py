@@ -280,7 +280,7 @@ class Handover:
         expected = self._successor if "handed" in self._marks else ""
 
         def watch(name: str) -> None:
-            seconds = (_CLOSELY if name == expected else 0.25) if expected else 0.03
+            seconds = (0.01 if name == expected else 0.25) if expected else 0.03
             for _ in attempts(_LEADER_SECONDS, seconds):
                 with suppress(SqlError):
                     if self._sessions[name].rows("SELECT pg_is_in_recovery()") == [["f"]]:
