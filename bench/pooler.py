@@ -26,8 +26,8 @@ SECONDS = 2
 """For which each way runs in a round."""
 
 DIRECT = "direct"
-USUAL_PORT, STRAIGHT = "pooler through HAProxy's usual port", "pooler straight to the leader"
-"""Yardsticks: a pooler that HAProxy serves like any client, and one that cannot fail over."""
+STRAIGHT = "pooler straight to the leader"
+"""A yardstick, which cannot fail over."""
 
 
 def spent(name: str) -> float:
@@ -97,26 +97,17 @@ def transactions(file: Path, name: str, rounds: int) -> list[Measure]:
     ways = {DIRECT: dsn("--direct"), BALANCED: dsn(), POOLED: dsn("--pooled")}
     admin, port = dsn("--admin"), int(str(conninfo_to_dict(ways[POOLED])["port"]))
     Server(ways[BALANCED], admin).fill(1)
-    with (
-        other_pooler(file, name, ways[POOLED], ways[BALANCED], port + 1) as usual,
-        other_pooler(file, name, ways[POOLED], ways[DIRECT], port + 2) as straight,
-    ):
-        ways |= {USUAL_PORT: usual, STRAIGHT: straight}
+    with other_pooler(file, name, ways[POOLED], ways[DIRECT], port + 1) as straight:
+        ways[STRAIGHT] = straight
         servers = {way: Server(one, admin) for way, one in ways.items()}
         done = [alternating(servers, READ_ONLY, SECONDS) for _ in range(rounds)]
     rates = {way: [one[way] for one in done] for way in ways}
-    aims = {BALANCED: None, POOLED: 0.7, USUAL_PORT: None, STRAIGHT: None}
+    aims = {BALANCED: None, POOLED: 0.7, STRAIGHT: None}
     return [
         Measure(f"{READ_ONLY}: {DIRECT}", tuple(rates[DIRECT]), "/s"),
         *(
             Measure(f"{READ_ONLY}: {way}", paired(rates[way], rates[DIRECT]), "x", least=aim)
             for way, aim in aims.items()
-        ),
-        Measure(
-            f"{READ_ONLY}: pooler to the one through the usual port",
-            paired(rates[POOLED], rates[USUAL_PORT]),
-            "x",
-            least=1,
         ),
     ]
 

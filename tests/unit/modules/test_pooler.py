@@ -133,7 +133,7 @@ def test_it_has_a_way_of_its_own_through_haproxy(
     files = files_of(machine)
     assert f"* = host={machine.address} port={way}\n" in files["pgstead.ini"]
     assert (
-        f"  bind {machine.address}:{way} thread 1\n.else\n  bind {machine.address}:{way}\n.endif\n"
+        f"  bind {machine.address}:{way}\n"
         "  tcp-request connection reject unless { src_is_local }\n"
     ) in files["haproxy.cfg"]
     assert {one.on_change for one in machine.software.files} == {OnChange.RELOAD}
