@@ -38,6 +38,7 @@ class Wait:
 
     `what` fits after "waiting for"; `reason` is the last known one, in words. Times are those
     of `time.monotonic`; `thread` is the one that waits. `work` is shown in place of `what`.
+    One that `is_urgent` is shown sooner, since the user may want to step in before it ends.
     """
 
     what: str
@@ -46,6 +47,7 @@ class Wait:
     began: float = field(default_factory=time.monotonic)
     thread: int = field(default_factory=threading.get_ident)
     work: str = ""
+    is_urgent: bool = False
 
     @property
     def waited(self) -> float:

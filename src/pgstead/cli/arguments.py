@@ -141,6 +141,7 @@ WaitTransactions = Annotated[
         "--wait-transactions",
         metavar="SECONDS",
         min=0,
+        max=86400,
         help="How long to wait for long transactions before the leader stops; then they are"
         " rolled back (default: 10).",
         callback=_limit_waiting,

@@ -94,13 +94,18 @@ class Now:
         return True
 
 
+def _felt(wait: Wait) -> float:
+    """The seconds by which it is due: an urgent wait counts as long after its first second."""
+    return wait.waited + FIRST * (wait.is_urgent and wait.waited >= 1)
+
+
 def _print_waits(console: Console, now: Now, waits: Iterable[Wait]) -> None:
     """Print those that are due for another line; of several for the same, only the oldest."""
     oldest: dict[str, Wait] = {}
     for wait in waits:
         oldest.setdefault(_subject(wait), wait)
     for wait in oldest.values():
-        if now((wait.thread, wait.began), wait.waited, wait.reason):
+        if now((wait.thread, wait.began), _felt(wait), wait.reason):
             console.print(Text(f"{words(wait)}, {_in_words(wait.waited)} so far"))
 
 
@@ -159,7 +164,8 @@ class PlainProgress:
                 if not line.title or (wait is None and line.title in busy):
                     continue
                 news = f"{_subject(wait)}{wait.reason}" if wait else ""
-                if self._now((address, line.step_began), seconds, news):
+                felt = max(seconds, _felt(wait) if wait else 0)
+                if self._now((address, line.step_began), felt, news):
                     what = words(wait) if wait else line.title
                     self._console.print(Text(f"{address}: {_in_words(seconds)} so far: {what}"))
             _print_waits(self._console, self._now, waits.values())
@@ -246,7 +252,7 @@ def _ending(error: PgsteadError | None) -> str:
 
 
 def _long() -> tuple[Wait, ...]:
-    return tuple(wait for wait in under_way() if wait.waited >= PATIENCE)
+    return tuple(wait for wait in under_way() if _felt(wait) >= PATIENCE)
 
 
 _screen = threading.Lock()

@@ -24,7 +24,7 @@ def switchover(
     """Make a standby the new leader.
 
     No data is lost. Clients of the pooler in transaction mode wait for about a second, or some
-    seconds with two members. Other clients reconnect once.
+    seconds with only one standby. Other clients reconnect once.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.switchover import switchover as run  # noqa: PLC0415

@@ -13,7 +13,7 @@ from pgstead.agent.postgres.work import Work
 from pgstead.deadline import Question
 from pgstead.errors import PlatformError
 from pgstead.reach.base import Finished, Reach
-from pgstead.waiting import WORDS_AFTER, wait
+from pgstead.waiting import WORDS_AFTER, in_background, wait
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ def call_patiently(
     call: Callable[[], T], progress: Callable[[], Iterable[Amount]], *, what: str, patience: float
 ) -> T:
     """The result of a call that blocks. Raises `NotReady` once it makes no progress."""
-    question = Question(call, LONGEST)
+    question = Question(in_background()(call), LONGEST)
     if not question.is_done_within(min(WORDS_AFTER, patience)):
         is_done = partial(question.is_done_within, 0.2)
         wait(is_done, deadline=patience, what=what, interval=(0, 0), progress=progress)

@@ -192,3 +192,15 @@ def test_an_apply_takes_the_terminal_over_from_a_wait(
             shown.change_started(CHANGE)
             shown.change_ended(CHANGE, None)
         assert "created" in written.getvalue()
+
+
+def test_only_an_urgent_wait_is_printed_after_its_first_second() -> None:
+    out = io.StringIO()
+    plain = module.PlainWaits(Console(file=out))
+    with waiting_for("long transactions to end", 4) as shown:
+        shown.began -= 1.5
+        plain.tick()
+        assert not out.getvalue()
+        shown.is_urgent = True
+        plain.tick()
+    assert out.getvalue().startswith("waiting for long transactions to end")

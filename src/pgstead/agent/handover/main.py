@@ -227,14 +227,13 @@ class Handover:
         """A fast shutdown. Gives the position of its checkpoint, or 0 if it wrote none in time.
 
         The postmaster then still waits for every standby. Patroni ends it when it sees that the
-        leader key has moved. The successor archives the last segment.
+        leader key has moved. Whoever leads next archives the last segment.
         """
         data = self._member.data
         if not is_running(data):
             return 0
-        if self._successor:
-            with suppress(OSError):
-                Path(self._member.sockets, HANDED_OVER_NOTE).touch()
+        with suppress(OSError):
+            Path(self._member.sockets, HANDED_OVER_NOTE).touch()
         os.kill(int(read_postmaster(data).pid), signal.SIGINT)
 
         def has_begun() -> bool:

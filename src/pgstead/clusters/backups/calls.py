@@ -20,7 +20,7 @@ from pgstead.modules.parts.scripts import python
 from pgstead.platforms.base import Platform
 from pgstead.reach import work
 from pgstead.reach.base import Finished
-from pgstead.waiting import pause, waiting_for
+from pgstead.waiting import in_background, pause, waiting_for
 
 LONGEST = work.LONGEST
 """Seconds for a verb that ends by itself when it makes no progress."""
@@ -116,6 +116,7 @@ def follow(
     answer: Future[Any] = Future()
     answered = threading.Event()
 
+    @in_background()
     def call() -> None:
         own = {**(server or {}), "job": job}
         try:

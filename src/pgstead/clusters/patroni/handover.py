@@ -130,7 +130,9 @@ def hand_over(
     together(lambda balancer: wait_left(balancer, leader), scope.balancers)
     ended = [describe_transaction(leader, row) for row in answer.get("ended", ())]
     ended += awaited.readers if answer else awaited.still_open
-    return HandedOver(after, seconds, tuple(ended), program.slower_since)
+    is_needed = view.synchronous and len(serving - {successor}) < view.node_count
+    needed = f"commits needed {leader} as a standby" if is_needed and not program.follows else ""
+    return HandedOver(after, seconds, tuple(ended), program.slower_since or needed)
 
 
 def restart_leader(scope: PatroniScope, machine: str) -> None:

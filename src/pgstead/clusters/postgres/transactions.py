@@ -54,6 +54,7 @@ def wait_for_transactions(servers: Mapping[str, Connect]) -> Awaited:
         sessions = {name: one for name, one in together(reach, servers).items() if one}
         found = _long(sessions, began)
         with waiting_for("long transactions to end" if found else "", limit) as shown:
+            shown.is_urgent = True
             while found and time.monotonic() < deadline:
                 more = [f"{len(found) - _NAMED} more"] if len(found) > _NAMED else []
                 shown.reason = "; ".join([*list(found)[:_NAMED], *more])
