@@ -36,12 +36,13 @@ pytestmark = [pytest.mark.real, pytest.mark.exhaustive, pytest.mark.timeout(600)
 Fault = Callable[[Stack, str], AbstractContextManager[None]]
 
 
-@pytest.fixture(scope="module", params=["trixie", "installed"])
+@pytest.fixture(scope="module", params=["sid", "trixie", "installed"])
 def platform(request: pytest.FixtureRequest, folder: Path) -> dict[str, Any]:
     folder.chmod(0o755)  # the servers' user runs a program in it
     binaries = {"haproxy": shutil.copy("/usr/sbin/haproxy", str(folder))}
-    if request.param == "trixie":
-        binaries["pgbouncer"] = str(debian.pgbouncer("trixie", folder))
+    if request.param != "installed":
+        (folder / request.param).mkdir(mode=0o755)
+        binaries["pgbouncer"] = str(debian.pgbouncer(request.param, folder / request.param))
     return {"kind": "local", "binaries": binaries}
 
 

@@ -46,8 +46,11 @@ def pgbouncer(suite: str, folder: Path) -> Path:
     """
     needed = ("libc6", "libssl3t64", "libcares2", "libevent-2.1-7t64", "libzstd1")
     root, wrapper = folder / "root", folder / "bin/pgbouncer"
+    newest, more = (
+        (suite, ("libldap2", "libsasl2-2")) if suite == "sid" else (f"{suite}-security", ())
+    )
     with _or_skipped(suite):
-        for packages in (_unpacked(suite, needed), _unpacked(f"{suite}-security", ("pgbouncer",))):
+        for packages in (_unpacked(suite, (*needed, *more)), _unpacked(newest, ("pgbouncer",))):
             shutil.copytree(packages, root, symlinks=True, dirs_exist_ok=True)
         (libraries,) = root.glob("usr/lib/*-linux-gnu")
         (loader,) = libraries.glob("ld-linux*")
