@@ -251,7 +251,7 @@ def test_a_machine_of_its_own_has_a_watchdog(make: Make, patroni: Tree) -> None:
 
 def test_a_running_member_gets_its_watchdog_without_a_restart(make: Make, patroni: Tree) -> None:
     software = make(patroni, platform="memory").software
-    (drop_in,) = (file for file in software.files if "/patroni.service.d/" in file.path)
+    (drop_in,) = (file for file in software.files if file.path.endswith(".d/pgstead-watchdog.conf"))
     assert (drop_in.on_change, drop_in.service) == (OnChange.RELOAD, None)
     (setup,) = (command for command in software.setup if command.name == "watchdog")
     assert f"ExecStartPre=-+{' '.join(setup.argv)}\n" in drop_in.content
