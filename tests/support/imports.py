@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cached_property
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -100,6 +101,15 @@ LEFT_IN_SOURCE = """
 SELECT ARRAY(SELECT slot_name::text FROM pg_replication_slots
   UNION ALL SELECT pubname FROM pg_publication WHERE pubname <> 'unread'
   UNION ALL SELECT relname FROM pg_class WHERE relreplident = 'f')"""
+
+# A statement for each thing that a test may leave in a server, in the order in which they can run.
+_CONTENTS = """
+SELECT ARRAY(SELECT format('DROP DATABASE %I WITH (FORCE)', datname) FROM pg_database)
+  || ARRAY(SELECT format('DROP OWNED BY %1$I; DROP ROLE %1$I', rolname) FROM pg_roles)
+  || ARRAY(SELECT format('ALTER ROLE %s RESET ALL',
+      CASE setrole WHEN 0 THEN 'ALL' ELSE setrole::regrole::text END)
+    FROM pg_db_role_setting WHERE setdatabase = 0 AND (setrole = 0 OR setrole::regrole::text
+      = 'shopkeeper' AND current_setting('cluster_name') <> ''))"""
 
 
 def importing(stack: Stack, *words: str, code: int = 0) -> str:
@@ -194,23 +204,62 @@ def source(
         run("pg_ctl", "-D", data, "-m", "immediate", "stop")
 
 
+@dataclass(frozen=True)
+class Sides:
+    """A source, and the stack into which it is imported."""
+
+    source: Source
+    stack: Stack
+
+    @cached_property
+    def admin(self) -> str:
+        """The stack's superuser."""
+        return admin(self.stack)
+
+    def here(self, user: str = "shopkeeper", password: str = "of the shopkeeper") -> str:
+        """A login to the stack."""
+        return make_conninfo(self.admin, user=user, password=password)
+
+    def create(self, schema: str, options: str = "") -> None:
+        """Create the source's database, and run these statements in it as the superuser.
+
+        The role shopkeeper owns it, and `Source.login` is a member of that role.
+        """
+        for statement in (
+            "CREATE ROLE shopkeeper LOGIN PASSWORD 'of the shopkeeper'",
+            _ADMIN,
+            f"CREATE DATABASE {lived_in.DATABASE} OWNER shopkeeper {options}",
+        ):
+            sql(self.source.uri(), statement, "postgres")
+        sql(self.source.uri(), schema)
+
+    @contextmanager
+    def cleaned(self) -> Iterator[None]:
+        """Afterwards, end any import, and drop the databases, roles and settings that are new."""
+        logins = (self.source.uri(), self.admin)
+        before = [sql(login, _CONTENTS, "postgres") for login in logins]
+        yield
+        ending = ("import", str(self.stack.file), "--yes")
+        if "still serves" in self.stack.run(*ending, "--finish", code=None).stderr:
+            self.stack.run(*ending, "--back")
+        for login, kept in zip(logins, before, strict=True):
+            for statement in sql(login, _CONTENTS, "postgres"):
+                if statement not in kept:
+                    sql(login, statement, "postgres")
+
+
 @contextmanager
-def both_sides(
+def empty_sides(
     folder: Path, others: dict[str, Any] | None = None, **postgres: Any
-) -> Iterator[tuple[Source, Stack]]:
-    """The old PostgreSQL with the lived-in databases, and an empty cluster of 17."""
+) -> Iterator[Sides]:
+    """The old PostgreSQL and a cluster of 17, both without data."""
     folder.chmod(0o755)
     (folder / "pg-17").symlink_to(NEW)
     with (
         source(folder, OLD / "bin") as old,
         stack_in(folder, "t-import", deadline=600) as stack,
     ):
-        old.fill()
-        own = {
-            "version": 17,
-            "roles": {"shopkeeper": {"password": "of the shopkeeper"}},
-            "databases": {lived_in.DATABASE: {"owner": "shopkeeper"}},
-        }
+        own = {"version": 17, "roles": {"shopkeeper": {"password": "of the shopkeeper"}}}
         platform = {"kind": "local", "binaries": {"postgresql": f"{folder}/pg-*/bin"}}
         stack.write(
             {**SMALL, "postgres": {**SMALL["postgres"], **own, **postgres}},
@@ -218,8 +267,19 @@ def both_sides(
             **(others or {}),
         )
         stack.up()
-        stack.environment["PGSTEAD_SOURCE"] = old.login
-        yield old, stack
+        yield Sides(old, stack)
+
+
+@contextmanager
+def both_sides(
+    folder: Path, others: dict[str, Any] | None = None, **postgres: Any
+) -> Iterator[tuple[Source, Stack]]:
+    """The old PostgreSQL with the lived-in databases, and a cluster of 17 that awaits them."""
+    databases = {lived_in.DATABASE: {"owner": "shopkeeper"}}
+    with empty_sides(folder, others, databases=databases, **postgres) as sides:
+        sides.source.fill()
+        sides.stack.environment["PGSTEAD_SOURCE"] = sides.source.login
+        yield sides.source, sides.stack
 
 
 def the_copy(stack: Stack) -> str:

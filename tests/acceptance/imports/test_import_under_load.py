@@ -18,6 +18,7 @@ from support.imports import (
     NEEDS_SERVERS,
     OLD,
     Shop,
+    Sides,
     Source,
     admin,
     application,
@@ -47,34 +48,37 @@ def unequal(old: Source, stack: Stack) -> list[str]:
     return [one for one in found if one.startswith((f"{DATABASE}:", f"{ODD}:"))]
 
 
-def test_a_lived_in_database_moves_in_and_back_under_load(own_folder: Path) -> None:
-    with both_sides(own_folder) as (old, stack):
-        _what_is_in_the_way_is_named(old, stack)
-        with selling(old.application, application(stack)) as shop:
-            assert "following" in importing(stack)
-            del stack.environment["PGSTEAD_SOURCE"]
-            assert f"import of {DATABASE}: following" in str(stack.status(code=0)["imports"])
-            _change_what_is_not_followed(old.application, "before")
-            assert shop.errors == []
-            importing(stack, "--cut-over")
-            shop.goes_on(1)
-            assert shop.lost(admin(stack)) == set()
-        _both_are_equal_but_for_the_ledger(old, stack)
-        with selling(application(stack), old.application) as later:
-            _change_what_is_not_followed(application(stack), "after")
-            sql(application(stack), "INSERT INTO events VALUES (1, '2026-03-04', 'after')")
-            sql(application(stack), "DELETE FROM orders WHERE id % 7 = 0")
-            assert "_returned_" in importing(stack, "--back")
-            later.goes_on(1)
-        assert shop.lost(old.uri()) | later.lost(old.uri()) == set()
-        assert sql(old.uri(), "SELECT count(*) FROM orders WHERE id % 7 = 0") == 0
-        sql(old.application, "INSERT INTO events VALUES (2, '2026-03-04', 'back')")
-        assert sql(old.uri(), "SELECT array_agg(id ORDER BY id) FROM tally") == [1, 2]
-        assert sql(old.uri(), "SELECT count(*) FROM staging WHERE what = 'after'") == 1
-        assert sql(old.uri(), "SELECT lo_get(body) FROM documents WHERE name = 'after'") == b"after"
-        assert sql(old.uri(), f"SELECT array_agg(convalidated) {FOREIGN_KEYS}") == [True, True]
-        assert sql(old.uri(), LEFT_IN_SOURCE) == []
-        assert stack.status()["imports"] == []
+def test_a_lived_in_database_moves_in_and_back_under_load(sides: Sides) -> None:
+    old, stack = sides.source, sides.stack
+    old.fill()
+    stack.environment["PGSTEAD_SOURCE"] = old.login
+    sql(sides.admin, f"CREATE DATABASE {DATABASE} OWNER shopkeeper", "postgres")
+    _what_is_in_the_way_is_named(old, stack)
+    with selling(old.application, application(stack)) as shop:
+        assert "following" in importing(stack)
+        del stack.environment["PGSTEAD_SOURCE"]
+        assert f"import of {DATABASE}: following" in str(stack.status(code=0)["imports"])
+        _change_what_is_not_followed(old.application, "before")
+        assert shop.errors == []
+        importing(stack, "--cut-over")
+        shop.goes_on(1)
+        assert shop.lost(admin(stack)) == set()
+    _both_are_equal_but_for_the_ledger(old, stack)
+    with selling(application(stack), old.application) as later:
+        _change_what_is_not_followed(application(stack), "after")
+        sql(application(stack), "INSERT INTO events VALUES (1, '2026-03-04', 'after')")
+        sql(application(stack), "DELETE FROM orders WHERE id % 7 = 0")
+        assert "_returned_" in importing(stack, "--back")
+        later.goes_on(1)
+    assert shop.lost(old.uri()) | later.lost(old.uri()) == set()
+    assert sql(old.uri(), "SELECT count(*) FROM orders WHERE id % 7 = 0") == 0
+    sql(old.application, "INSERT INTO events VALUES (2, '2026-03-04', 'back')")
+    assert sql(old.uri(), "SELECT array_agg(id ORDER BY id) FROM tally") == [1, 2]
+    assert sql(old.uri(), "SELECT count(*) FROM staging WHERE what = 'after'") == 1
+    assert sql(old.uri(), "SELECT lo_get(body) FROM documents WHERE name = 'after'") == b"after"
+    assert sql(old.uri(), f"SELECT array_agg(convalidated) {FOREIGN_KEYS}") == [True, True]
+    assert sql(old.uri(), LEFT_IN_SOURCE) == []
+    assert stack.status()["imports"] == []
 
 
 def _what_is_in_the_way_is_named(old: Source, stack: Stack) -> None:
