@@ -1,15 +1,15 @@
-"""What a dump of one database lacks: the roles, and the database's own properties."""
+"""The source's roles, which a dump of one database lacks."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
-from pgstead.clusters.imports.sides import Database, ServerError, literal
+from pgstead.clusters.imports import settings
+from pgstead.clusters.imports.sides import Database, literal
 
 PROVIDERS = re.compile(r"rds|cloudsql|alloydb|azure|_?aiven|supabase_|neon_|cloud_admin$")
 """Roles of managed services. They may own objects or hold grants, so they come without a login."""
@@ -33,19 +33,6 @@ SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), bool_or(admin_option),
   bool_or((to_jsonb(m) ->> 'inherit_option')::bool), bool_or((to_jsonb(m) ->> 'set_option')::bool)
 FROM pg_auth_members m GROUP BY 1, 2"""
 
-_SETTINGS = """
-SELECT CASE WHEN setrole <> 0 THEN pg_get_userbyid(setrole)::text END, unnest(setconfig)
-FROM pg_db_role_setting WHERE setdatabase = {database}"""
-
-_PRIVILEGES = """
-SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
-  CASE WHEN is_grantable THEN 'WITH GRANT OPTION' ELSE '' END
-FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba)))
-WHERE datname = current_database()"""
-
-_PROVIDERS_SINCE = 15
-_OF_THE_MACHINE = ("default_tablespace", "temp_tablespaces")
-
 
 @dataclass(frozen=True, slots=True)
 class Role:
@@ -56,18 +43,6 @@ class Role:
     mighty: bool
     verifier: str | None
     attributes: str
-
-
-@dataclass(frozen=True, slots=True)
-class Properties:
-    """A database's encoding and locale as `options` of CREATE DATABASE, and what else it has."""
-
-    options: str
-    owner: str
-    connection_limit: int
-    comment: str | None
-    privileges: list[Any]
-    settings: list[Any]
 
 
 def roles(server: Database) -> list[Role]:
@@ -121,78 +96,10 @@ def copy_roles(
             options += [] if inherit is None else [f"INHERIT {inherit}", f"SET {may_set}"]
             given = f"WITH {', '.join(options)}" if options else ""
             target.rows(f"GRANT {quote_ident(group)} TO {quote_ident(member)} {given}")
-    settings = [one for one in source.rows(_SETTINGS.format(database=0)) if one[0] in theirs]
-    return list(_set(target, settings))
+    return settings.give(target, [one for one in settings.stored(source) if one.role in theirs])
 
 
 def shut_out(source: Database, target: Database) -> list[str]:
     """The roles that can log in to the source, and have no password in the target."""
     there = {one.name for one in roles(target) if one.verifier}
     return [one.name for one in roles(source) if one.login and one.name not in there]
-
-
-def properties(database: Database) -> Properties:
-    """Those of the session's database."""
-    ((row, encoding, owner, comment),) = database.rows(
-        "SELECT to_jsonb(d), pg_encoding_to_char(encoding), pg_get_userbyid(datdba),"
-        " shobj_description(oid, 'pg_database') FROM pg_database d"
-        " WHERE datname = current_database()"
-    )
-    options = {"ENCODING": encoding, "LC_COLLATE": row["datcollate"], "LC_CTYPE": row["datctype"]}
-    provider = {"i": "icu", "b": "builtin"}.get(row.get("datlocprovider"))
-    if provider:
-        locale = row.get("datlocale") or row["daticulocale"]
-        options |= {"LOCALE_PROVIDER": provider, f"{provider}_LOCALE": locale}
-    if row.get("daticurules"):
-        options["ICU_RULES"] = row["daticurules"]
-    return Properties(
-        " ".join(f"{key} {literal(value)}" for key, value in options.items()),
-        owner,
-        row["datconnlimit"],
-        comment,
-        database.rows(_PRIVILEGES),
-        database.rows(_SETTINGS.format(database=row["oid"])),
-    )
-
-
-def create_database(server: Database, name: str, like: Properties) -> None:
-    """An empty one that only superusers can enter."""
-    libc = server.major >= _PROVIDERS_SINCE and "LOCALE_PROVIDER" not in like.options
-    server.rows(
-        f"CREATE DATABASE {quote_ident(name)} TEMPLATE template0 OWNER {quote_ident(like.owner)}"
-        f" CONNECTION LIMIT 0 {like.options} {'LOCALE_PROVIDER libc' if libc else ''}"
-    )
-
-
-def give_properties(server: Database, name: str, like: Properties, superuser: str) -> list[str]:
-    """All but its limit of connections; returns the settings that the server refuses."""
-    database = f"DATABASE {quote_ident(name)}"
-    server.rows(
-        f"ALTER {database} OWNER TO {quote_ident(like.owner)};"
-        f"REVOKE ALL ON {database} FROM PUBLIC; COMMENT ON {database} IS {literal(like.comment)};"
-        + "".join(f"GRANT {a} ON {database} TO {b} {c};" for a, b, c in like.privileges)
-    )
-    return list(_set(server, [one for one in like.settings if one[0] != superuser], database))
-
-
-def _set(server: Database, settings: list[Any], database: str = "") -> Iterator[str]:
-    for role, setting in settings:
-        name, _, value = setting.partition("=")
-        whose = database
-        if role:
-            whose = f"ROLE {quote_ident(role)}" + (f" IN {database}" if database else "")
-        statement = f"ALTER {whose} SET {quote_ident(name)} = {literal(value)}"
-        if name == "search_path":  # a list, which is stored with its quotes
-            statement = (
-                f"SELECT set_config('search_path', {literal(value)}, true);"
-                f"ALTER {whose} SET search_path FROM CURRENT"
-            )
-        try:
-            if name in _OF_THE_MACHINE or name.endswith("preload_libraries"):
-                yield f"{name} of {role or 'the database'}"
-            else:
-                server.rows(statement)
-        except ServerError as error:
-            if error.code is None:
-                raise
-            yield f"{name} of {role or 'the database'}"

@@ -18,7 +18,15 @@ from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import counted, some
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.imports import catalog, changes, contents, fence, replication, roles
+from pgstead.clusters.imports import (
+    catalog,
+    changes,
+    contents,
+    fence,
+    properties,
+    replication,
+    roles,
+)
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
@@ -286,7 +294,7 @@ class Import:
             one.identities = {t.name: t.identity for t in followed if t.needs_identity}
             one.follows = bool(followed)
             self._note()
-            roles.create_database(ends.here, one.own, roles.properties(source))
+            properties.create_database(ends.here, one.own, properties.read(source))
             if followed:
                 self.say(f"{one.source}: publish {counted(len(followed), 'table')}")
                 replication.publish(source, followed)
@@ -435,19 +443,19 @@ class Import:
 
     def _move(self) -> float:
         """The sessions last from the comparison on: a failover of either side ends them."""
-        ends, databases = self.ends, self.record.databases
+        ends, moving = self.ends, self.record.databases
         self._copy_roles()
         self._must_admit_clients()
         with ExitStack() as sessions:
-            for one in databases:
+            for one in moving:
                 if not one.copied or not has_database(ends.here, one.own):
                     raise Refused(f"{one.source} is not copied yet", hint="run `pgstead import`")
-            pairs = [sessions.enter_context(self._pair(one)) for one in databases]
+            pairs = [sessions.enter_context(self._pair(one)) for one in moving]
             for pair in pairs:
                 if reason := self._follow_and_compare(pair):
                     raise Refused(f"{pair.moving.source}: {reason}", hint=AGAIN)
                 pair.moving.timeline = pair.copy.value(_TIMELINE)
-            properties = [self._prepare(pair) for pair in pairs]
+            wanted = [self._prepare(pair) for pair in pairs]
             for pair in (one for one in pairs if one.moving.follows):
                 replication.catch_up(pair.source, pair.copy, pair.moving.own)
             self._note(Stage.CLOSING)
@@ -459,14 +467,14 @@ class Import:
                     fence.close(self.home, pair.moving.source, keep=[pair.source.pid])
                 for pair in pairs:
                     self._complete(pair)
-                for one, like in zip(databases, properties, strict=True):
+                for one, like in zip(moving, wanted, strict=True):
                     superuser = ends.servers.access.superuser.name
-                    self._not_set(roles.give_properties(ends.here, one.own, like, superuser))
+                    self._not_set(properties.give(ends.here, one.own, like, superuser))
                 for pair in pairs:
                     fence.close(ends.here, pair.moving.own, keep=[pair.copy.pid])
                 self._note(Stage.OPENING)
         with self._in_haste():
-            self._rename(databases)
+            self._rename(moving)
         return time.monotonic() - began
 
     def _must_admit_clients(self) -> None:
@@ -480,7 +488,7 @@ class Import:
         if lacking:
             self.notes.append(f"these roles cannot log in here: {some(lacking)}; {roles.REMEDY}")
 
-    def _prepare(self, pair: _Pair) -> roles.Properties:
+    def _prepare(self, pair: _Pair) -> properties.Properties:
         """Everything that can be done while the source still serves."""
         one, here = pair.moving, self.ends.here
         if staying := fence.staying(self.home, one.source):
@@ -496,7 +504,7 @@ class Import:
                 replication.follow(pair.copy, one.own, self.ends.subscribed(one.source))
         if has_database(here, one.target):
             self._drop_if_empty(one.target)
-        like = roles.properties(pair.source)
+        like = properties.read(pair.source)
         one.read_only = fence.is_read_only(self.home, one.source)
         one.connection_limit = like.connection_limit
         return like
