@@ -210,6 +210,7 @@ NAMES = {
         " given_parameters PostgresProvider earlier_passwords shut_out connected changing"
         " NotInEffect read_back disagreements find_primary wait_primary wait_answers"
     },
+    "operations.imports.checks": {"operations.imports.logins": "new_roles"},
     "operations.maintenance": {"computer": "BOOT_ID"},
     "operations.preflight": {
         "operations.backups.pgbackrest_release": "check_sftp=check_pgbackrest"

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 
 from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres import role_code
-from pgstead.clusters.imports import catalog, fence, roles
+from pgstead.clusters.imports import catalog, fence
 from pgstead.clusters.imports.catalog import OWN, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
 from pgstead.errors import CommandFailed, SpecError
+from pgstead.operations.imports import logins
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record
 
@@ -29,6 +30,19 @@ _DATABASES = """
 SELECT datname, datallowconn AND has_database_privilege(oid, 'CONNECT'),
   pg_has_role(datdba, 'USAGE')
 FROM pg_database WHERE NOT datistemplate ORDER BY 1"""
+
+_OF_PROVIDERS = (
+    "rdsadmin",
+    "cloudsqladmin",
+    "alloydbadmin",
+    "alloydbmetadata",
+    "_aiven",
+    "_dodb",
+    "_supabase",
+    "azure_maintenance",
+    "azure_sys",
+)
+"""Databases that managed services keep for themselves."""
 
 _REPLICATION = """
 SELECT current_setting('wal_level'),
@@ -128,7 +142,10 @@ def check(
                     f"{one.source}: another import reads it; if that is gone, DROP PUBLICATION"
                     f" {NAME} and its slot"
                 )
-    _of_roles(ends, server, checked)
+    of_roles = logins.check(ends, server, chosen)
+    checked.roles = of_roles.roles
+    checked.problems += of_roles.problems
+    checked.notes += of_roles.notes
     checked.notes += _other_settings(ends, record.home)
     if not begun:
         checked.problems += _of_machine(ends, server, record.home, checked)
@@ -144,7 +161,7 @@ def _chosen(ends: Ends, server: Database, names: Sequence[str], checked: Checked
     there = {name: rights for name, *rights in server.rows(_DATABASES)}
     if not names:
         names = [one for one, (_, owned) in there.items() if owned and one != "postgres"]
-        names = [one for one in names if not roles.PROVIDERS.match(one)]
+        names = [one for one in names if one not in _OF_PROVIDERS]
         if left := [one for one in there if one not in names]:
             checked.notes.append(f"not imported unless named with --database: {some(left)}")
         if not names:
@@ -297,30 +314,6 @@ def _of_contents(ends: Ends, database: Database) -> Iterator[str]:
                 f"the stack's machines lack the locale {locale}: name it as the `locale` of an"
                 " empty database in the stack file, and run `pgstead up`"
             )
-
-
-def new_roles(ends: Ends, server: Database) -> list[roles.Role]:
-    """The source's roles that the target lacks."""
-    there = set(ends.here.column("SELECT rolname FROM pg_roles"))
-    return [one for one in roles.roles(server) if one.name not in there]
-
-
-def _of_roles(ends: Ends, server: Database, checked: Checked) -> None:
-    new = new_roles(ends, server)
-    checked.roles = [one.name for one in new]
-    coming = {one.name for one in new if one.verifier}
-    lacking = [one for one in roles.shut_out(server, ends.here) if one not in coming]
-    logins = (one.name for one in roles.roles(server) if one.login)
-    kept = [one for one in logins if one not in coming and one not in lacking]
-    findings = {
-        "these roles get no password, since theirs is md5 or cannot be read; before the cut-over,"
-        f" {roles.REMEDY}": lacking,
-        "these roles lose SUPERUSER and REPLICATION, unless the stack file gives that": [
-            one.name for one in new if one.mighty
-        ],
-        "these roles exist in the target, and keep the passwords that they have there": kept,
-    }
-    checked.notes += (f"{words}: {some(names)}" for words, names in findings.items() if names)
 
 
 def _other_settings(ends: Ends, home: str) -> Iterator[str]:

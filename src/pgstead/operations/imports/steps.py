@@ -25,13 +25,12 @@ from pgstead.clusters.imports import (
     fence,
     properties,
     replication,
-    roles,
 )
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused, SpecError
-from pgstead.operations.imports import checks
+from pgstead.operations.imports import checks, logins
 from pgstead.operations.imports.checks import Checked, has_database
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
@@ -121,11 +120,19 @@ def start(
 
 
 def cut_over(
-    file: Path, *, url: str | None = None, accept: Callable[[str], bool], say: Say
+    file: Path,
+    *,
+    url: str | None = None,
+    accept: Callable[[str], bool],
+    say: Say,
+    force: bool = False,
 ) -> Imported | None:
-    """Close the source, prove that the target is equal, and open it. `accept` gets a question."""
+    """Close the source, prove that the target is equal, and open it. `accept` gets a question.
+
+    With `force`, it goes on although connected roles would lose their login or their rights.
+    """
     with _begun(file, url, say) as begun:
-        return begun.cut_over(accept)
+        return begun.cut_over(accept, force=force)
 
 
 def back(
@@ -235,7 +242,7 @@ class Import:
             raise self._is_over()
         self._reopen()
         fence.end_outage(self.ends.here)
-        self._copy_roles()
+        self._not_set(logins.copy_roles(self.ends, self.home, self.record))
         for one in self.record.databases:
             if reason := self._why_not_whole(one):
                 if one.copied:
@@ -256,20 +263,6 @@ class Import:
             f"the cut-over to {self.ends.session.stack.name} has taken place",
             hint=hints.get(self.record.stage, "`pgstead import --back` completes the return"),
         )
-
-    def _copy_roles(self) -> None:
-        self.record.roles += [
-            one.name
-            for one in checks.new_roles(self.ends, self.home)
-            if one.name not in self.record.roles
-        ]
-        self._note()
-        given = self.ends.servers.access.roles
-        made = [one for one in self.record.roles if all(one != each.name for each in given)]
-        listed = [one.name for one in given[1:] if not (one.managed_by_patroni or one.replication)]
-        self._not_set(roles.copy_roles(self.home, self.ends.here, made=made, listed=listed))
-        self.record.shut_out = roles.shut_out(self.home, self.ends.here)
-        self._note()
 
     def _not_set(self, settings: list[str]) -> None:
         if settings:
@@ -413,7 +406,7 @@ class Import:
 
     # -- the cut-over
 
-    def cut_over(self, accept: Callable[[str], bool]) -> Imported | None:
+    def cut_over(self, accept: Callable[[str], bool], *, force: bool = False) -> Imported | None:
         """Writes stop only for what does not grow with the followed tables."""
         seconds = None
         if self.record.stage in (Stage.RETURNING, Stage.RETURNED):
@@ -426,7 +419,7 @@ class Import:
                 self.say(f"there may be no way back: {reason}")
             if not accept(f"Close {self._names} on {self.ends.source}, and open the copy here?"):
                 return None
-            seconds = self._move()
+            seconds = self._move(force=force)
         if self.record.stage is Stage.OPENING:
             self._open()
             self._tidy()
@@ -441,11 +434,11 @@ class Import:
             for one in self.record.databases
         )
 
-    def _move(self) -> float:
+    def _move(self, *, force: bool) -> float:
         """The sessions last from the comparison on: a failover of either side ends them."""
         ends, moving = self.ends, self.record.databases
-        self._copy_roles()
-        self._must_admit_clients()
+        self._not_set(logins.copy_roles(self.ends, self.home, self.record))
+        self.notes += logins.must_admit(ends, self.home, self.record, force=force)
         with ExitStack() as sessions:
             for one in moving:
                 if not one.copied or not has_database(ends.here, one.own):
@@ -476,17 +469,6 @@ class Import:
         with self._in_haste():
             self._rename(moving)
         return time.monotonic() - began
-
-    def _must_admit_clients(self) -> None:
-        lacking = self.record.shut_out
-        for one in self.record.databases:
-            if used := [role for role in fence.clients(self.home, one.source) if role in lacking]:
-                raise Refused(
-                    f"{one.source} is used by roles that have no password here: {some(used)}",
-                    hint=f"the source serves as before; {roles.REMEDY}. Or end their sessions",
-                )
-        if lacking:
-            self.notes.append(f"these roles cannot log in here: {some(lacking)}; {roles.REMEDY}")
 
     def _prepare(self, pair: _Pair) -> properties.Properties:
         """Everything that can be done while the source still serves."""
@@ -800,10 +782,7 @@ class Import:
         fence.end_outage(self.ends.here)
         for one in self.record.databases:
             self._drop_copy(one)
-        listed = {one.name for one in self.ends.servers.access.roles}
-        for name in (one for one in self.record.roles if one not in listed):
-            with suppress(ServerError):  # it has got something of its own meanwhile
-                self.ends.here.rows(f"DROP ROLE IF EXISTS {quote_ident(name)}")
+        self.notes += logins.undo_roles(self.ends, self.record)
         return self._end("cancelled")
 
     def finish(self, accept: Callable[[str], bool]) -> Imported | None:
