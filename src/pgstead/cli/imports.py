@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pgstead.operations.imports.checks import Checked
-    from pgstead.operations.imports.steps import Imported
+    from pgstead.operations.imports.run import Imported
 
 _ENDS = {
     "following": "{}: copied, compared and following. Next: `pgstead import --cut-over`.",

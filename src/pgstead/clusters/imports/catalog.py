@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from pgstead.agent.postgres import role_code
 from pgstead.agent.upgrades.fallback import COMPARABLE, PUBLISHED
@@ -28,7 +28,9 @@ SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
   row_security_active(c.oid), c.relreplident,
   CASE WHEN published.oid IS NULL OR configured.oid IS NOT NULL OR generates_key THEN 'apart'
     WHEN identity IS NOT NULL THEN 'keyed' WHEN generates THEN 'apart'
-    WHEN key IS NOT NULL THEN 'whole' WHEN {COMPARABLE} THEN 'keyless' ELSE 'apart' END
+    WHEN key IS NOT NULL THEN 'whole' WHEN {COMPARABLE} THEN 'keyless' ELSE 'apart' END,
+  ARRAY(SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid
+    AND NOT attisdropped AND attgenerated = 's' ORDER BY attname)
 FROM pg_class c LEFT JOIN configured USING (oid) LEFT JOIN {PUBLISHED} ON published.oid = c.oid
 WHERE relkind = 'r' AND (c.oid IN (SELECT oid FROM relations) OR configured.oid IS NOT NULL)
 ORDER BY 1"""
@@ -109,7 +111,8 @@ class Table:
     """A table with rows of its own, by its quoted name; `where` selects those that are copied.
 
     Of its `kind`, replication finds the rows of `keyed` ones by an index. It needs the `whole` row
-    of others, also of `keyless` ones, and cannot carry those that are `apart`.
+    of others, also of `keyless` ones, and cannot carry those that are `apart`. Its stored
+    `generated` columns are not among its `columns`.
     """
 
     name: str
@@ -121,6 +124,7 @@ class Table:
     hides_rows: bool
     identity: str
     kind: str
+    generated: list[str] = field(default_factory=list)
 
     @property
     def can_follow(self) -> bool:
@@ -155,6 +159,13 @@ def exposed_code(database: Database, *, subscriber: int = 0) -> list[str]:
     """The objects whose code pg_restore, or a `subscriber` of that version, may run."""
     occasions = database.value(f"SET jit = off; {role_code.EXPOSED}")
     return role_code.exposed(occasions, subscriber=subscriber)
+
+
+def filled_views(database: Database) -> list[str]:
+    """The materialized views that are populated, the oldest first."""
+    return database.column(
+        f"{OWN} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"
+    )
 
 
 def published(database: Database) -> set[str]:

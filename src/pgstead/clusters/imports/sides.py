@@ -56,10 +56,14 @@ def own_name(stack: str, database: str) -> str:
 
 
 class Database:
-    """A session; each statement is committed by itself unless it is in a `transaction`."""
+    """A session; each statement is committed by itself unless it is in a `transaction`.
+
+    `computing` are the application's settings, with which written rows are checked and indexed.
+    """
 
     def __init__(self, watchdog: Watchdog, title: str) -> None:
         self.connection, self.watchdog, self.title = watchdog.connection, watchdog, title
+        self.computing: Mapping[str, str] = {}
 
     @contextmanager
     def errors(self) -> Iterator[None]:

@@ -9,62 +9,36 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
-from functools import cached_property
 from pathlib import Path
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import counted, some
-from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import (
     catalog,
-    changes,
     contents,
     fence,
     properties,
     replication,
 )
 from pgstead.clusters.imports.catalog import Table
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
-from pgstead.engine.secrets.materials import IMPORT_SOURCE
+from pgstead.clusters.imports.sides import NAME, Database, ServerError
 from pgstead.errors import PgsteadError, Refused, SpecError
 from pgstead.operations.imports import checks, logins
 from pgstead.operations.imports.checks import Checked, has_database
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
+from pgstead.operations.imports.rollback import Rollback
+from pgstead.operations.imports.run import CLOSED_SECONDS, Imported, Pair, Run, Say
 from pgstead.operations.session import open_session
-from pgstead.waiting import interruption, waiting_for
-
-Say = Callable[[str], None]
-
-CLOSED_SECONDS = 20.0
-"""How long the source stays closed for a copy that does not catch up, and either side for a
-statement that gets nowhere."""
+from pgstead.waiting import waiting_for
 
 AGAIN = "the source serves as before; `pgstead import` copies the database again"
 
 _PASSING = ("08", "40", "55", "57")
 """Classes of SQLSTATE: a lost connection, a deadlock, a lock, a shutdown."""
 
-_VIEWS = (
-    f"{catalog.OWN} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"
-)
 _TIMELINE = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)"
-
-
-@dataclass(frozen=True, slots=True)
-class Imported:
-    """How an import stands after a command; `seconds` is how long neither side took writes.
-
-    `stage` is following, copied, moved, returned, cancelled or finished.
-    """
-
-    stage: str
-    databases: tuple[str, ...]
-    seconds: float | None = None
-    notes: tuple[str, ...] = ()
 
 
 def check(
@@ -179,60 +153,17 @@ def _changed(names: list[str]) -> str:
     return f"its schema has changed ({some(names) or 'a definition, privilege or comment'})"
 
 
-@dataclass(slots=True)
-class _Pair:
-    """Sessions in a database and in its copy. Tables that are `left` are not known to be equal."""
-
-    moving: Moving
-    source: Database
-    copy: Database
-    left: list[Table] = field(default_factory=list)
-
-
-@dataclass
-class Import:
+class Import(Run):
     """An import that has begun."""
 
-    ends: Ends
-    record: Record
-    say: Say
-    notes: list[str] = field(default_factory=list)
-
-    def __post_init__(self) -> None:
-        self.ends.source = replace(self.ends.source, home=self.record.home)
-
-    @cached_property
-    def home(self) -> Database:
-        """A session in the source, outside the imported databases."""
-        found = self.ends.there(self.record.home)
-        if found.value(checks.SYSTEM) != self.record.system:
-            raise Refused(
-                f"{self.ends.source} is not the server from which the import began",
-                hint="give the URL of that one",
-            )
-        self.ends.complete_source(found)
-        self.ends.remember_source()
-        return found
-
-    def _note(self, stage: Stage | None = None) -> None:
-        self.record.write(self.ends.session, stage)
-
-    def _result(self, stage: str, seconds: float | None = None) -> Imported:
-        names = tuple(one.target for one in self.record.databases)
-        return Imported(stage, names, seconds, tuple(dict.fromkeys(self.notes)))
-
-    @property
-    def _names(self) -> str:
-        return some([one.source for one in self.record.databases])
-
     @contextmanager
-    def _pair(self, one: Moving) -> Iterator[_Pair]:
+    def _pair(self, one: Moving) -> Iterator[Pair]:
         fence.reopen(self.ends.here, one.own, read_only=False)  # a failed cut-over has closed it
         with (
             self.ends.source.database(one.source) as source,
             self.ends.copy(one.own) as copy,
         ):
-            yield _Pair(one, source, copy)
+            yield Pair(one, source, copy)
 
     # -- copying
 
@@ -253,16 +184,6 @@ class Import:
                     raise Refused(f"{one.source}: {reason}", hint=AGAIN)
         follows = any(one.follows for one in self.record.databases)
         return self._result("following" if follows else "copied")
-
-    def _is_over(self) -> Refused:
-        hints = {
-            Stage.OPENING: "`pgstead import --cut-over` completes it",
-            Stage.MOVED: "`pgstead import --finish` ends the import, and `--back` returns",
-        }
-        return Refused(
-            f"the cut-over to {self.ends.session.stack.name} has taken place",
-            hint=hints.get(self.record.stage, "`pgstead import --back` completes the return"),
-        )
 
     def _not_set(self, settings: list[str]) -> None:
         if settings:
@@ -330,7 +251,7 @@ class Import:
                 hint="the source serves as before; `pgstead import --back` undoes the import",
             )
 
-    def _follow_and_compare(self, pair: _Pair, *, of_copy: bool = False) -> str:
+    def _follow_and_compare(self, pair: Pair, *, of_copy: bool = False) -> str:
         """Why the copy is of no use; empty if all that it follows is equal. Writes go on.
 
         `of_copy` is for `_schema_change`.
@@ -357,7 +278,7 @@ class Import:
             return "it has lost changes in a failover"
         return self._compare(pair, [each for each in tables if each.name in followed])
 
-    def _compare(self, pair: _Pair, tables: list[Table]) -> str:
+    def _compare(self, pair: Pair, tables: list[Table]) -> str:
         one, source, copy = pair.moving, pair.source, pair.copy
         with self.ends.source.database(one.source) as locker:
             for table in tables:
@@ -373,7 +294,7 @@ class Import:
                     return f"the rows of {table.name} differ"
         return ""
 
-    def _schema_change(self, pair: _Pair, *, of_copy: bool) -> str:
+    def _schema_change(self, pair: Pair, *, of_copy: bool) -> str:
         """What has changed in the source's schema since it was copied, or in that `of_copy`."""
         now = catalog.schema(pair.source)
         is_same = now.digest == pair.moving.copied
@@ -470,7 +391,7 @@ class Import:
             self._rename(moving)
         return time.monotonic() - began
 
-    def _prepare(self, pair: _Pair) -> properties.Properties:
+    def _prepare(self, pair: Pair) -> properties.Properties:
         """Everything that can be done while the source still serves."""
         one, here = pair.moving, self.ends.here
         if staying := fence.staying(self.home, one.source):
@@ -491,9 +412,9 @@ class Import:
         one.connection_limit = like.connection_limit
         return like
 
-    def _refresh(self, pair: _Pair) -> None:
+    def _refresh(self, pair: Pair) -> None:
         """Materialized views, with the tables' policies in force: the copy stops following."""
-        if not (views := pair.source.column(_VIEWS)):
+        if not (views := catalog.filled_views(pair.source)):
             return
         self.say(f"{pair.moving.source}: refresh {some(views)}")
         replication.halt(pair.copy, pair.moving.own)
@@ -517,7 +438,7 @@ class Import:
             )
         here.rows(f"DROP DATABASE {quote_ident(name)} WITH (FORCE)")
 
-    def _complete(self, pair: _Pair) -> None:
+    def _complete(self, pair: Pair) -> None:
         """Bring a copy up to its closed source, and prove that nothing is left out."""
         one, source, copy = pair.moving, pair.source, pair.copy
         if one.follows:
@@ -532,32 +453,6 @@ class Import:
             self._refresh(pair)
         replication.restore_identities(copy, one.identities)
 
-    @contextmanager
-    def _in_haste(self) -> Iterator[None]:
-        """While neither side takes writes."""
-        patience = self.ends.patience
-        usual = patience.seconds, patience.locks
-        patience.seconds = patience.locks = CLOSED_SECONDS
-        try:
-            yield
-        finally:
-            patience.seconds, patience.locks = usual
-
-    @contextmanager
-    def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
-        """Undo if anything fails, also by Ctrl-C: a side that was closed must serve again."""
-        try:
-            yield
-        except BaseException:
-            interruption.clear()
-            vars(self).pop("home", None)  # any session may be what has failed
-            self.ends.start_over()
-            try:
-                undo()
-            except PgsteadError as error:
-                self.say(f"it may still be closed ({error.message}); run the same command again")
-            raise
-
     def _reopen(self) -> None:
         if self.record.stage is Stage.CLOSING:
             self._open_source()
@@ -568,11 +463,6 @@ class Import:
                 for one in (each for each in self.record.databases if each.follows):
                     with self._pair(one) as pair:
                         replication.follow(pair.copy, one.own, self.ends.subscribed(one.source))
-
-    def _open_source(self) -> None:
-        with self.home.transaction():
-            for one in self.record.databases:
-                fence.reopen(self.home, one.source, read_only=one.read_only)
 
     def _open(self) -> None:
         """Complete an opening that was interrupted."""
@@ -608,159 +498,15 @@ class Import:
                 replication.unpublish(source, one.identities)
         self.ends.clean_machines()
 
-    @contextmanager
-    def _inside_source(self, one: Moving) -> Iterator[Database]:
-        """The only session in a closed database of the source."""
-        with ExitStack() as sessions:
-            fence.unlock(self.home, one.source)
-            keep = []
-            try:
-                source = sessions.enter_context(self.ends.source.database(one.source))
-                keep.append(source.pid)
-            finally:
-                fence.close(self.home, one.source, keep=keep)
-            yield source
-
     # -- the end
 
+    @property
+    def _rollback(self) -> Rollback:
+        return Rollback(self.ends, self.record, self.say, self.notes)
+
     def back(self, accept: Callable[[str], bool]) -> Imported | None:
-        """Write what differs to the source. That needs no slot, so it survives failovers."""
-        seconds = None
-        if self.record.stage is Stage.OPENING:
-            raise self._is_over()
-        if self.record.stage is not Stage.RETURNED:
-            self._serve_again()
-            self._warn_of_return()
-            if not accept(f"Close {self._names} here, and return to {self.ends.source}?"):
-                return None
-            seconds = self._return()
-        self._open_source()
-        fence.end_outage(self.ends.here)
-        for one in (each for each in self.record.databases if each.validations):
-            with (
-                self.ends.source.database(one.source) as source,
-                waiting_for(f"the foreign keys of {one.source} to be validated", LONGEST),
-            ):
-                for statement in one.validations:
-                    source.rows(statement)
-        self._put_aside()
-        return self._end("returned", seconds)
-
-    def _warn_of_return(self) -> None:
-        """The source is closed, so its objects are taken to be those that are here."""
-        for one in self.record.databases:
-            with self.ends.copy(one.target) as copy:
-                if code := catalog.exposed_code(copy):
-                    runner = "the source's login"
-                    self.say(f"{one.source}: {role_code.warning('the return', code, runner)}")
-
-    def _return(self) -> float:
-        """Writes stop only for the rows that have changed while all the others were copied."""
-        with self._or_else(self._give_up_return), ExitStack() as sessions:
-            pairs = [self._returning(one, sessions) for one in self.record.databases]
-            self._note(Stage.RETURNING)
-            watched = [self._copy_back(pair) for pair in pairs]
-            with self._in_haste():
-                fence.note_outage(self.ends.here)
-                self.say(f"close {self._names} here, and copy the last changes")
-                began = time.monotonic()
-                for pair in pairs:
-                    fence.close(self.ends.here, pair.moving.target, keep=[pair.copy.pid])
-                for pair, noted in zip(pairs, watched, strict=True):
-                    self._must_fit(pair)
-                    left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
-                    with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
-                        contents.make_equal(pair.copy, pair.source, left, in_haste=True)
-                self._note(Stage.RETURNED)
-                self._open_source()
-            seconds = time.monotonic() - began
-            for pair in pairs:
-                changes.unwatch(pair.copy)
-        return seconds
-
-    def _copy_back(self, pair: _Pair) -> dict[str, changes.Watched]:
-        name, tables = pair.moving.target, catalog.tables(pair.copy)
-        self.say(f"{name}: copy what has changed to the source, while writes go on")
-        watched = changes.watch(pair.copy, tables)
-        with pair.copy.snapshot(), waiting_for(f"the changes of {name}", LONGEST):
-            if tables:  # each read gives its lock back, and a snapshot does not hide a TRUNCATE
-                names = ", ".join(f"ONLY {table.name}" for table in tables)
-                pair.copy.rows(f"LOCK {names} IN ACCESS SHARE MODE")
-            contents.make_equal(pair.copy, pair.source, tables)
-        return watched
-
-    def _returning(self, one: Moving, sessions: ExitStack) -> _Pair:
-        if not (one.read_only or fence.is_read_only(self.home, one.source)):
-            raise Refused(
-                f"{one.source} was opened for writes in the source after the cut-over, and a"
-                " return would delete what was written there",
-                hint="this cluster serves as before. Save those rows, run ALTER DATABASE"
-                f" {quote_ident(one.source)} SET {fence.READ_ONLY} = on there, and try again",
-            )
-        source = sessions.enter_context(self._inside_source(one))
-        pair = _Pair(one, source, sessions.enter_context(self.ends.copy(one.target)))
-        self._must_fit(pair)
-        if not source.is_superuser:
-            one.validations = sorted({*one.validations, *contents.validations(source)})
-        if views := source.column(_VIEWS):
-            self.notes.append(f"{one.source}: refresh these materialized views: {some(views)}")
-        return pair
-
-    def _must_fit(self, pair: _Pair) -> None:
-        """Rows need the same tables on both sides; other objects are only named."""
-        theirs, ours = contents.both(catalog.schema, pair.source, pair.copy)
-        names = theirs.differences(ours)
-        if vital := [
-            one
-            for one in names
-            if one.startswith("columns of ")
-            or (one.startswith("sequence ") and one not in theirs.objects)
-        ]:
-            raise Refused(
-                f"{pair.moving.target}: the schema was changed since the cut-over: {some(vital)}",
-                hint="this cluster serves as before. Make the same change in the source (see"
-                " docs/import.md), or undo it here",
-            )
-        if names:
-            self.notes.append(f"{pair.moving.source}: these differ in the source: {some(names)}")
-
-    def _give_up_return(self) -> None:
-        """Writers that wait for a standby hold locks, so the triggers may have to stay."""
-        if self.record.stage is Stage.RETURNING:
-            self._open_target()
-            try:
-                self._unwatch()
-            except PgsteadError as error:
-                self.say(f"pgstead's triggers stay until `--back` or `--finish`: {error.message}")
-
-    def _serve_again(self) -> None:
-        if self.record.stage is Stage.RETURNING:
-            self._open_target()
-            self._unwatch()
-
-    def _open_target(self) -> None:
-        with self.ends.here.transaction():
-            fence.end_outage(self.ends.here)
-            for one in self.record.databases:
-                fence.reopen(self.ends.here, one.target, read_only=one.read_only)
-        self.say("this cluster serves as before")
-
-    def _unwatch(self) -> None:
-        for one in self.record.databases:
-            with self.ends.copy(one.target) as copy:
-                changes.unwatch(copy)
-        self._note(Stage.MOVED)
-
-    def _put_aside(self) -> None:
-        here = self.ends.here
-        closed = "SELECT datname FROM pg_database WHERE NOT datallowconn AND datname = "
-        for one in (
-            each for each in self.record.databases if here.value(closed + literal(each.target))
-        ):
-            start = one.target.encode()[:36].decode(errors="ignore")
-            kept = f"{start}_returned_{datetime.now(UTC):%Y%m%d_%H%M%S}"
-            here.rows(f"ALTER DATABASE {quote_ident(one.target)} RENAME TO {quote_ident(kept)}")
-            self.notes.append(f"the closed database {kept} stays here; drop it when you are sure")
+        """Return to the source, after the cut-over."""
+        return self._rollback.back(accept)
 
     def cancel(self, accept: Callable[[str], bool]) -> Imported | None:
         """The source comes first: its slots must go, whatever has become of this cluster."""
@@ -796,7 +542,7 @@ class Import:
             raise self._is_over()
         if not accept(f"Forget {self.ends.source}? You cannot return with --back afterwards."):
             return None
-        self._serve_again()
+        self._rollback.serve_again()
         if self.record.stage is Stage.OPENING:
             self._open()
             try:
@@ -806,10 +552,3 @@ class Import:
                 self.notes += self.record.left_in_source()
         self.notes += self.record.closed_in_source()
         return self._end("finished")
-
-    def _end(self, stage: str, seconds: float | None = None) -> Imported:
-        session = self.ends.session
-        session.importing.clear()
-        session.materials.forget(IMPORT_SOURCE)
-        session.materials.save()
-        return self._result(stage, seconds)

@@ -1,0 +1,163 @@
+"""The return to the source after a cut-over, with all that was written since."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import UTC, datetime
+
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.common.units import some
+from pgstead.agent.postgres import role_code
+from pgstead.clusters.backups.calls import LONGEST
+from pgstead.clusters.imports import catalog, changes, contents, fence
+from pgstead.clusters.imports.sides import literal
+from pgstead.errors import PgsteadError, Refused
+from pgstead.operations.imports.record import Moving, Stage
+from pgstead.operations.imports.run import Imported, Pair, Run
+from pgstead.waiting import waiting_for
+
+
+class Rollback(Run):
+    """`pgstead import --back` after the cut-over."""
+
+    def back(self, accept: Callable[[str], bool]) -> Imported | None:
+        """Write what differs to the source. That needs no slot, so it survives failovers."""
+        seconds = None
+        if self.record.stage is Stage.OPENING:
+            raise self._is_over()
+        if self.record.stage is not Stage.RETURNED:
+            self.serve_again()
+            self._warn_of_return()
+            if not accept(f"Close {self._names} here, and return to {self.ends.source}?"):
+                return None
+            seconds = self._return()
+        self._open_source()
+        fence.end_outage(self.ends.here)
+        for one in (each for each in self.record.databases if each.validations):
+            with (
+                self.ends.source.database(one.source) as source,
+                waiting_for(f"the foreign keys of {one.source} to be validated", LONGEST),
+            ):
+                for statement in one.validations:
+                    source.rows(statement)
+        self._put_aside()
+        return self._end("returned", seconds)
+
+    def _warn_of_return(self) -> None:
+        """The source is closed, so its objects are taken to be those that are here."""
+        for one in self.record.databases:
+            with self.ends.copy(one.target) as copy:
+                if code := catalog.exposed_code(copy):
+                    runner = "the source's login"
+                    self.say(f"{one.source}: {role_code.warning('the return', code, runner)}")
+
+    def _return(self) -> float:
+        """Writes stop only for the rows that have changed while all the others were copied."""
+        with self._or_else(self._give_up_return), ExitStack() as sessions:
+            pairs = [self._returning(one, sessions) for one in self.record.databases]
+            self._note(Stage.RETURNING)
+            watched = [self._copy_back(pair) for pair in pairs]
+            with self._in_haste():
+                fence.note_outage(self.ends.here)
+                self.say(f"close {self._names} here, and copy the last changes")
+                began = time.monotonic()
+                for pair in pairs:
+                    fence.close(self.ends.here, pair.moving.target, keep=[pair.copy.pid])
+                for pair, noted in zip(pairs, watched, strict=True):
+                    self._must_fit(pair)
+                    left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
+                    with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
+                        contents.make_equal(pair.copy, pair.source, left, in_haste=True)
+                self._note(Stage.RETURNED)
+                self._open_source()
+            seconds = time.monotonic() - began
+            for pair in pairs:
+                changes.unwatch(pair.copy)
+        return seconds
+
+    def _copy_back(self, pair: Pair) -> dict[str, changes.Watched]:
+        name, tables = pair.moving.target, catalog.tables(pair.copy)
+        self.say(f"{name}: copy what has changed to the source, while writes go on")
+        watched = changes.watch(pair.copy, tables)
+        with pair.copy.snapshot(), waiting_for(f"the changes of {name}", LONGEST):
+            if tables:  # each read gives its lock back, and a snapshot does not hide a TRUNCATE
+                names = ", ".join(f"ONLY {table.name}" for table in tables)
+                pair.copy.rows(f"LOCK {names} IN ACCESS SHARE MODE")
+            contents.make_equal(pair.copy, pair.source, tables)
+        return watched
+
+    def _returning(self, one: Moving, sessions: ExitStack) -> Pair:
+        if not (one.read_only or fence.is_read_only(self.home, one.source)):
+            raise Refused(
+                f"{one.source} was opened for writes in the source after the cut-over, and a"
+                " return would delete what was written there",
+                hint="this cluster serves as before. Save those rows, run ALTER DATABASE"
+                f" {quote_ident(one.source)} SET {fence.READ_ONLY} = on there, and try again",
+            )
+        source = sessions.enter_context(self._inside_source(one))
+        pair = Pair(one, source, sessions.enter_context(self.ends.copy(one.target)))
+        self._must_fit(pair)
+        if not source.is_superuser:
+            one.validations = sorted({*one.validations, *contents.validations(source)})
+        if views := catalog.filled_views(source):
+            self.notes.append(f"{one.source}: refresh these materialized views: {some(views)}")
+        return pair
+
+    def _must_fit(self, pair: Pair) -> None:
+        """Rows need the same tables on both sides; other objects are only named."""
+        theirs, ours = contents.both(catalog.schema, pair.source, pair.copy)
+        names = theirs.differences(ours)
+        if vital := [
+            one
+            for one in names
+            if one.startswith("columns of ")
+            or (one.startswith("sequence ") and one not in theirs.objects)
+        ]:
+            raise Refused(
+                f"{pair.moving.target}: the schema was changed since the cut-over: {some(vital)}",
+                hint="this cluster serves as before. Make the same change in the source (see"
+                " docs/import.md), or undo it here",
+            )
+        if names:
+            self.notes.append(f"{pair.moving.source}: these differ in the source: {some(names)}")
+
+    def _give_up_return(self) -> None:
+        """Writers that wait for a standby hold locks, so the triggers may have to stay."""
+        if self.record.stage is Stage.RETURNING:
+            self._open_target()
+            try:
+                self._unwatch()
+            except PgsteadError as error:
+                self.say(f"pgstead's triggers stay until `--back` or `--finish`: {error.message}")
+
+    def serve_again(self) -> None:
+        """Undo a return that was interrupted."""
+        if self.record.stage is Stage.RETURNING:
+            self._open_target()
+            self._unwatch()
+
+    def _open_target(self) -> None:
+        with self.ends.here.transaction():
+            fence.end_outage(self.ends.here)
+            for one in self.record.databases:
+                fence.reopen(self.ends.here, one.target, read_only=one.read_only)
+        self.say("this cluster serves as before")
+
+    def _unwatch(self) -> None:
+        for one in self.record.databases:
+            with self.ends.copy(one.target) as copy:
+                changes.unwatch(copy)
+        self._note(Stage.MOVED)
+
+    def _put_aside(self) -> None:
+        here = self.ends.here
+        closed = "SELECT datname FROM pg_database WHERE NOT datallowconn AND datname = "
+        for one in (
+            each for each in self.record.databases if here.value(closed + literal(each.target))
+        ):
+            start = one.target.encode()[:36].decode(errors="ignore")
+            kept = f"{start}_returned_{datetime.now(UTC):%Y%m%d_%H%M%S}"
+            here.rows(f"ALTER DATABASE {quote_ident(one.target)} RENAME TO {quote_ident(kept)}")
+            self.notes.append(f"the closed database {kept} stays here; drop it when you are sure")
