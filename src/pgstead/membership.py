@@ -149,6 +149,8 @@ class Role:
     connection_limit: int | None = None
     drop: bool = False
     createdb: bool | None = None
+    inherit: bool | None = None
+    bypassrls: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,6 +189,38 @@ def test_a_membership_ends_whoever_granted_it(server: Server) -> None:
         server.ask("guest", "grant shop to tenant")
 
 
+def test_inherit_holds_for_memberships_that_a_role_has_already(server: Server) -> None:
+    def converge(*, inherit: bool, bypassrls: bool) -> None:
+        access = PostgresAccess((Role("tenant", "word", inherit=inherit, bypassrls=bypassrls),))
+        with server.client() as client:
+            content.converge(client, access)
+            seen = dict(content.seen(client, access, str, lambda _: ()))
+        assert (seen["inherit:tenant"], seen["bypassrls:tenant"]) == (inherit, bypassrls)
+
+    server.ask("shop", "create table notes as select 1; alter table notes force row level security")
+    server.ask("shop", "alter table notes enable row level security")
+    server.ask("postgres", "grant shop to lead with admin option; grant shop to tenant")
+    server.ask("lead", "grant shop to tenant")
+    converge(inherit=False, bypassrls=True)
+    server.refuses("tenant", "table notes")
+    converge(inherit=True, bypassrls=True)
+    assert server.ask("tenant", "table notes") == [1]
+    converge(inherit=True, bypassrls=False)
+    assert server.ask("tenant", "table notes") == []
+    if server.ask("postgres", "select current_setting('server_version_num')::int >= 160000")[0]:
+        server.ask("postgres", "grant guest to tenant with admin true, inherit false, set false")
+        converge(inherit=True, bypassrls=False)
+        assert server.ask("tenant", "select pg_has_role('guest', 'usage')") == [False]
+        converge(inherit=False, bypassrls=False)
+        server.ask("postgres", "grant shop to tenant with inherit true")
+        access = PostgresAccess((Role("tenant", "word", inherit=False),))
+        with server.client() as client:
+            seen = dict(content.seen(client, access, str, lambda _: ()))
+        assert seen["inherit:tenant"] == "false, except for shop"
+        converge(inherit=False, bypassrls=False)
+        server.refuses("tenant", "table notes")
+
+
 def test_privileges_of_another_grantor_are_revoked(server: Server) -> None:
     reading = replace(SHOP, grants=(Grant("tenant", "read"),))
     server.grant(reading)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, LiteralString, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, LiteralString, NamedTuple
 from urllib.parse import quote
 
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
@@ -67,6 +67,13 @@ select 'access', null, null, error, null, line_number::text, null, null, line_nu
 A line without a file stands for a parameter that was taken out of one and waits for a restart.
 """
 
+_INHERITED_OTHERWISE: Final = """
+from pg_catalog.pg_auth_members as m
+where member = pg_authid.oid and (to_jsonb(m) ->> 'inherit_option')::bool <> rolinherit
+  and not to_jsonb(m) @> '{"inherit_option": false, "set_option": false}'"""
+"""A role's memberships that contradict its attribute INHERIT. One that only lets it manage the
+group, as CREATEROLE gives to a role's creator, is not meant to confer the group's rights."""
+
 
 class Denied(ClientError):
     """The server answered, and refuses this login."""
@@ -102,6 +109,8 @@ class RoleSeen:
     without those of `grants`.
     `expired` is when its password expired, if it has. `has_database` is whether it has the right to
     connect to any database, `has_postgres` to the one of that name.
+    Since PostgreSQL 16, each membership says whether it is inherited, and `inherit` is only the
+    default for new ones. It `inherits_otherwise` from the groups for which the two differ.
     """
 
     name: str
@@ -117,6 +126,9 @@ class RoleSeen:
     md5: bool = False
     has_database: bool = True
     has_postgres: bool = True
+    inherit: bool = True
+    bypassrls: bool = False
+    inherits_otherwise: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,7 +350,7 @@ class PostgresClient:
     def roles(self) -> dict[str, RoleSeen]:
         """All roles but PostgreSQL's own; a superuser sees the passwords' verifiers."""
         rows = self.rows(
-            "select rolname, rolcanlogin, rolsuper, rolreplication, rolpassword,"
+            "select rolname, rolcanlogin, rolsuper, rolreplication, rolpassword,"  # noqa: S608
             " pg_catalog.concat_ws(', ',"
             " 'until ' || nullif(rolvaliduntil, 'infinity')::pg_catalog.text,"
             " 'at most ' || nullif(rolconnlimit, -1) || ' at once'), rolconnlimit,"
@@ -350,7 +362,9 @@ class PostgresClient:
             " exists (select from pg_database as one where not datistemplate"
             " and has_database_privilege(pg_authid.oid, one.oid, 'connect')),"
             " exists (select from pg_database as one where datname = 'postgres'"
-            " and has_database_privilege(pg_authid.oid, one.oid, 'connect'))"
+            " and has_database_privilege(pg_authid.oid, one.oid, 'connect')),"
+            " rolinherit, rolbypassrls, array(select distinct pg_get_userbyid(roleid)::text"
+            f"{_INHERITED_OTHERWISE} order by 1)"
             " from pg_catalog.pg_authid where rolname !~ '^pg_'",
             GRANT_GROUPS,
         )
@@ -604,6 +618,23 @@ class PostgresClient:
     def allow_createdb(self, name: str, *, allowed: bool) -> None:
         """Set whether a role may create databases."""
         self._execute("alter role {} createdb" if allowed else "alter role {} nocreatedb", name)
+
+    def allow_bypassrls(self, name: str, *, allowed: bool) -> None:
+        """Set whether a role bypasses row-level security."""
+        self._execute("alter role {} bypassrls" if allowed else "alter role {} nobypassrls", name)
+
+    def set_inherit(self, name: str, *, inherit: bool) -> None:
+        """Set whether a role inherits from its groups, also from those that it has already."""
+        self._execute("alter role {} inherit" if inherit else "alter role {} noinherit", name)
+        memberships = self.rows(
+            "select pg_get_userbyid(roleid)::text, pg_get_userbyid(grantor)::text from pg_authid,"  # noqa: S608
+            f" lateral (select roleid, grantor {_INHERITED_OTHERWISE}) as other where rolname = %s",
+            name,
+        )
+        option: LiteralString = "true" if inherit else "false"
+        for group, grantor in memberships:
+            statement = f"grant {{}} to {{}} with inherit {option} granted by {{}}"
+            self._execute(statement, group, name, grantor)
 
     def end_expiry(self, name: str) -> None:
         """Have a role's password be valid for ever."""

@@ -53,6 +53,20 @@ class DeclaredRole(Model):
     generation: int = Field(
         1, ge=1, description="Raise it to replace the password that pgstead made with a new one."
     )
+    inherit: bool | None = Field(
+        None,
+        description=(
+            "Whether it has the rights of its groups without SET ROLE. By default that is left as"
+            " it is; a new role has them."
+        ),
+    )
+    bypassrls: bool | None = Field(
+        None,
+        description=(
+            "Whether it bypasses row-level security. By default that is left as it is; a new role"
+            " does not."
+        ),
+    )
 
 
 ALL_SCHEMAS = "*"

@@ -131,6 +131,12 @@ def _of_role(role: Role, digest: Digest) -> Iterator[tuple[str, Attribute]]:
     if role.createdb is not None:
         label = f"right of role {name} to create databases"
         yield f"createdb:{name}", Attribute(role.createdb, OnChange.RELOAD, label)
+    if role.inherit is not None:
+        label = f"inheritance of role {name} from its groups"
+        yield f"inherit:{name}", Attribute(role.inherit, OnChange.RELOAD, label)
+    if role.bypassrls is not None:
+        label = f"right of role {name} to bypass row-level security"
+        yield f"bypassrls:{name}", Attribute(role.bypassrls, OnChange.RELOAD, label)
 
 
 def _of_database(database: Database) -> Iterator[tuple[str, Attribute]]:
@@ -221,6 +227,11 @@ def _role_seen(
         yield f"connections:{role.name}", there.connection_limit
     if role.createdb is not None and not role.drop:
         yield f"createdb:{role.name}", there.createdb
+    if role.inherit is not None and not role.drop:
+        mixed = f"{str(there.inherit).lower()}, except for {listed(there.inherits_otherwise)}"
+        yield f"inherit:{role.name}", mixed if there.inherits_otherwise else there.inherit
+    if role.bypassrls is not None and not role.drop:
+        yield f"bypassrls:{role.name}", there.bypassrls
 
 
 def hindered(
@@ -407,3 +418,9 @@ def _role(server: PostgresClient, role: Role, there: RoleSeen | None) -> None:
         server.limit_connections(role.name, limit)
     if role.createdb is not None and role.createdb != bool(there and there.createdb):
         server.allow_createdb(role.name, allowed=role.createdb)
+    if role.inherit is not None and (
+        there is None or there.inherit != role.inherit or there.inherits_otherwise
+    ):
+        server.set_inherit(role.name, inherit=role.inherit)
+    if role.bypassrls is not None and role.bypassrls != bool(there and there.bypassrls):
+        server.allow_bypassrls(role.name, allowed=role.bypassrls)

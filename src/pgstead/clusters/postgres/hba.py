@@ -12,15 +12,18 @@ from pgstead.clients.postgres import AccessLine
 ENCRYPTED = ("host", "hostssl")
 """The types of lines that hold for connections with TLS."""
 
+_UNENCRYPTED = ("host", "hostnossl")
+
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A login over TLS: `groups` are the roles whose rights the role has, itself included."""
+    """A login: `groups` are the roles whose rights the role has, itself included."""
 
     role: str
     database: str
     address: str
     groups: Collection[str] = ()
+    tls: bool = True
 
 
 def decisive(lines: Iterable[AccessLine], attempt: Attempt) -> AccessLine | None:
@@ -31,7 +34,12 @@ def decisive(lines: Iterable[AccessLine], attempt: Attempt) -> AccessLine | None
 def by_host_name(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLine]:
     """The lines that may hold for it, by a host's name, samehost or samenet."""
     named = (line for line in lines if line.address not in (None, "all") and line.netmask is None)
-    return [line for line in named if _is_login(line, attempt)]
+    return from_anywhere(named, attempt)
+
+
+def from_anywhere(lines: Iterable[AccessLine], attempt: Attempt) -> list[AccessLine]:
+    """The lines that hold for it at some address."""
+    return [line for line in lines if _is_login(line, attempt)]
 
 
 def _holds(line: AccessLine, attempt: Attempt) -> bool:
@@ -40,7 +48,7 @@ def _holds(line: AccessLine, attempt: Attempt) -> bool:
 
 def _is_login(line: AccessLine, attempt: Attempt) -> bool:
     return (
-        line.kind in ENCRYPTED
+        line.kind in (ENCRYPTED if attempt.tls else _UNENCRYPTED)
         and any(_is_database(one, attempt) for one in line.databases)
         and any(_is_role(one, attempt) for one in line.roles)
     )

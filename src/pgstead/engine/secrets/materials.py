@@ -28,6 +28,9 @@ BACKUP_KEY, RECOVERY = "backup", "recovery"
 IMPORT_SOURCE = "import-source"
 """The connection string of the server that is being imported."""
 
+IMPORT_ROLES = "import-roles"
+"""What an import has changed in the stack's roles. Their settings may hold secrets."""
+
 BACKUP_PLACES = "backup-places"
 """What is remembered of repositories (`operations.backups.places`)."""
 
@@ -251,6 +254,14 @@ class StoredMaterials:
         lines = {line for value in values if "\n" in value for line in value.splitlines()}
         return {each for each in values | lines if each and not each.startswith("-----")}
 
+    def is_generated(self, password: str) -> bool:
+        """Whether pgstead has made this password up, so that it is not the stack file's."""
+        with self._guard:
+            rows = self._rows.of_kind("password").items()
+            return any(
+                row["password"] == password for name, row in rows if name not in self._passwords
+            )
+
     def made(self) -> tuple[str, ...]:
         """The authorities and passwords that were created since the last save, sorted."""
         with self._guard:
@@ -310,7 +321,7 @@ class StoredMaterials:
         stays, since they outlive the stack file's `backup`.
         """
         with self._guard:
-            for name in (BACKUP_PLACES, IMPORT_SOURCE):
+            for name in (BACKUP_PLACES, IMPORT_SOURCE, IMPORT_ROLES):
                 self._rows.ask(f"remembered/{name}")
             for name in (BACKUP_KEY, RECOVERY):
                 self._rows.ask(f"password/{name}")

@@ -96,4 +96,6 @@ def _role(
         connection_limit=role.connection_limit,
         drop=role.drop,
         createdb=role.createdb,
+        inherit=role.inherit,
+        bypassrls=role.bypassrls,
     )
