@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import psycopg
 import pytest
@@ -37,6 +38,14 @@ from support.swaps import (
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900)]
 
 Sites = tuple[Stack, Stack]
+
+OLD = {"owner": "app", "extensions": ["citext"], "grants": {"ada": "read"}}
+LISTED = {"roles": {"ada": {}}, "databases": {"old": OLD}}
+"""What the files of both sites have after a move."""
+
+
+def with_postgres(**keys: object) -> dict[str, Any]:
+    return {**SMALL, "postgres": {**SMALL["postgres"], **keys}}
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +86,7 @@ def move() -> Iterator[Move]:
             lived_in.before_backup(source.url, slot=False)
             follow = {"url": "${env:OLD}", "ca": f"${{file:{source.authority}}}"}
             site.environment["OLD"] = source.url
-            site.write({**SMALL, "postgres": {**SMALL["postgres"], "follow": follow}})
+            site.write(with_postgres(follow=follow))
             try:
                 site.up()
                 lived_in.after_backup(source.url)
@@ -89,7 +98,7 @@ def move() -> Iterator[Move]:
                     ledger.goes_on()
                 is_standby = source.sql("SELECT pg_is_in_recovery()") == [(True,)]
             finally:
-                site.write(SMALL)  # the source's authority goes with its folder
+                site.write(with_postgres(**LISTED))  # the source's authority goes with its folder
         site.up()
         changed = lived_in.differences(
             before, lived_in.contents(target), unlogged=False, slots=False
@@ -106,11 +115,33 @@ def test_a_server_that_is_followed_by_its_url_moves_in(move: Move) -> None:
 
 
 def test_sites_are_swapped_and_swapped_back(move: Move) -> None:
-    move.second.write(following(move.site))
+    move.second.write(following(move.site, with_postgres(**LISTED)))
     move.second.up()
     for site in (move.site, move.second):
         site.becomes_whole(120)
     swapped_and_back(move.site, move.second)
+    _differences_are_named(move.site, move.second)
+
+
+def _differences_are_named(first: Stack, second: Stack) -> None:
+    own = {"timezone": "Asia/Tokyo", "work_mem": "9MB", "app.key": "not to be shown"}
+    roles = {"ada": {"drop": True}, "bob": {}}
+    first.write(with_postgres(parameters=own, roles=roles, databases={"old": {"drop": True}}))
+    warned = " ".join(first.run("up", str(first.file), "--yes").stderr.split())
+    assert "still lists role ada" in warned
+    assert "still lists database old" in warned
+
+    done = second.run("promote", str(second.file), "--yes", "--format", "json")
+    found = {one["what"]: one for one in json.loads(done.stdout)["differences"]}
+    grant = "grant to role ada in database old"
+    assert found.keys() == {"app.key", "timezone", "role ada", "database old", grant, "role bob"}
+    assert "the swap changes timezone: Asia/Tokyo -> " in done.stderr
+    assert "role ada is in this site's file, but does not exist" in done.stderr
+    assert own["app.key"] not in done.stdout + done.stderr
+    planned = " ".join(second.run("plan", str(second.file), code=None).stdout.split())
+    assert "role ada did not exist when this site was promoted" in planned
+    assert "database old did not exist" in planned
+    assert "changed by hand" not in planned
 
 
 @pytest.mark.exhaustive

@@ -54,7 +54,8 @@ def promote(
     from pgstead.operations.promote import promote as run  # noqa: PLC0415
 
     def accept(planned: Promoting) -> bool:
-        warn([*planned.warnings, *([planned.loss] if yes and planned.loss else [])])
+        loss = [planned.loss] if yes and planned.loss else []
+        warn([*map(str, planned.differences), *planned.warnings, *loss])
         question = QUESTIONS["stop" if planned.stops else planned.way]
         return confirm(question.format(**asdict(planned), hosts=", ".join(planned.stops)), yes=yes)
 

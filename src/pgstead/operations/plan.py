@@ -99,6 +99,10 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         from pgstead.operations.backups import repository_change  # noqa: PLC0415 - start-up time
 
         made = repository_change.explained(session, made)
+    if changes_servers:
+        from pgstead.operations import site_differences  # noqa: PLC0415 - start-up time
+
+        made = site_differences.explained(session, made)
     made = tuning.explained(session, agents.offered(session, made))
     if changes_servers:
         made = client_impact.arranged(session, made)

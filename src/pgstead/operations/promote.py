@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -16,12 +16,13 @@ from pgstead.clusters.postgres import replay
 from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps
-from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.operations import rejoin, source
+from pgstead.errors import ClientError, NotReady, Refused, SpecError
+from pgstead.operations import rejoin, site_differences, source
 from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import open_session
+from pgstead.operations.site_differences import SiteDifference
 from pgstead.operations.site_pair import Pair, open_pair
 
 COMMAND = "promote"
@@ -44,7 +45,8 @@ class Wanted:
 class Promoting:
     """What is about to be done. `loss` says what that may lose; `warnings` what else to know.
 
-    `stops` are the hosts of `follow.url` whose PostgreSQL pgstead stops.
+    `stops` are the hosts of `follow.url` whose PostgreSQL pgstead stops. `differences` are the
+    settings, roles and databases that this site has otherwise than the other.
     """
 
     stack: str
@@ -53,6 +55,7 @@ class Promoting:
     loss: str = ""
     warnings: tuple[str, ...] = ()
     stops: tuple[str, ...] = ()
+    differences: tuple[SiteDifference, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +64,7 @@ class Promoted:
 
     `seconds` is how long no site took writes; None if that is not known, or they never stopped.
     `last_commit` is the last transaction that had arrived from a site that was lost.
+    `differences` are those of `Promoting`.
     """
 
     stack: str
@@ -71,6 +75,7 @@ class Promoted:
     other_follows: bool
     last_commit: datetime | None = None
     warnings: tuple[str, ...] = ()
+    differences: tuple[SiteDifference, ...] = ()
 
 
 def promote(
@@ -125,6 +130,7 @@ class Promotion:
     _seconds: float | None = field(default=None, init=False)
     _other_follows: bool = field(default=False, init=False)
     _shutdown: Shutdown | None = field(default=None, init=False)
+    _differences: list[SiteDifference] = field(default_factory=list, init=False)
 
     def plan(self) -> Promoting:
         """Look at both sites. Raises as `promote` does, and changes nothing."""
@@ -159,12 +165,19 @@ class Promotion:
             self._shutdown, told = source.plan_shutdown(self.pair.session, here)
             stops = tuple(self._shutdown.servers) if self._shutdown else ()
             return Promoting(here.name, name, way, loss, told, stops)
-        return Promoting(here.name, name, way, loss, tuple(self._lost_slots()))
+        warnings = tuple(self._lost_slots())
+        try:
+            self._differences = list(self._compare())
+        except ClientError as error:
+            warnings += (f"the sites' settings and roles could not be compared: {error.message}",)
+        return Promoting(here.name, name, way, loss, warnings, (), tuple(self._differences))
 
     def steps(self) -> Steps:
         """The steps of the way that was planned."""
+        self._record_content()
         with replay.unhindered(self.pair.here.scope) if self.ours.follows else nullcontext():
             yield from self._steps()
+        self._record_content()  # with what was still on its way
 
     def _steps(self) -> Steps:
         pair, way = self.pair, self.way
@@ -212,7 +225,30 @@ class Promotion:
             self._other_follows,
             lead.last_commit if lead and self.way is Way.FORCE else None,
             warnings,
+            tuple(self._differences),
         )
+
+    @property
+    def _takes_over_from_stack(self) -> bool:
+        return self.pair.is_stack and self.way in (Way.SWAP, Way.FORCE)
+
+    def _compare(self) -> Iterator[SiteDifference]:
+        if not self._takes_over_from_stack:
+            return
+        here, other, leader = self.pair.here.scope, self.pair.other, self.ours.leader
+        if other and self.theirs and self.theirs.lead:
+            yield from site_differences.of_settings(here, leader, other.scope, self.theirs.leader)
+        content = site_differences.of_content(self.pair.session, here, leader)
+        yield from site_differences.named(content)
+        if other:
+            yield from site_differences.unlisted(here.access, other.scope.access)
+
+    def _record_content(self) -> None:
+        if self._takes_over_from_stack:
+            session, here = self.pair.session, self.pair.here.scope
+            with suppress(ClientError):
+                content = site_differences.of_content(session, here, self.ours.leader)
+                site_differences.record(session, here, content)
 
     def _needs_flag(self, loss: str) -> Refused:
         here, name = self.pair.here.name, self.pair.other_name

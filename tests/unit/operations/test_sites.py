@@ -129,6 +129,20 @@ def test_changes_that_wait_at_the_other_site_are_left_to_it(east: Path, west: Pa
     assert len(known.hosts) == 3
 
 
+def test_a_drop_warns_while_the_other_file_would_undo_it(east: Path, west: Path) -> None:
+    def warnings() -> str:
+        with open_session(east) as session:
+            plan.make(session)
+            return "".join(session.warnings)
+
+    write(east, roles={"ada": {"drop": True}})
+    assert "the file of west still lists role ada" in warnings()
+    write(west, follow=FOLLOW, roles={"ada": {"drop": True}})
+    assert "role ada" not in warnings()
+    west.unlink()
+    assert "the file of west may still list role ada" in warnings()
+
+
 def test_a_site_whose_folder_is_lost_can_be_forgotten(east: Path, west: Path) -> None:
     shutil.rmtree(west.parent)
     assert pending(east) == []

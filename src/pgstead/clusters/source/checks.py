@@ -103,14 +103,18 @@ def _limits(source: Source, follower: Follower) -> Iterator[str]:
         )
 
 
+def is_of_the_machine(name: str) -> bool:
+    """Whether a setting stays with its server. So do commands, which may hold passwords."""
+    is_command = name.endswith(("command", "conninfo"))
+    return bool(fixed(name)) or name.startswith(_OF_THE_MACHINE) or is_command
+
+
 def _settings(source: Source, follower: Follower) -> Iterator[str]:
-    """Commands are never shown: they may hold passwords."""
     own = follower.parameters
     others = {
         name: one.value
         for name, one in sorted(source.settings.items())
-        if one.chosen and not fixed(name) and name not in (*PRIMARY_FIRST, _PRELOAD)
-        if not name.startswith(_OF_THE_MACHINE) and not name.endswith(("command", "conninfo"))
+        if one.chosen and not is_of_the_machine(name) and name not in (*PRIMARY_FIRST, _PRELOAD)
         if name not in own or not same(one.kind, one.unit, one.value, own[name])
     }
     if others:
