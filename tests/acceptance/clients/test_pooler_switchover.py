@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import closing
 
 import psycopg
 import pytest
 
-from support.members import eventually
+from support.members import eventually, members
 from support.stack import Stack
 from support.stack_edits import require
 from support.strict_clients import unnoticed
@@ -56,3 +57,26 @@ def test_long_transactions_and_a_report_that_holds_up_the_replay(stack: Stack) -
             report.execute("SELECT")
         assert client.execute("TABLE long").fetchall() == [("finishing",)]
         client.execute("DROP TABLE reported, long")
+
+
+def test_poolers_are_paused_although_patroni_has_not_read_its_hook(stack: Stack) -> None:
+    """As after an `up` that was killed between writing the files and reloading Patroni."""
+    require(stack, load_balancer={"members": 1, "pooler": {"mode": "transaction"}})
+    leader, found = stack.leader(), members(stack)
+    file = stack.machine(leader) / "etc/patroni/patroni.yml"
+    rules = stack.machine(leader) / "var/lib/postgresql/data/pg_hba.conf"
+
+    def reload() -> None:
+        before = rules.stat().st_mtime_ns
+        found.api(leader).reload()
+        eventually(lambda: rules.stat().st_mtime_ns > before, 60)
+
+    whole = file.read_text()
+    file.write_text(re.sub(r"  before_stop: .*\n", "", whole))
+    reload()
+    file.write_text(whole)
+    with unnoticed(stack):
+        said = stack.run("switchover", "--yes").stdout
+    assert f"Patroni of {leader} has not read its new files" in " ".join(said.split())
+    stack.becomes_whole()
+    reload()

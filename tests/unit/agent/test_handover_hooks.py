@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ import pytest
 
 from pgstead.agent.handover import relay
 from pgstead.agent.handover.hooks import Hook
+from pgstead.agent.handover.main import _has_stop_hook
 from pgstead.modules.patroni_server.machine import _RELAYED
 
 USUAL = ("/bin/sh", "-c", "echo the usual guard; exit 7")
@@ -85,3 +87,17 @@ def test_a_guard_that_ends_without_a_verdict_allows_no_promotion(folder: str) ->
         assert hook.holds()
         hook.close()
         assert outcome(promotion) == (7, "the usual guard\n")
+
+
+@pytest.mark.parametrize(
+    ("hook", "read_after", "expected"),
+    [("before_stop", 1, True), ("before_stop", -1, False), ("pre_promote", 1, False)],
+)
+def test_the_stop_hook_counts_once_patroni_has_read_it(
+    tmp_path: Path, hook: str, read_after: int, *, expected: bool
+) -> None:
+    configuration, rules = tmp_path / "patroni.yml", tmp_path / "pg_hba.conf"
+    configuration.write_text(f"postgresql:\n  {hook}: relay\n")
+    rules.touch()
+    os.utime(rules, (0, configuration.stat().st_mtime + read_after))
+    assert _has_stop_hook(configuration, str(tmp_path)) is expected

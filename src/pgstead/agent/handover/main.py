@@ -299,6 +299,15 @@ class Handover:
         return not isinstance(answer, Exception)
 
 
+def _has_stop_hook(configuration: Path, data: str) -> bool:
+    """Whether Patroni has read a file that names the hook; an `up` may have been killed before.
+
+    Patroni does not tell, but it writes pg_hba.conf whenever it has read its files.
+    """
+    is_read = configuration.stat().st_mtime <= Path(data, "pg_hba.conf").stat().st_mtime
+    return is_read and b"\n  before_stop: " in configuration.read_bytes()
+
+
 def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
     """A `trial` changes nothing: it says which poolers this machine can pause, if it can act.
 
@@ -317,6 +326,9 @@ def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
     try:
         handover = Handover(member, balancers, request)
         if request.get("trial"):
+            if not _has_stop_hook(Path(file).with_name("patroni.yml"), member.data):
+                why = f"Patroni of {member.name} has not read its new files; see `pgstead plan`"
+                return {"refused": why}
             return dict(balancers.reached)
         fcntl.flock(os.open(member.sockets, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
         return handover.run()
