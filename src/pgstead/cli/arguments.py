@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import math
 import os
 import re
 import shlex
 import shutil
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -123,6 +123,18 @@ Recreate = Annotated[
 ]
 
 
+def _seconds(text: str) -> float:
+    """A number of seconds, or a duration with a unit; a day at most."""
+    from pgstead.timings import table  # noqa: PLC0415 - start-up time
+
+    for read in (float, table.seconds):
+        with suppress(ValueError):
+            if 0 <= (seconds := read(text)) <= table.seconds("1d"):
+                return seconds
+            break
+    raise typer.BadParameter(f"{text!r} is not 0 to 86400 seconds, or a duration like 90s or 5m")
+
+
 def _limit_waiting(
     context: typer.Context, param: typer.CallbackParam, seconds: float | None
 ) -> None:
@@ -130,8 +142,6 @@ def _limit_waiting(
     if seconds is not None:
         from pgstead.clusters.client_waits import waiting_for_clients  # noqa: PLC0415 - start-up
 
-        if not math.isfinite(seconds):
-            raise typer.BadParameter(f"{seconds} is not a number of seconds")
         context.with_resource(waiting_for_clients(**{param.name or "": seconds}))
 
 
@@ -140,8 +150,7 @@ WaitTransactions = Annotated[
     typer.Option(
         "--wait-transactions",
         metavar="SECONDS",
-        min=0,
-        max=86400,
+        parser=_seconds,
         help="How long to wait for long transactions before the leader stops; then they are"
         " rolled back (default: 10).",
         callback=_limit_waiting,
@@ -152,8 +161,7 @@ Drain = Annotated[
     typer.Option(
         "--drain",
         metavar="SECONDS",
-        min=0,
-        max=86400,
+        parser=_seconds,
         help="How long to wait for sessions to leave a standby or a host; the rest are ended"
         " (default: 5; in `maintenance` 30).",
         callback=_limit_waiting,

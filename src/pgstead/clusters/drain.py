@@ -7,6 +7,7 @@ in case pgstead is killed. One that cannot be asked holds up nothing.
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -33,6 +34,13 @@ take processor time from their pause."""
 
 _RETURN_SECONDS = 10.0
 """For HAProxy's checks to find a standby that Patroni already sees streaming."""
+
+_waits: list[float] = []
+
+
+def seconds_waited() -> float:
+    """A clock that runs only while this process waits for readers to leave."""
+    return sum(_waits)
 
 
 class Readers:
@@ -107,7 +115,9 @@ def drained(scope: PatroniScope, name: str) -> Iterator[None]:
         readers.await_alternative()
     renewal = threading.Thread(target=renew, name="drain", daemon=True)
     try:
+        began = time.monotonic()
         await_leaving(readers.drain, seconds, f"readers to leave {name}")
+        _waits.append(time.monotonic() - began)
         renewal.start()
         yield
     finally:

@@ -21,7 +21,7 @@ from pgstead.clusters import work
 from pgstead.clusters.balancer_drain import BalancerDrain
 from pgstead.clusters.client_waits import client_waits, waiting_for_clients
 from pgstead.clusters.decisions import decided
-from pgstead.clusters.drain import await_leaving, drained
+from pgstead.clusters.drain import await_leaving, drained, seconds_waited
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.etcd.view import glance, peer_url
@@ -106,7 +106,6 @@ def begin(
         planned = _planned(session, groups, host, machines)
         if not accept(planned):
             return None
-        draining.enter_context(waiting_for_clients(drain=planned.drain_seconds))
         steps = _stop(session, groups, planned, draining, say)
         if reboot:
             steps = chain(
@@ -287,7 +286,8 @@ def _stop(
 ) -> Steps:
     """The leader changes first, while the host's pooler can still be reached and paused.
 
-    `draining` is closed once the machines have stopped.
+    The successor's readers get a share of the drain's time at most, so that one who stays leaves
+    some to the host's clients. `draining` is closed once the machines have stopped.
     """
     host, machines = planned.host, planned.machines
     members = _members(groups, machines)
@@ -297,8 +297,12 @@ def _stop(
             decide, what=f"stopping {name}", hint=HINT, progress=work.of_groups(groups)
         )
     yield Step(f"note that {host} is in maintenance", partial(_note, session, host))
+    share, before = planned.drain_seconds / (len(planned.leads) + 1), seconds_waited()
+    draining.enter_context(waiting_for_clients(drain=share))
     for scope, member in members:
         yield from patroni_steps.make_rest(scope, member.name)
+    left = max(planned.drain_seconds - (seconds_waited() - before), 0.0)
+    draining.enter_context(waiting_for_clients(drain=left))
     yield Step(f"drain {host}", partial(_drain, balancer, members, draining, say))
     for layer in reversed(layers(groups.machines[name] for name in machines)):
         for scope, member in _members(groups, tuple(layer)):

@@ -20,6 +20,7 @@ from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.results import SwitchedOver
 from pgstead.operations.session import Session, open_session
 from pgstead.parallel import first_answer
+from pgstead.platforms.base import HasHosts
 
 NEVER = "nofailover"
 """Patroni's tag of a member that may not lead."""
@@ -45,6 +46,8 @@ def switchover(
         scope = scopes.get(view.scope) or scopes[members[0].scope]
         if leader is None or awaits_promotion(scope, leader.name):
             raise NotReady("there is no leader to replace", hint="see `pgstead status`")
+        if to and view.member(to) is None:
+            _refuse_host(session, scope, to)
         candidates = (to,) if to else _candidates(view)
         for name in candidates:
             _check(view, name)
@@ -121,6 +124,16 @@ def _may_choose(view: ClusterView) -> bool:
     """
     sort_alike = len({_worth(m)[0] for m in _able(view)}) == 1
     return not view.paused and all(m.serves for m in view.members) and sort_alike
+
+
+def _refuse_host(session: Session, scope: PatroniScope, name: str) -> None:
+    """Raise `SpecError` if that is the name of a member's host."""
+    platform = session.platform
+    if isinstance(platform, HasHosts) and name in platform.hosts:
+        for machine in platform.machines_on(name):
+            if member := scope.members.get(machine):
+                hint = f"its member is {member.name}: use `--to {member.name}`"
+                raise SpecError(f"{name} is a host, not a member", hint=hint)
 
 
 def _check(view: ClusterView, candidate: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from pgstead.cli.app import app
-from pgstead.clusters.client_waits import client_waits
+from pgstead.clusters.client_waits import ClientWaits, client_waits
 from pgstead.operations import maintenance
 from pgstead.operations.maintenance import Resting
 
@@ -53,8 +53,16 @@ def test_it_says_how_many_sessions_will_end(
 
 
 @pytest.mark.parametrize("command", ["maintenance", "up", "upgrade", "switchover"])
-@pytest.mark.parametrize("seconds", ["-1", "5s", "nan", "inf", "100000"])
+@pytest.mark.parametrize("seconds", ["-1", "5 min", "2d", "nan", "inf", "100000"])
 def test_a_bad_time_for_draining_is_refused(command: str, seconds: str) -> None:
     done = CliRunner().invoke(app, [command, f"--drain={seconds}"])
     assert done.exit_code == 2
     assert "Invalid value for '--drain'" in done.stderr
+    assert "seconds" in done.stderr
+
+
+def test_a_time_may_have_a_unit(monkeypatch: pytest.MonkeyPatch) -> None:
+    chosen: list[ClientWaits] = []
+    monkeypatch.setattr(maintenance, "begin", lambda *_, **__: chosen.append(client_waits()))
+    CliRunner().invoke(app, ["maintenance", "db1", "--wait-transactions=5m", "--drain=0"])
+    assert chosen == [ClientWaits(transactions=300, drain=0)]

@@ -1,13 +1,23 @@
-"""What other commands do while a host is in maintenance."""
+"""How long maintenance drains, and what other commands do with hosts."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from pgstead.errors import Refused
-from pgstead.operations.maintenance import begin
+from pgstead.clients.patroni import ClusterMember, ClusterView
+from pgstead.clusters import drain
+from pgstead.clusters.client_waits import client_waits
+from pgstead.clusters.groups import PatroniScope, group
+from pgstead.clusters.patroni import steps as patroni_steps
+from pgstead.engine.resource import Step
+from pgstead.errors import Refused, SpecError
+from pgstead.operations import maintenance, switchover
+from pgstead.operations.maintenance import Resting, begin
 from pgstead.operations.power import start
 from pgstead.operations.session import RESTORE, open_session
 from pgstead.operations.up import up
@@ -67,3 +77,42 @@ def test_what_needs_all_machines_is_refused(file: Path) -> None:
         open_session(file, command=RESTORE),
     ):
         pass
+
+
+@pytest.mark.parametrize(("readers_need", "waits"), [(0, [0, 30]), (4, [4, 26]), (99, [15, 15])])
+def test_the_successor_and_the_host_share_the_drain(
+    file: Path, monkeypatch: pytest.MonkeyPatch, readers_need: int, waits: list[int]
+) -> None:
+    """The clock runs only while sessions are waited for, and those of the host never leave."""
+    waited: list[float] = []
+
+    def await_leaving(_sessions: object, seconds: float, what: str) -> None:
+        waited.append(min(seconds, readers_need) if "postgres-3" in what else seconds)
+
+    def hand_over(scope: PatroniScope, _name: str) -> Iterator[Step]:
+        with drain.drained(scope, "postgres-3"):
+            yield from ()
+
+    monkeypatch.setattr(drain, "time", SimpleNamespace(monotonic=lambda: sum(waited)))
+    monkeypatch.setattr(drain, "_waits", [])
+    monkeypatch.setattr(drain, "await_leaving", await_leaving)
+    monkeypatch.setattr(patroni_steps, "make_rest", hand_over)
+    monkeypatch.setattr(maintenance, "_decisions", lambda *_: {})
+    planned = Resting("db1", ("postgres-1",), ("postgres-1",), drain_seconds=30)
+    with open_session(file) as session, ExitStack() as draining:
+        groups = group(session.machines, session.materials.server_passwords)
+        steps = maintenance._stop(session, groups, planned, draining, print)
+        next(step for step in steps if step.title == "drain db1").run()
+    assert waited == waits
+    assert client_waits().drain is None
+
+
+def test_a_switchover_to_a_host_names_its_member(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    view = ClusterView("rest", (ClusterMember("postgres-1", "leader", "running"),))
+    monkeypatch.setattr(switchover, "view_of", lambda _: view)
+    monkeypatch.setattr(switchover, "awaits_promotion", lambda *_: False)
+    with pytest.raises(SpecError, match="db3 is a host") as refused:
+        switchover.switchover(file, "db3", accept=lambda *_: True)
+    assert "--to postgres-3" in str(refused.value.hint)
