@@ -36,7 +36,7 @@ def import_(
     *,
     check: Annotated[
         bool,
-        typer.Option("--check", help="Only show what would be copied, and what is in the way."),
+        typer.Option("--check", help="Only rehearse the copy, and show what is in the way."),
     ] = False,
     cut_over: Annotated[
         bool, typer.Option("--cut-over", help="Close the source, compare, and open the copy.")
@@ -96,7 +96,7 @@ def import_(
     url, names = given_url(source_file), database or ()
     if check:
         with telling():
-            checked = steps.check(file, url=url, databases=names, offline=offline)
+            checked = steps.check(file, url=url, databases=names, offline=offline, trusted=yes)
         if form is Format.JSON:
             print_json(asdict(checked))
         else:

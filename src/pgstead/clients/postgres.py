@@ -404,7 +404,7 @@ class PostgresClient:
             " from pg_database as database where datname not in ('template0', 'template1')"
         )
         return {
-            name: DatabaseSeen(owner, _locale(columns), *more)
+            name: DatabaseSeen(owner, locale_name(columns), *more)
             for name, owner, columns, *more in rows
         }
 
@@ -798,7 +798,7 @@ class _Duplicate(ClientError):
     """What should be created exists."""
 
 
-def _locale(columns: Mapping[str, Any]) -> str:
+def locale_name(columns: Mapping[str, Any]) -> str:
     """A database's locale, from its columns in the catalogue, which differ between versions."""
     provider = columns.get("datlocprovider", "c")
     if provider == "i":

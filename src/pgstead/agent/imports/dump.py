@@ -24,6 +24,25 @@ from pgstead.agent.postgres.pgoptions import pgoptions
 
 JOBS = str(min(max(os.cpu_count() or 1, 2), 4))
 
+MOST_ERRORS = 10
+
+_STATEMENT = re.compile(r"\nCommand was: ((?:CREATE|ALTER|GRANT|REVOKE|COMMENT) [^(\n']*)")
+
+_ENTRY = re.compile(r"^(\d+;) \d+ \d+ (?!MATERIALIZED VIEW DATA )", re.MULTILINE)
+"""In the list of a dump's contents. pgstead refreshes the views itself, with their settings."""
+
+
+def _errors(program: str, output: str) -> list[str]:
+    """The first line of each message, and its object. Further lines quote statements and rows."""
+    messages = re.split(rf"^(?={program}: )", output, flags=re.MULTILINE)
+    messages = [one for one in messages if one.startswith(program)]
+    found = []
+    for message in [one for one in messages if one.startswith(f"{program}: error")] or messages:
+        line = message.splitlines()[0].replace("error: could not execute query: ERROR:  ", "")
+        making = _STATEMENT.search(message)
+        found.append(f"{line} (at {making[1].strip()})" if making else line)
+    return found
+
 
 class Dump:
     """The dump of one database, in a folder beside the data."""
@@ -31,6 +50,7 @@ class Dump:
     def __init__(self, options: dict[str, Any]) -> None:
         self.options = options
         self.folder = Path(f"{options['data']}.import")
+        self.is_rehearsal = bool(options.get("rehearsal"))
 
     def _run(self, program: str, *words: object, settings: str = "") -> str:
         done = run_program(
@@ -43,12 +63,8 @@ class Dump:
             },
         )
         if done.returncode:
-            # Further lines quote statements and rows.
-            lines = [one for one in done.stderr.splitlines() if one.startswith(program)]
-            errors = [one for one in lines if "error" in one] or lines
-            error = errors[0] if errors else f"{program} ended with exit code {done.returncode}"
-            making = re.search(r"\nCommand was: ((?:CREATE|ALTER) [^(\n']*)", done.stderr)
-            sys.exit(f"{error} (at {making[1].strip()})" if making else error)
+            errors = _errors(program, done.stderr)[: MOST_ERRORS if self.is_rehearsal else 1]
+            sys.exit("\n".join(errors) or f"{program} ended with exit code {done.returncode}")
         return done.stdout
 
     def take_over(self) -> IO[str]:
@@ -79,6 +95,7 @@ class Dump:
 
     def dump(self) -> dict[str, Any]:
         """Dump the source as the snapshot sees it, and restore its empty tables."""
+        skipped = (f"--exclude-table-data={one}" for one in self.options["skipped"].split())
         with self.take_over():
             shutil.rmtree(self.folder, ignore_errors=True)
             self._run(
@@ -86,7 +103,9 @@ class Dump:
                 *("--format=directory", "--compress=1", "--no-sync", "--no-subscriptions"),
                 *("--jobs", JOBS, "--file", self.folder, "--lock-wait-timeout=120s"),
                 *("--snapshot", self.options["snapshot"], "-d", self.options["source"]),
-                settings="-c lc_monetary=C",
+                *(["--schema-only"] if self.is_rehearsal else skipped),
+                f"--encoding={self.options['encoding']}",
+                settings="-c lc_monetary=C -c role=none",
             )
             # User mappings of foreign servers have passwords.
             silent = "".join(f" -c {name}={value}" for name, value in SILENT.items())
@@ -102,7 +121,10 @@ class Dump:
     def index(self) -> dict[str, Any]:
         """Restore indexes and constraints, and remove the dump."""
         with self.take_over():
-            self._restore("--section=post-data", "--jobs", JOBS)
+            entries = self.folder / "entries"
+            listed = self._run("pg_restore", "--list", "--section=post-data", self.folder)
+            entries.write_text("\n".join(_ENTRY.findall(listed)) + "\n", "ascii")
+            self._restore("--section=post-data", "--jobs", JOBS, f"--use-list={entries}")
             shutil.rmtree(self.folder)
         return {}
 
@@ -110,7 +132,8 @@ class Dump:
         # The last commit, which is pgstead's, waits for the standby. Event triggers stay quiet.
         self._run(
             "pg_restore",
-            *(*words, "--exit-on-error", "--no-tablespaces", "-d", self.options["target"]),
+            *(*words, "--no-tablespaces", "-d", self.options["target"]),
+            *([] if self.is_rehearsal else ["--exit-on-error"]),
             self.folder,
             settings="-c lc_monetary=C -c synchronous_commit=local -c temp_file_limit=-1"
             f" -c session_replication_role=replica{settings}",

@@ -6,18 +6,27 @@ from dataclasses import dataclass, field
 
 from pgstead.agent.postgres import role_code
 from pgstead.agent.upgrades.fallback import COMPARABLE, PUBLISHED
+from pgstead.clusters.imports import cron
 from pgstead.clusters.imports.sides import NAME, Database
 from pgstead.membership import OWN_SCHEMAS
 
 OWN = f"""
-WITH of_extensions AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
+WITH members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
+-- Indexes, the relations of composite types and the constructors of ranges are parts of members.
+of_extensions AS (TABLE members
+  UNION ALL SELECT classid, objid FROM pg_depend
+  WHERE deptype = 'i' AND (refclassid, refobjid) IN (TABLE members)
+  UNION ALL SELECT 'pg_class'::regclass, indexrelid FROM pg_index
+  WHERE ('pg_class'::regclass, indrelid) IN (TABLE members)),
 schemas AS (SELECT * FROM pg_namespace
   WHERE nspname !~ '^(pg_|(information_schema|{"|".join(OWN_SCHEMAS)})$)'),
 relations AS (SELECT oid::regclass::text AS name, * FROM pg_class
   WHERE relnamespace IN (SELECT oid FROM schemas)
     AND ('pg_class'::regclass, oid) NOT IN (TABLE of_extensions)),
 -- The rows of an extension's tables that belong to the user.
-configured AS (SELECT unnest(extconfig) AS oid, unnest(extcondition) AS rows FROM pg_extension)"""
+configured AS (SELECT oid, rows FROM (
+    SELECT unnest(extconfig) AS oid, unnest(extcondition) AS rows FROM pg_extension) AS dumped
+  WHERE oid::regclass::text NOT IN {cron.HISTORY})"""
 
 _TABLES = f"""SET jit = off; {OWN}
 SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
@@ -80,8 +89,10 @@ UNION ALL SELECT 'type ' || oid::regtype, concat(typtype, (SELECT string_agg(enu
 WHERE typtype IN ('d', 'e', 'r') AND typnamespace IN (SELECT oid FROM schemas)
   AND ('pg_type'::regclass, oid) NOT IN (TABLE of_extensions)
 UNION ALL SELECT 'schema ' || nspname, '', (nspowner, nspacl)::text FROM schemas
+WHERE ('pg_namespace'::regclass, oid) NOT IN (TABLE of_extensions)
 UNION ALL SELECT 'extension ' || extname, '', extversion FROM pg_extension
 UNION ALL SELECT 'event trigger ' || evtname, '', e::text FROM pg_event_trigger e
+WHERE ('pg_event_trigger'::regclass, oid) NOT IN (TABLE of_extensions)
 UNION ALL SELECT '', '', (ev_class, rulename, ev_enabled, md5(ev_action))::text FROM pg_rewrite
 WHERE ev_class IN (SELECT oid FROM relations)
 UNION ALL SELECT '', '', s::text FROM pg_sequence s WHERE seqrelid IN (SELECT oid FROM relations)
@@ -98,6 +109,10 @@ UNION ALL SELECT '', '', oid::text FROM (
 WHERE oid >= 16384)
 SELECT json_object_agg(name, alike) FILTER (WHERE name <> ''),
   sum(hashtextextended(concat(name, alike, more) COLLATE "C", 0))::text FROM objects"""
+
+_VIEWS = f"""{OWN}
+SELECT name, (SELECT rolname::text FROM pg_roles WHERE oid = relowner AND rolcanlogin)
+FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"""
 
 _HOLDS = f"""{OWN}
 SELECT name FROM relations UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata
@@ -161,11 +176,20 @@ def exposed_code(database: Database, *, subscriber: int = 0) -> list[str]:
     return role_code.exposed(occasions, subscriber=subscriber)
 
 
+def computes_with_functions(database: Database) -> bool:
+    """Whether an index, a generated column or a partition key calls a function of a user's."""
+    stored = "SELECT true FROM calls WHERE kind IN ('index', 'column', 'partition') LIMIT 1"
+    return bool(database.value(f"SET jit = off; WITH {role_code.CALLS} {stored}"))
+
+
 def filled_views(database: Database) -> list[str]:
     """The materialized views that are populated, the oldest first."""
-    return database.column(
-        f"{OWN} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid"
-    )
+    return list(view_logins(database))
+
+
+def view_logins(database: Database) -> dict[str, str | None]:
+    """The owner of each of the `filled_views`; None for one that cannot log in."""
+    return dict(database.rows(_VIEWS))
 
 
 def published(database: Database) -> set[str]:

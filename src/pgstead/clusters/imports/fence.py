@@ -8,6 +8,7 @@ from contextlib import suppress
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
 from pgstead.agent.postgres.subscriptions import OUTAGE_MARK
+from pgstead.clusters.imports.cron import SCHEDULER
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.errors import Refused
 from pgstead.waiting import wait
@@ -17,12 +18,15 @@ LEAVING_SECONDS = 10.0
 READ_ONLY = "default_transaction_read_only"
 
 # Autovacuum has no user. Senders of logical replication write nothing; without the right to see a
-# session's kind, they are known by their slots.
-SESSIONS = """
-FROM pg_stat_activity WHERE datname = {name} AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
-  AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)"""
+# session's kind, they are known by their slots. Only a superuser can end pg_cron's scheduler, whose
+# jobs cannot enter a closed database in any case.
+SESSIONS = f"""
+FROM pg_stat_activity WHERE datname = {{name}} AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
+  AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)
+  AND (current_setting('is_superuser')::bool OR NOT {SCHEDULER})"""
 
-_CLIENTS = f"SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{NAME}'"
+_CLIENTS = f"""
+SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{NAME}' AND NOT {SCHEDULER}"""
 
 # A session that is still logging in holds this lock, and is not in pg_stat_activity yet.
 _ARRIVING = """

@@ -8,7 +8,7 @@ from typing import Any
 from pgstead.agent.common.sql import quote_ident
 from pgstead.clusters.imports import settings
 from pgstead.clusters.imports.settings import Setting
-from pgstead.clusters.imports.sides import Database, literal
+from pgstead.clusters.imports.sides import Database, Side, literal
 
 _PRIVILEGES = """
 SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
@@ -16,14 +16,15 @@ SELECT privilege_type, CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::
 FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba)))
 WHERE datname = current_database()"""
 
-_PROVIDERS_SINCE = 15
+_OF_DATABASE = """
+SELECT pg_get_userbyid(datdba), datconnlimit, shobj_description(oid, 'pg_database')
+FROM pg_database WHERE datname = current_database()"""
 
 
 @dataclass(frozen=True, slots=True)
 class Properties:
-    """A database's encoding and locale as `options` of CREATE DATABASE, and what else it has."""
+    """What a copy gets at the cut-over. Its `settings` include those of the source's server."""
 
-    options: str
     owner: str
     connection_limit: int
     comment: str | None
@@ -31,37 +32,12 @@ class Properties:
     settings: list[Setting]
 
 
-def read(database: Database) -> Properties:
-    """Those of the session's database."""
-    ((row, encoding, owner, comment),) = database.rows(
-        "SELECT to_jsonb(d), pg_encoding_to_char(encoding), pg_get_userbyid(datdba),"
-        " shobj_description(oid, 'pg_database') FROM pg_database d"
-        " WHERE datname = current_database()"
-    )
-    options = {"ENCODING": encoding, "LC_COLLATE": row["datcollate"], "LC_CTYPE": row["datctype"]}
-    provider = {"i": "icu", "b": "builtin"}.get(row.get("datlocprovider"))
-    if provider:
-        locale = row.get("datlocale") or row["daticulocale"]
-        options |= {"LOCALE_PROVIDER": provider, f"{provider}_LOCALE": locale}
-    if row.get("daticurules"):
-        options["ICU_RULES"] = row["daticurules"]
-    return Properties(
-        " ".join(f"{key} {literal(value)}" for key, value in options.items()),
-        owner,
-        row["datconnlimit"],
-        comment,
-        database.rows(_PRIVILEGES),
-        settings.stored(database, row["datname"]),
-    )
-
-
-def create_database(server: Database, name: str, like: Properties) -> None:
-    """An empty one that only superusers can enter."""
-    libc = server.major >= _PROVIDERS_SINCE and "LOCALE_PROVIDER" not in like.options
-    server.rows(
-        f"CREATE DATABASE {quote_ident(name)} TEMPLATE template0 OWNER {quote_ident(like.owner)}"
-        f" CONNECTION LIMIT 0 {like.options} {'LOCALE_PROVIDER libc' if libc else ''}"
-    )
+def read(database: Database, source: Side, target: Side) -> Properties:
+    """Those of the session's database, which is in the `source`."""
+    ((owner, limit, comment),) = database.rows(_OF_DATABASE)
+    defaults = settings.defaults(source, database)
+    carried = [*settings.Target.read(target).lacking(defaults), *defaults.of_database]
+    return Properties(owner, limit, comment, database.rows(_PRIVILEGES), carried)
 
 
 def give(server: Database, name: str, like: Properties, superuser: str) -> list[str]:
@@ -69,7 +45,8 @@ def give(server: Database, name: str, like: Properties, superuser: str) -> list[
     database = f"DATABASE {quote_ident(name)}"
     server.rows(
         f"ALTER {database} OWNER TO {quote_ident(like.owner)};"
-        f"REVOKE ALL ON {database} FROM PUBLIC; COMMENT ON {database} IS {literal(like.comment)};"
+        f"REVOKE ALL ON {database} FROM PUBLIC, {quote_ident(like.owner)};"
+        f"COMMENT ON {database} IS {literal(like.comment)};"
         + "".join(f"GRANT {a} ON {database} TO {b} {c};" for a, b, c in like.privileges)
     )
     return settings.give(server, [one for one in like.settings if one.role != superuser], name)

@@ -35,6 +35,13 @@ SMALL = 64 << 20
 _OLDEST_WRITER = """
 SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL ORDER BY age(backend_xid) DESC"""
 
+_CURRENCY = f"""
+INSERT INTO {fallback.NAME}.functions SELECT oid, proconfig FROM pg_proc
+WHERE oid >= 16384 AND proconfig IS NOT NULL
+  AND oid NOT IN (SELECT id FROM {fallback.NAME}.functions);
+UPDATE pg_proc SET proconfig = ('lc_monetary=' || {{}}) || proconfig
+WHERE oid IN (SELECT id FROM {fallback.NAME}.functions)"""
+
 _LOCK_NOT_AVAILABLE = "55P03"
 _IDENTITIES = {"d": "DEFAULT", "n": "NOTHING", "i": "NOTHING"}
 """A table whose identity is an index that was dropped behaves as one without."""
@@ -124,11 +131,17 @@ def follow(copy: Database, name: str, conninfo: str) -> None:
         copy.rows(SILENCE_TRANSACTION)
         if not _has_noted(copy, "relations"):
             tighten(copy)
-            copy.rows(fallback.RELAX)
+            _relax(copy, fallback.RELAX)
         copy.rows(f"ALTER SUBSCRIPTION {name} CONNECTION {literal(conninfo)}")
         # At the level debug1, the subscription's worker logs its connection string.
         copy.rows(f"{_alter_worker(copy)} SET log_min_messages = warning")
         copy.rows(f"ALTER SUBSCRIPTION {name} ENABLE")
+
+
+def _relax(copy: Database, statements: str) -> None:
+    """Rows are read with the currency of C, so only functions can have the application's."""
+    currency = copy.computing.get("lc_monetary", "C")
+    copy.rows(statements + ("" if currency == "C" else _CURRENCY.format(literal(currency))))
 
 
 def _alter_worker(copy: Database) -> str:
@@ -167,7 +180,7 @@ def halt(copy: Database, name: str) -> None:
 @contextmanager
 def unchecked(copy: Database) -> Iterator[None]:
     """Take rows without the checks that the source has run: they would run as the superuser."""
-    copy.rows(fallback.RELAX)
+    _relax(copy, fallback.RELAX)
     yield
     tighten(copy)
 
@@ -175,7 +188,7 @@ def unchecked(copy: Database) -> Iterator[None]:
 @contextmanager
 def finding_functions(copy: Database) -> Iterator[None]:
     """Let checks and indexes find the functions that they call: pg_restore has no search path."""
-    copy.rows(f"CREATE SCHEMA {fallback.NAME}; {fallback.RELAX_FUNCTIONS}")
+    _relax(copy, f"CREATE SCHEMA {fallback.NAME}; {fallback.RELAX_FUNCTIONS}")
     yield
     tighten(copy)
 

@@ -44,6 +44,11 @@ class ServerError(ClientError):
 
     code: str | None = None
 
+    @property
+    def is_passing(self) -> bool:
+        """Whether the cause is a lost connection, a deadlock, a lock or a shutdown."""
+        return self.code is None or self.code.startswith(("08", "40", "55", "57"))
+
 
 def literal(value: object) -> str:
     """A value as SQL spells it."""
@@ -111,6 +116,11 @@ class Database:
     def major(self) -> int:
         """The server's major version."""
         return self.connection.info.server_version // 10_000
+
+    @property
+    def encoding(self) -> str:
+        """That in which the database stores text."""
+        return str(self.connection.info.parameter_status("server_encoding"))
 
     @property
     def pid(self) -> int:

@@ -378,10 +378,12 @@ def _join(server: PostgresClient, role: Role, groups: Collection[str]) -> None:
 
 def _options(server: PostgresClient, database: Database) -> Mapping[str, str]:
     """The locale of a new database, as options of CREATE DATABASE; none for the server's own."""
-    if database.locale is None:
-        return {}
-    major = server.version // 10_000
-    options = Locale(database.locale, str(major)).options
+    return locale_options(database.locale, server.version // 10_000) if database.locale else {}
+
+
+def locale_options(locale: str, major: int) -> Mapping[str, str]:
+    """A locale of the stack file as options of CREATE DATABASE."""
+    options = Locale(locale, str(major)).options
     plain = options.pop("locale")
     if major >= FIRST_WITH_ICU:
         options.setdefault("locale-provider", "libc")

@@ -1,4 +1,4 @@
-"""What an import would copy and change, and what is in its way. Nothing is changed."""
+"""What an import would copy and change, and what is in its way. `rehearsal` tries the copy."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.imports import catalog, fence
 from pgstead.clusters.imports.catalog import OWN, Table
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal, own_name
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, own_name
 from pgstead.errors import CommandFailed, SpecError
-from pgstead.operations.imports import logins
+from pgstead.operations.imports import fit, logins, rehearsal
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record
+from pgstead.operations.imports.restore import has_database
 
 OLDEST = 12
 LONGEST_NAME = 63
@@ -67,8 +68,6 @@ _LARGE_OBJECTS = """
 SELECT count(*), count(*) FILTER (WHERE NOT pg_has_role(lomowner, 'USAGE')),
   pg_relation_size('pg_largeobject') FROM pg_largeobject_metadata"""
 
-_SETTINGS = ("TimeZone", "DateStyle", "IntervalStyle", "default_transaction_isolation")
-
 
 @dataclass(frozen=True, slots=True)
 class Found:
@@ -109,6 +108,8 @@ def check(
 
     An import that has `begun` has what it needs for its copy.
     """
+    if not begun and not ends.here.value("SELECT pg_is_in_recovery()"):
+        rehearsal.clean_up(ends)
     first = ends.source.parameters.get("dbname")
     server = ends.there(first or ends.find_home([]) or "postgres")
     ends.complete_source(server)
@@ -137,6 +138,9 @@ def check(
     for one in chosen:
         with ends.source.database(one.source) as database:
             _of_database(ends, database, one, checked)
+            found = fit.of_database(ends, database, one, record)
+            checked.problems += (f"{one.source}: {problem}" for problem in found.problems)
+            checked.notes += (f"{one.source}: {note}" for note in found.notes)
             if not begun and database.value(_PUBLICATION):
                 checked.problems.append(
                     f"{one.source}: another import reads it; if that is gone, DROP PUBLICATION"
@@ -146,7 +150,9 @@ def check(
     checked.roles = of_roles.roles
     checked.problems += of_roles.problems
     checked.notes += of_roles.notes
-    checked.notes += _other_settings(ends, record.home)
+    checked.problems += fit.of_server(ends, server, needed=True)
+    checked.notes += fit.of_server(ends, server, needed=False)
+    checked.notes += fit.jobs_left_behind(ends, record)
     if not begun:
         checked.problems += _of_machine(ends, server, record.home, checked)
     record.no_way_back = checked.no_way_back
@@ -189,11 +195,6 @@ def _of_names(ends: Ends, moving: Moving, connects: bool, owned: bool) -> Iterat
         yield f"the target cannot have it as {new}; {renaming}"
     elif thing := occupant(ends, new):
         yield f"the target's database {new} is not empty ({thing}); drop it, or {renaming}"
-
-
-def has_database(server: Database, name: str) -> bool:
-    """Whether the server has one of that name."""
-    return bool(server.value(f"SELECT true FROM pg_database WHERE datname = {literal(name)}"))
 
 
 def occupant(ends: Ends, name: str) -> str | None:
@@ -263,7 +264,6 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
         (unreadable, "GRANT the login their owner's role, since it may not read"),
         (hiding, "give the login BYPASSRLS, since row security would hide rows of"),
     )
-    checked.problems += (f"{name}: {one}" for one in _of_contents(ends, database))
     others = [one.name for one in tables if not one.owned]
     others += [one for one, _, settable in sequences if not settable]
     each(checked.no_way_back, (others, "the login does not own"))
@@ -296,37 +296,6 @@ def to_follow(database: Database, tables: Sequence[Table]) -> list[Table]:
     """Those that can be published."""
     del database
     return [one for one in tables if one.can_follow]
-
-
-def _of_contents(ends: Ends, database: Database) -> Iterator[str]:
-    available = ends.here.column("SELECT name FROM pg_available_extensions")
-    installed = database.column("SELECT extname FROM pg_extension")
-    if lacking := [one for one in installed if one not in available]:
-        yield f"add these to the stack's `extensions`, or drop them in the source: {some(lacking)}"
-    if "timescaledb" in installed:
-        yield "TimescaleDB's tables need its own tools; a physical copy (`follow`) carries them"
-    asked = "SELECT unnest(ARRAY[datcollate, datctype]::text[]) FROM pg_database"
-    for locale in set(database.column(f"{asked} WHERE datname = current_database()")):
-        try:
-            ends.here.rows(f"SELECT set_config('lc_time', {literal(locale)}, true)")
-        except ServerError:
-            yield (
-                f"the stack's machines lack the locale {locale}: name it as the `locale` of an"
-                " empty database in the stack file, and run `pgstead up`"
-            )
-
-
-def _other_settings(ends: Ends, home: str) -> Iterator[str]:
-    """Those that change what queries mean. pgstead's own sessions override them, so ask without."""
-    asked = f"SELECT name, setting FROM pg_settings WHERE name = ANY ({literal(list(_SETTINGS))})"
-    with (
-        ends.source.database(home, options="-c search_path=pg_catalog") as source,
-        ends.target.database("postgres", options="-c search_path=pg_catalog") as target,
-    ):
-        theirs, ours = dict(source.rows(asked)), dict(target.rows(asked))
-    for name, value in theirs.items():
-        if value != ours[name] and {value, ours[name]} - {"UTC", "Etc/UTC", "GMT"}:
-            yield f"{name} is {value} there and {ours[name]} here: `parameters` can set it"
 
 
 def _of_machine(ends: Ends, server: Database, home: str, checked: Checked) -> Iterator[str]:

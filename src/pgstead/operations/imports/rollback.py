@@ -11,7 +11,7 @@ from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.imports import catalog, changes, contents, fence
+from pgstead.clusters.imports import catalog, changes, contents, fence, settings
 from pgstead.clusters.imports.sides import literal
 from pgstead.errors import PgsteadError, Refused
 from pgstead.operations.imports.record import Moving, Stage
@@ -98,6 +98,10 @@ class Rollback(Run):
             )
         source = sessions.enter_context(self._inside_source(one))
         pair = Pair(one, source, sessions.enter_context(self.ends.copy(one.target)))
+        # The closed source takes no second session, and the stack has been given its settings.
+        defaults = settings.defaults(self.ends.target, pair.copy)
+        values = defaults.of_role(settings.writer(pair.copy, defaults))
+        source.computing = settings.computing(values, source)
         self._must_fit(pair)
         if not source.is_superuser:
             one.validations = sorted({*one.validations, *contents.validations(source)})

@@ -16,6 +16,7 @@ from pgstead.errors import PgsteadError, Refused
 from pgstead.operations.imports import checks
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
+from pgstead.operations.imports.restore import Derived
 from pgstead.waiting import interruption
 
 Say = Callable[[str], None]
@@ -46,6 +47,7 @@ class Pair:
     source: Database
     copy: Database
     left: list[Table] = field(default_factory=list)
+    derived: Derived = field(default_factory=lambda: Derived({}, {}))
 
 
 @dataclass

@@ -20,14 +20,16 @@ from pgstead.clusters.imports import (
     fence,
     properties,
     replication,
+    settings,
 )
 from pgstead.clusters.imports.catalog import Table
-from pgstead.clusters.imports.sides import NAME, Database, ServerError
+from pgstead.clusters.imports.sides import Database, ServerError
 from pgstead.errors import PgsteadError, Refused, SpecError
-from pgstead.operations.imports import checks, logins
-from pgstead.operations.imports.checks import Checked, has_database
+from pgstead.operations.imports import checks, logins, rehearsal, restore
+from pgstead.operations.imports.checks import Checked
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
+from pgstead.operations.imports.restore import has_database
 from pgstead.operations.imports.rollback import Rollback
 from pgstead.operations.imports.run import CLOSED_SECONDS, Imported, Pair, Run, Say
 from pgstead.operations.session import open_session
@@ -35,27 +37,39 @@ from pgstead.waiting import waiting_for
 
 AGAIN = "the source serves as before; `pgstead import` copies the database again"
 
-_PASSING = ("08", "40", "55", "57")
-"""Classes of SQLSTATE: a lost connection, a deadlock, a lock, a shutdown."""
-
 _TIMELINE = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 
 
 def check(
-    file: Path, *, url: str | None = None, databases: Sequence[str] = (), offline: bool = False
+    file: Path,
+    *,
+    url: str | None = None,
+    databases: Sequence[str] = (),
+    offline: bool = False,
+    trusted: bool = False,
 ) -> Checked:
-    """What an import from that URL would do, and what is in its way. Changes nothing."""
+    """What an import from that URL would do, and what is in its way.
+
+    It rehearses the copy in a throwaway database, and leaves nothing. Where that may run code of
+    the source's roles, they have to be `trusted`.
+    """
     with open_session(file) as session:
-        record = Record.read(session)
-        if record is None:
-            return checks.check(Ends(session, url), databases, offline=offline)[0]
-        if record.stage is not Stage.COPYING or not session.is_idle:
-            raise Refused(
-                f"an import into {session.stack.name} is running, or has closed its source",
-                hint="`pgstead status` shows how far it is",
-            )
-        names = [f"{one.source}={one.target}" for one in record.databases]
-        return checks.check(Ends(session, url), names, offline=record.offline, begun=True)[0]
+        if record := Record.read(session):
+            if record.stage is not Stage.COPYING or not session.is_idle:
+                raise Refused(
+                    f"an import into {session.stack.name} is running, or has closed its source",
+                    hint="`pgstead status` shows how far it is",
+                )
+            names = [f"{one.source}={one.target}" for one in record.databases]
+            return checks.check(Ends(session, url), names, offline=record.offline, begun=True)[0]
+    with open_session(file, command="import") as session:
+        ends = Ends(session, url)
+        checked, record = checks.check(ends, databases, offline=offline)
+        if not checked.problems:
+            outcome = rehearsal.rehearse(ends, record.databases, trusted=trusted)
+            checked.problems += outcome.problems
+            checked.notes += outcome.notes
+        return checked
 
 
 def start(
@@ -72,13 +86,16 @@ def start(
     It continues an import that has begun, and copies again what has changed its schema or differs.
     """
     with open_session(file, command="import") as session:
-        ends, record = Ends(session, url), Record.read(session)
+        ends, record, notes = Ends(session, url), Record.read(session), []
         if record is None:
             checked, record = checks.check(ends, databases, offline=offline)
-            if checked.problems:
-                raise Refused("\n  ".join(("the import is not possible yet:", *checked.problems)))
+            _refuse(checked.problems)
             if not accept(checked):
                 return None
+            say("rehearse the copy, without rows")
+            outcome = rehearsal.rehearse(ends, record.databases, trusted=True)
+            _refuse(outcome.problems)
+            notes = outcome.notes
             ends.remember_source()
             record.write(session)
         elif (offline and not record.offline) or not all(
@@ -90,7 +107,12 @@ def start(
                 hint="`pgstead import` continues it, and `pgstead import --back` undoes it",
             )
         with _continuable():
-            return Import(ends, record, say).copy()
+            return Import(ends, record, say, notes).copy()
+
+
+def _refuse(problems: list[str]) -> None:
+    if problems:
+        raise Refused("\n  ".join(("the import is not possible yet:", *problems)))
 
 
 def cut_over(
@@ -143,8 +165,7 @@ def _continuable() -> Iterator[None]:
     try:
         yield
     except ServerError as error:
-        is_passing = error.code is None or error.code.startswith(_PASSING)
-        first = "" if is_passing else "correct that, and "
+        first = "" if error.is_passing else "correct that, and "
         error.hint = error.hint or f"{first}run the same command again to continue"
         raise
 
@@ -158,12 +179,16 @@ class Import(Run):
 
     @contextmanager
     def _pair(self, one: Moving) -> Iterator[Pair]:
-        fence.reopen(self.ends.here, one.own, read_only=False)  # a failed cut-over has closed it
+        # A failed cut-over has closed the copy, and given it the source's settings.
+        self.ends.here.rows(f"ALTER DATABASE {one.own} RESET ALL")
+        fence.unlock(self.ends.here, one.own)
         with (
             self.ends.source.database(one.source) as source,
             self.ends.copy(one.own) as copy,
         ):
-            yield Pair(one, source, copy)
+            derived = restore.Derived.read(self.ends, source)
+            copy.computing = settings.computing(derived.of_rows, copy)
+            yield Pair(one, source, copy, derived=derived)
 
     # -- copying
 
@@ -201,14 +226,15 @@ class Import(Run):
         self._note()
         ends.clean_machines()
         self._release_source(one)
-        self._drop_copy(one)
+        restore.drop(ends, one.own)
         with ends.source.database(one.source) as source, ExitStack() as holding:
             tables = [] if self.record.offline else catalog.tables(source)
             followed = checks.to_follow(source, tables)
             one.identities = {t.name: t.identity for t in followed if t.needs_identity}
             one.follows = bool(followed)
             self._note()
-            properties.create_database(ends.here, one.own, properties.read(source))
+            restore.create(ends, source, one.own, one.target)
+            derived = restore.Derived.read(ends, source)
             if followed:
                 self.say(f"{one.source}: publish {counted(len(followed), 'table')}")
                 replication.publish(source, followed)
@@ -220,11 +246,19 @@ class Import(Run):
                 holding.enter_context(source.snapshot())
                 snapshot = source.value("SELECT pg_export_snapshot()")
                 schema = self._schema_to_copy(source, one)
-            self.say(f"{one.source}: dump, and restore the schema")
-            with waiting_for(f"the dump of {one.source}", LONGEST):
-                ends.call("dump", one.source, one.own, snapshot=snapshot)
             with ends.copy(one.own) as copy:
-                self._load(one, copy, schema)
+                steps = restore.Restore(ends, one.source, copy, derived)
+                self.say(f"{one.source}: dump, and restore the schema")
+                steps.dump(snapshot, source.encoding)
+                self.say(f"{one.source}: restore rows and indexes")
+                steps.load()
+                if differing := schema.differences(catalog.schema(copy)):
+                    raise Refused(
+                        f"{one.source}: the copy's schema differs from the source's:"
+                        f" {some(differing)}",
+                        hint="the source serves as before; `pgstead import --back` undoes the"
+                        " import",
+                    )
                 if followed:
                     replication.subscribe(source, copy, one.own, ends.subscribed(one.source))
         one.copied, one.timeline = schema.digest, ends.here.value(_TIMELINE)
@@ -237,27 +271,13 @@ class Import(Run):
             self.say(warning)
         return catalog.schema(source)
 
-    def _load(self, one: Moving, copy: Database, schema: catalog.Schema) -> None:
-        self.say(f"{one.source}: restore rows and indexes")
-        with replication.unchecked(copy), waiting_for(f"the rows of {one.source}", LONGEST):
-            self.ends.call("load", one.source, one.own)
-        with replication.finding_functions(copy), waiting_for(f"the copy of {one.source}", LONGEST):
-            self.ends.call("index", one.source, one.own)
-            copy.rows(f"DROP PUBLICATION IF EXISTS {NAME}")
-            copy.rows("ANALYZE")
-        if differing := schema.differences(catalog.schema(copy)):
-            raise Refused(
-                f"{one.source}: the copy's schema differs from the source's: {some(differing)}",
-                hint="the source serves as before; `pgstead import --back` undoes the import",
-            )
-
     def _follow_and_compare(self, pair: Pair, *, of_copy: bool = False) -> str:
         """Why the copy is of no use; empty if all that it follows is equal. Writes go on.
 
         `of_copy` is for `_schema_change`.
         """
         one, source, copy = pair.moving, pair.source, pair.copy
-        if changed := self._schema_change(pair, of_copy=of_copy):
+        if changed := self._schema_change(pair, of_copy=of_copy) or self._settings_change(pair):
             return changed
         if damaged := contents.damaged_sequences(copy):
             return f"a failover has damaged the copy of {some(damaged)}"
@@ -307,6 +327,14 @@ class Import(Run):
             return ""
         return _changed(names)
 
+    def _settings_change(self, pair: Pair) -> str:
+        """Why stored values are out of date, if the source's settings have changed since."""
+        if not settings.is_computing_shared(pair.copy):
+            if catalog.computes_with_functions(pair.source):
+                return "settings have changed with which its indexes or columns are computed"
+            settings.share_computing(pair.copy)
+        return ""
+
     def _release_source(self, one: Moving) -> None:
         """Undo what was changed in a database of the source, which must let pgstead in."""
         if not one.follows:
@@ -315,15 +343,6 @@ class Import(Run):
         if has_database(self.home, one.source):
             with self.ends.source.database(one.source) as source:
                 replication.unpublish(source, one.identities)
-
-    def _drop_copy(self, one: Moving) -> None:
-        here = self.ends.here
-        if has_database(here, one.own):
-            with suppress(ServerError):  # one that was half dropped refuses this
-                fence.unlock(here, one.own)
-                with self.ends.copy(one.own) as copy:
-                    replication.unsubscribe(copy, one.own)
-            here.rows(f"DROP DATABASE {one.own} WITH (FORCE)")
 
     # -- the cut-over
 
@@ -400,27 +419,33 @@ class Import(Run):
                 hint="end them, or GRANT pg_signal_backend to the login",
             )
         fence.refuse_prepared(self.home, one.source, older=fence.LEAVING_SECONDS)
-        if one.follows:
+        if one.follows and pair.derived.views:
             try:
+                replication.halt(pair.copy, one.own)
+                self._copy_unfollowed(pair)
                 self._refresh(pair)
             finally:
                 replication.follow(pair.copy, one.own, self.ends.subscribed(one.source))
         if has_database(here, one.target):
             self._drop_if_empty(one.target)
-        like = properties.read(pair.source)
+        like = properties.read(pair.source, self.ends.source, self.ends.target)
         one.read_only = fence.is_read_only(self.home, one.source)
         one.connection_limit = like.connection_limit
         return like
 
+    def _copy_unfollowed(self, pair: Pair) -> None:
+        """Materialized views may read tables that have stood still since the first copy."""
+        followed = catalog.published(pair.source)
+        if tables := [table for table in pair.left if table.name not in followed]:
+            with pair.source.snapshot(), waiting_for("the tables that are not followed", LONGEST):
+                contents.make_equal(pair.source, pair.copy, tables)
+
     def _refresh(self, pair: Pair) -> None:
-        """Materialized views, with the tables' policies in force: the copy stops following."""
-        if not (views := catalog.filled_views(pair.source)):
-            return
-        self.say(f"{pair.moving.source}: refresh {some(views)}")
-        replication.halt(pair.copy, pair.moving.own)
-        with replication.finding_functions(pair.copy), waiting_for("the refresh", LONGEST):
-            for view in views:
-                pair.copy.rows(f"SET LOCAL row_security = on; REFRESH MATERIALIZED VIEW {view}")
+        """The copy must not follow meanwhile, since its tables then lack their policies."""
+        if views := pair.derived.views:
+            self.say(f"{pair.moving.source}: refresh {some(views)}")
+            with replication.finding_functions(pair.copy), waiting_for("the refresh", LONGEST):
+                restore.refresh(pair.copy, pair.derived)
 
     def _drop_if_empty(self, name: str) -> None:
         here = self.ends.here
@@ -480,6 +505,7 @@ class Import(Run):
                 fence.end_outage(here)
                 for one in databases:
                     fence.reopen(here, one.own, read_only=one.read_only)
+                    settings.end_sharing(here, one.own)
                     here.rows(f"ALTER DATABASE {one.own} CONNECTION LIMIT {one.connection_limit}")
                     here.rows(f"ALTER DATABASE {one.own} RENAME TO {quote_ident(one.target)}")
         except ServerError:
@@ -527,7 +553,7 @@ class Import(Run):
         self.ends.clean_machines()
         fence.end_outage(self.ends.here)
         for one in self.record.databases:
-            self._drop_copy(one)
+            restore.drop(self.ends, one.own)
         self.notes += logins.undo_roles(self.ends, self.record)
         return self._end("cancelled")
 

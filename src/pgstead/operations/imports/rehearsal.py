@@ -1,0 +1,149 @@
+"""Restore the schemas into a throwaway database of the stack, to find what a copy would meet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.common.units import some
+from pgstead.clusters.imports import catalog, locales
+from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
+from pgstead.errors import CommandFailed, PgsteadError, Refused
+from pgstead.operations.imports import restore
+from pgstead.operations.imports.ends import Ends
+from pgstead.operations.imports.record import Moving
+from pgstead.waiting import interruption
+
+DATABASE = f"{NAME}_rehearsal"
+
+_MARK = "Created by pgstead to rehearse an import"
+
+_STAND_INS = f"""
+SELECT rolname::text FROM pg_roles
+WHERE shobj_description(oid, 'pg_authid') = '{_MARK}' AND NOT rolcanlogin"""
+
+_ROLES = "SELECT rolname::text FROM pg_roles WHERE rolname !~ '^pg_'"
+
+_MEMBERSHIPS = """
+SELECT DISTINCT pg_get_userbyid(roleid), pg_get_userbyid(member) FROM pg_auth_members"""
+
+_HAS_SAFE_SEARCH_PATH = 17
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What would stop the copy, and what else the user should know."""
+
+    problems: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Outcome:
+    """Unless its roles are `trusted`, a database is left out if a restore may run their code."""
+    outcome = Outcome()
+    with _cleaning_up(ends):
+        for moving in databases:
+            with ends.source.database(moving.source) as source, source.snapshot():
+                if trusted or not catalog.exposed_code(source):
+                    found = _rehearse(ends, source, moving)
+                else:
+                    found = Outcome(notes=[_NOT_REHEARSED])
+            outcome.problems += (f"{moving.source}: {one}" for one in found.problems)
+            outcome.notes += (f"{moving.source}: {one}" for one in found.notes)
+    return outcome
+
+
+_NOT_REHEARSED = (
+    "the schema was not rehearsed, since that may run its roles' code; if you trust them,"
+    " `pgstead import --check --yes` does it"
+)
+
+
+@contextmanager
+def _cleaning_up(ends: Ends) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        interruption.clear()
+        ends.start_over()
+        with suppress(PgsteadError):  # or the next check does
+            ends.clean_machines()
+            clean_up(ends)
+        raise
+    ends.clean_machines()
+    clean_up(ends)
+
+
+def clean_up(ends: Ends) -> None:
+    """Remove the database and the roles of a rehearsal, also of one that was killed."""
+    restore.drop(ends, DATABASE)
+    for role in ends.here.column(_STAND_INS):
+        with suppress(ServerError):  # it has been given something meanwhile
+            ends.here.rows(f"DROP ROLE {quote_ident(role)}")
+
+
+def _create_roles(source: Database, here: Database) -> None:
+    """Owners without a login. None is a member of the stack's roles, so nobody gains a right."""
+    there = set(here.column(_ROLES))
+    new = set(source.column(_ROLES)) - there
+    statements = [
+        f"CREATE ROLE {quote_ident(role)}; COMMENT ON ROLE {quote_ident(role)} IS {literal(_MARK)}"
+        for role in new
+    ]
+    statements += (
+        f"GRANT {quote_ident(group)} TO {quote_ident(member)}"
+        for group, member in source.rows(_MEMBERSHIPS)
+        if group in new and member in new | there
+    )
+    if statements:
+        here.rows(";".join(statements))
+
+
+def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
+    restore.drop(ends, DATABASE)
+    _create_roles(source, ends.here)
+    derived = restore.Derived.read(ends, source)
+    try:
+        restore.create(ends, source, DATABASE, moving.target)
+        with ends.copy(DATABASE) as copy:
+            steps = restore.Restore(ends, moving.source, copy, derived, rehearsal=True)
+            steps.dump(source.value("SELECT pg_export_snapshot()"), source.encoding)
+            steps.load()
+            return Outcome(list(_problems(source, copy)), list(_notes(source, copy, derived)))
+    except CommandFailed as error:
+        lines = error.message.removeprefix(f"{ends.leader}: ").splitlines()
+        return Outcome([f"the schema cannot be restored: {line}" for line in lines])
+    except Refused as error:
+        return Outcome([f"{error.message}; {error.hint}"])
+    except ServerError as error:
+        if error.is_passing:
+            raise
+        return Outcome([f"the copy cannot be made: {error.message}"])
+
+
+def _problems(source: Database, copy: Database) -> Iterator[str]:
+    if differing := catalog.schema(source).differences(catalog.schema(copy)):
+        yield f"a restore does not bring these back as they are: {some(differing)}"
+    ours = {table.name: table.columns for table in catalog.tables(copy)}
+    if not differing and (
+        other := [one.name for one in catalog.tables(source) if ours.get(one.name) != one.columns]
+    ):
+        yield (
+            f"the stack's version of an extension has other columns in {some(other)}: bring the"
+            " source to that version with ALTER EXTENSION ... UPDATE"
+        )
+
+
+def _notes(source: Database, copy: Database, derived: restore.Derived) -> Iterator[str]:
+    if not locales.sort_alike(source, copy):
+        yield "text sorts in another order here, since the locale or its library differs"
+    if source.major < _HAS_SAFE_SEARCH_PATH <= copy.major:
+        try:
+            restore.refresh(copy, derived, rehearsal=True)
+        except Refused as error:
+            yield (
+                f"after the cut-over, {error.message}. Since PostgreSQL 17, a refresh has no search"
+                " path: give the function one with ALTER FUNCTION ... SET search_path"
+            )
