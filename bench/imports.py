@@ -103,7 +103,8 @@ def measure(rounds: int = 1) -> list[Measure]:
             new = seconds([PGSTEAD, "dsn", file])[1].strip()
             (url := file.parent / "url").write_text(old)
             copies.append(seconds([PGSTEAD, "import", file, "--yes", "--source-file", url])[0])
-            cut_overs.append(outage(file, old, new, 1, "--cut-over"))
+            # The source takes neither TLS nor passwords.
+            cut_overs.append(outage(file, old, new, 1, "--cut-over", "--force"))
             returns.append(outage(file, new, old, 1 << 30, "--back"))
     return [
         Measure("import of 2 GB: copy and compare", tuple(copies)),

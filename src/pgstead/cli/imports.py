@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -69,6 +70,12 @@ def import_(
     ] = False,
     yes: Yes = False,
     form: Output = Format.TEXT,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Cut over even though roles would lose their login or rights."
+        ),
+    ] = False,
 ) -> int:
     """Move databases in from another PostgreSQL, while it runs.
 
@@ -83,6 +90,8 @@ def import_(
         raise SpecError(
             "--database and --offline are for the start of an import", hint="leave them out"
         )
+    if force and not cut_over:
+        raise SpecError("--force is for --cut-over", hint="leave it out")
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.imports import steps  # noqa: PLC0415
     from pgstead.operations.imports.ends import given_url, refuse_url  # noqa: PLC0415
@@ -104,7 +113,8 @@ def import_(
         return 1 if checked.problems else 0
     with telling():
         if cut_over or back or finish:
-            step = steps.cut_over if cut_over else steps.back if back else steps.finish
+            step = steps.back if back else steps.finish
+            step = partial(steps.cut_over, force=force) if cut_over else step
             done = step(file, url=url, accept=lambda asked: confirm(asked, yes=yes), say=say)
         else:
             done = steps.start(

@@ -11,7 +11,7 @@ from pgstead.agent.common.units import some
 from pgstead.clusters.imports import fence
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database
-from pgstead.engine.secrets.materials import IMPORT_SOURCE
+from pgstead.engine.secrets.materials import IMPORT_ROLES, IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused
 from pgstead.operations.imports import checks
 from pgstead.operations.imports.ends import Ends
@@ -144,5 +144,6 @@ class Run:
         session = self.ends.session
         session.importing.clear()
         session.materials.forget(IMPORT_SOURCE)
+        session.materials.forget(IMPORT_ROLES)
         session.materials.save()
         return self._result(stage, seconds)

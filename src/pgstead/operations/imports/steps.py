@@ -377,8 +377,7 @@ class Import(Run):
     def _move(self, *, force: bool) -> float:
         """The sessions last from the comparison on: a failover of either side ends them."""
         ends, moving = self.ends, self.record.databases
-        self._not_set(logins.copy_roles(self.ends, self.home, self.record))
-        self.notes += logins.must_admit(ends, self.home, self.record, force=force)
+        self._admit(force=force)
         with ExitStack() as sessions:
             for one in moving:
                 if not one.copied or not has_database(ends.here, one.own):
@@ -389,6 +388,7 @@ class Import(Run):
                     raise Refused(f"{pair.moving.source}: {reason}", hint=AGAIN)
                 pair.moving.timeline = pair.copy.value(_TIMELINE)
             wanted = [self._prepare(pair) for pair in pairs]
+            self.notes += self._admit(force=force)  # the comparison may have taken hours
             for pair in (one for one in pairs if one.moving.follows):
                 replication.catch_up(pair.source, pair.copy, pair.moving.own)
             self._note(Stage.CLOSING)
@@ -409,6 +409,10 @@ class Import(Run):
         with self._in_haste():
             self._rename(moving)
         return time.monotonic() - began
+
+    def _admit(self, *, force: bool) -> list[str]:
+        self._not_set(logins.copy_roles(self.ends, self.home, self.record))
+        return logins.must_admit(self.ends, self.home, self.record, force=force)
 
     def _prepare(self, pair: Pair) -> properties.Properties:
         """Everything that can be done while the source still serves."""
