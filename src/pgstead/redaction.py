@@ -15,6 +15,8 @@ SHORTEST = 6
 _VERIFIER = re.compile(r"(SCRAM-SHA-256\$)\d+:[\w+/=]+\$[\w+/=]+:[\w+/=]+")
 """Programs quote the statement that failed, also one with the verifier of a user's own role."""
 
+_PASSWORD = re.compile(r"""(?:password|pwd)\s*=\s*("[^"]*"|'[^']*'|\S+)""", re.IGNORECASE)
+
 _known: list[str] = []
 """The longest first, since a secret may hold another one."""
 
@@ -27,9 +29,10 @@ def remember(secrets: Iterable[str]) -> None:
 
 
 def remember_urls(texts: Iterable[str]) -> None:
-    """Remove the passwords of the URLs among these texts from every text from now on."""
-    urls = (text.strip() for text in texts if ":/" in text)
-    remember(secret for url in urls for secret in url_secrets(url))
+    """Remove the passwords of the URLs and connection strings among these texts, from now on."""
+    for text in texts:
+        remember(url_secrets(text.strip()) if ":/" in text else ())
+        remember(_PASSWORD.findall(text))
 
 
 def _forms(secret: str) -> Iterator[str]:

@@ -7,6 +7,7 @@ work while that side is gone. `operations.other_site` changes the other side.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -183,7 +184,7 @@ def _check_path(session: Session) -> None:
     named, file = resolved(session.stack, "stack"), other_file(session)
     if named is None or file is None:
         return
-    if "://" in named or "password=" in named:
+    if "://" in named or re.search("(?i)(password|pwd)=", named):
         words = 'is for the path of a stack file; write follow: {url: "${env:NAME}"} for a URL'
     elif os.path.realpath(file) == os.path.realpath(session.file):
         words = "names this file; give the path of the other site's stack file"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -15,13 +14,14 @@ import psycopg
 from psycopg import sql
 
 from pgstead import redaction
-from pgstead.agent.common.urls import ESCAPES, parse_url
+from pgstead.agent.common.urls import ESCAPES
 from pgstead.agent.postgres.pgoptions import pgoptions, pin_newer
 from pgstead.agent.postgres.role_code import PLANNING
 from pgstead.clients.postgres import first_line
 from pgstead.clusters.imports.watchdog import Patience, Watchdog
+from pgstead.clusters.source import poolers
 from pgstead.errors import ClientError, SpecError
-from pgstead.spec.source_url import libpq_parameters
+from pgstead.spec.source_url import UNQUOTED, libpq_parameters, may_show_password
 
 NAME = "pgstead_import"
 """Of the publication and of pgstead's sessions; the prefix of slots, subscriptions and copies."""
@@ -125,7 +125,7 @@ class Database:
     @property
     def pid(self) -> int:
         """Its process on the server."""
-        return self.connection.info.backend_pid
+        return self.watchdog.pid
 
     @property
     def is_superuser(self) -> bool:
@@ -166,14 +166,24 @@ class Side:
                 autocommit=True, cursor_factory=psycopg.ClientCursor, **given
             )
         except psycopg.Error as error:
+            if poolers.has_refused(str(error)):
+                raise self._behind_pooler() from None
+            if may_show_password(self.parameters):
+                raise ServerError(f"{self.title}: {UNQUOTED}") from None
             raise ServerError(f"{title}: {first_line(error)}") from None
         beside = {**given, "dbname": self.home or name, "replication": None}
         watchdog = Watchdog(connection, beside, self.patience)
         with closing(connection), watchdog.watching():
             session = Database(watchdog, title)
-            if pins := pin_newer(session.major):
-                session.rows(pins)
+            ((is_direct, watchdog.pid),) = session.rows(
+                pin_newer(session.major) + poolers.IS_DIRECT
+            )
+            if not is_direct and "options" not in more:
+                raise self._behind_pooler()
             yield session
+
+    def _behind_pooler(self) -> ServerError:
+        return ServerError(f"{self.title} {poolers.REASON}", hint=poolers.HINT)
 
     def __str__(self) -> str:
         """Where it is."""
@@ -184,34 +194,16 @@ class Side:
 
 def source_of(url: str) -> Side:
     """The source that a URL or a connection string names. Raises `SpecError`."""
-    example = f"write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE; {ESCAPES}"
+    example = "write it as postgresql://USER:PASSWORD@HOST:5432/DATABASE"
     redaction.remember([url])
-    url = re.sub(r"^(?:jdbc:)?postgres(?:ql)?(?:\+\w+)?://", "postgresql://", url)
     try:
         given = libpq_parameters(url)
-    except ValueError:
-        if unknown := ", ".join(_unknown_parameters(url)):
-            hint = "take that out of it"
-            raise SpecError(
-                f"the source's URL has {unknown}, which libpq lacks", hint=hint
-            ) from None
-        raise SpecError("the source's URL cannot be read", hint=example) from None
+    except ValueError as error:
+        raise SpecError(f"the source's URL cannot be read: {error}", hint=example) from None
     redaction.remember([given.get("password", ""), given.get("sslpassword", "")])
     for key in ("host", "user"):
         if not given.get(key):
-            raise SpecError(f"the source's URL names no {key}", hint=example)
+            raise SpecError(f"the source's URL names no {key}", hint=f"{example}; {ESCAPES}")
     if "," in given["host"]:
         given.setdefault("target_session_attrs", "primary")
     return Side(SOURCE, given)
-
-
-def _unknown_parameters(url: str) -> list[str]:
-    """Those in the query that libpq lacks, such as other drivers have."""
-    known = {option.keyword.decode() for option in psycopg.pq.Conninfo.get_defaults()}
-    try:
-        parts = parse_url(url)
-    except ValueError:
-        return []
-    # Without a login before the host, they may be the rest of a password in the query.
-    named = re.findall(r"(?:^|&)(\w+)=", parts.query) if parts.login else []
-    return [name for name in named if name not in known]

@@ -51,7 +51,8 @@ class Patience:
 class Watchdog:
     """Looks at a slow statement from a second session, which libpq opens with `beside`.
 
-    `asked` is when the last statement began, and `verdict` why the session was ended.
+    `asked` is when the last statement began, and `verdict` why the session was ended. `pid` is the
+    session's process, once the server has named it: a proxy may make up the one that libpq has.
     """
 
     connection: psycopg.Connection[Any]
@@ -60,6 +61,7 @@ class Watchdog:
     asked: float = field(default_factory=time.monotonic)
     verdict: str = ""
     _done: threading.Event = field(default_factory=threading.Event)
+    pid: int = 0
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -73,15 +75,16 @@ class Watchdog:
             "connect_timeout": ANSWER_SECONDS,
         }
         own = socket.socket(fileno=os.dup(self.connection.fileno()))
-        threading.Thread(target=self._watch, args=(own, info.backend_pid), daemon=True).start()
+        threading.Thread(target=self._watch, args=(own,), daemon=True).start()
         try:
             yield
         finally:
             self._done.set()
 
-    def _watch(self, own: socket.socket, pid: int) -> None:
+    def _watch(self, own: socket.socket) -> None:
         with own:
             while not self._done.wait(LOOK_SECONDS):
+                pid = self.pid
                 began, first = time.monotonic(), self._obstacle(pid)
                 if first and self._lasts(first, pid, began):
                     self.verdict = (

@@ -19,12 +19,13 @@ from pgstead.clients.postgres import (
     RoleSeen,
 )
 from pgstead.clusters.postgres.content import HOME, REWIND_FUNCTIONS
+from pgstead.clusters.source import poolers
 from pgstead.errors import ClientError
 from pgstead.membership import OWN_SLOTS, Role
 from pgstead.pem_files import pem_file
 from pgstead.redaction import redact
 from pgstead.spec.models import Locale
-from pgstead.spec.source_url import SourceUrl
+from pgstead.spec.source_url import UNQUOTED, SourceUrl, may_show_password
 
 CONNECT_SECONDS, PING_SECONDS = 10, 2
 REWIND = "rewind"
@@ -121,6 +122,7 @@ def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[P
 
     hosts = host or ",".join(url.hosts)
     login = Login(hosts, url.port, url.user, "", "", database or url.database)
+    pooled = ClientError(f"the source {poolers.REASON}", hint=poolers.HINT)
     with pem_file(url.ca) as ca:
         try:
             connection = BoundedConnection.connect(
@@ -140,12 +142,17 @@ def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[P
             )
         except psycopg.Error as error:
             said = redact(" ".join(str(error).split()))
+            if poolers.has_refused(said):
+                raise pooled from None
+            if may_show_password({"user": url.user, "dbname": url.database}):
+                raise ClientError(f"the source: {UNQUOTED}") from None
             raise ClientError(
                 f"cannot log in to the source {url}: {said}", hint=_hint(said)
             ) from None
         with closing(connection):
             server = PostgresClient(connection, login)
-            server.last_value(pin_newer(server.version // 10_000) + "select true")
+            if not server.last_value(pin_newer(server.version // 10_000) + poolers.IS_DIRECT):
+                raise pooled
             yield server
 
 

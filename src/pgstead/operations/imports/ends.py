@@ -73,15 +73,14 @@ def given_url(file: Path | None) -> str | None:
 
 
 def _bare(text: str) -> str:
-    """Without the comments, the variable's name and the quotes of a file for a shell."""
+    """As one line, without the comments of a file for a shell."""
     lines = (one.strip() for one in text.splitlines() if not one.lstrip().startswith("#"))
-    value = re.sub(r"^(export\s+)?[A-Z_]+\s*=\s*", "", " ".join(lines).strip())
-    return re.sub(r"""^(['"])(.*)\1$""", r"\2", value)
+    return " ".join(lines).strip()
 
 
 def refuse_url(argument: Path) -> None:
     """Raise `SpecError`, which does not quote it, for a URL in the place of a file's name."""
-    if re.search(r"^[\w:+]+:/|password=", str(argument)):
+    if re.search(r"(?i)(^|[\s='\"])[\w:+]+:/|(password|pwd)\s*=", str(argument)):
         raise SpecError(
             "the source's URL must not be an argument, which other users can read",
             hint=f"put it into {VARIABLE}, or into a file that --source-file names",
