@@ -28,6 +28,21 @@ configured AS (SELECT oid, rows FROM (
     SELECT unnest(extconfig) AS oid, unnest(extcondition) AS rows FROM pg_extension) AS dumped
   WHERE oid::regclass::text NOT IN {cron.HISTORY})"""
 
+# An index that can be the replica identity of a `published` table's copy. The copy has the source's
+# publications, whose row filters may only name columns of the identity.
+UNIQUE_INDEX = """(SELECT indexrelid FROM pg_index
+  WHERE indrelid = published.oid AND indisunique AND indisvalid AND indimmediate
+    AND NOT indisexclusion AND indexprs IS NULL AND indpred IS NULL
+    AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid
+      AND attnum = ANY (indkey[:indnkeyatts - 1]) AND (NOT attnotnull OR attgenerated <> ''))
+    AND NOT EXISTS (SELECT FROM pg_constraint
+      WHERE conrelid = indrelid AND contype = 'n' AND NOT convalidated)
+    AND NOT EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = prpubid
+      WHERE (prrelid = indrelid OR prrelid IN (SELECT pg_partition_ancestors(indrelid)))
+        AND (pubupdate OR pubdelete) AND to_jsonb(r) ->> 'prqual' IS NOT NULL)
+  ORDER BY indnkeyatts, indexrelid::regclass::text LIMIT 1)"""
+
+# Since PostgreSQL 18, a published table with a generated column refuses updates of whole rows.
 _TABLES = f"""SET jit = off; {OWN}
 SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
   ARRAY(SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
@@ -36,8 +51,10 @@ SELECT c.oid::regclass::text, coalesce(configured.rows, ''),
   has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(c.oid, 'SELECT'),
   row_security_active(c.oid), c.relreplident,
   CASE WHEN published.oid IS NULL OR configured.oid IS NOT NULL OR generates_key THEN 'apart'
-    WHEN identity IS NOT NULL THEN 'keyed' WHEN generates THEN 'apart'
-    WHEN key IS NOT NULL THEN 'whole' WHEN {COMPARABLE} THEN 'keyless' ELSE 'apart' END,
+    WHEN identity IS NOT NULL THEN 'keyed'
+    WHEN generates AND current_setting('server_version_num')::int >= 180000 THEN 'apart'
+    WHEN coalesce(key, {UNIQUE_INDEX}) IS NOT NULL THEN 'whole'
+    WHEN NOT generates AND {COMPARABLE} THEN 'keyless' ELSE 'apart' END,
   ARRAY(SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid
     AND NOT attisdropped AND attgenerated = 's' ORDER BY attname)
 FROM pg_class c LEFT JOIN configured USING (oid) LEFT JOIN {PUBLISHED} ON published.oid = c.oid

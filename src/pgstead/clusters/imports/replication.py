@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Any
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.agent.upgrades import fallback
+from pgstead.clients.postgres import ITS_OWN_WORDS
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import contents
-from pgstead.clusters.imports.catalog import Table
+from pgstead.clusters.imports.catalog import UNIQUE_INDEX, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, Side, literal
 from pgstead.errors import NotReady
 from pgstead.waiting import pause, wait, waiting_for
@@ -46,6 +49,15 @@ _LOCK_NOT_AVAILABLE = "55P03"
 _IDENTITIES = {"d": "DEFAULT", "n": "NOTHING", "i": "NOTHING"}
 """A table whose identity is an index that was dropped behaves as one without."""
 
+_WITH_IDENTITY = "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND relreplident = "
+
+# The tables whose rows the copy finds by a unique index that is not their key.
+_INDEXED = f"""SET jit = off;
+SELECT * FROM (
+  SELECT oid::regclass::text, (SELECT quote_ident(relname) FROM pg_class WHERE oid = {UNIQUE_INDEX})
+  FROM {fallback.PUBLISHED} WHERE key IS NULL AND {{chosen}}) AS tables (name, index)
+WHERE index IS NOT NULL"""
+
 
 class Stalled(NotReady):
     """The copy does not apply what the source sends."""
@@ -76,8 +88,34 @@ def gently(source: Database, statement: str) -> None:
     wait(ran, deadline=LOCK_SECONDS, what=what, error=lambda: statement, interval=(0.3, 1.0))
 
 
+def refusal(source: Side, database: str) -> str:
+    """Why the source takes no replication connection; empty if it does."""
+    try:
+        with source.database(database, replication="database"):
+            return ""
+    except ServerError as error:
+        said = error.message.rpartition(ITS_OWN_WORDS)[2]
+    if re.search("to start (walsender|WAL sender)", said):
+        return f"the login needs REPLICATION ({said})"
+    return f"it refuses a replication connection ({said})"
+
+
+def identity_changes(source: Database, tables: Sequence[Table]) -> Iterator[str]:
+    """What `publish` changes of these tables, in words."""
+    indexes = dict(source.rows(_INDEXED.format(chosen="true")))
+    names = [one.name for one in tables if one.needs_identity]
+    if keyless := ", ".join(one for one in names if one not in indexes):
+        yield f"REPLICA IDENTITY FULL for tables without a key: {keyless}"
+    if indexed := ", ".join(f"{one} ({indexes[one]})" for one in names if one in indexes):
+        yield f"REPLICA IDENTITY FULL for tables whose copy uses a unique index: {indexed}"
+
+
 def publish(source: Database, tables: Sequence[Table]) -> None:
-    """Publish these tables, by name: one that is created later must not refuse updates."""
+    """Publish these tables, by name: one that is created later must not refuse updates.
+
+    A unique index is the identity only in the copy. PostgreSQL lets anyone drop such an index, as
+    migrations do, and a published table refuses all updates from then on.
+    """
     for table in (one for one in tables if one.needs_identity):
         gently(source, f"ALTER TABLE ONLY {table.name} REPLICA IDENTITY FULL")
     # Its locks block no writes, and autovacuum gives way to them after a second.
@@ -88,16 +126,24 @@ def publish(source: Database, tables: Sequence[Table]) -> None:
 
 
 def unpublish(database: Database, identities: Mapping[str, str]) -> None:
-    """Undo `publish`; `identities` are what the tables had before."""
+    """Undo `publish`; `identities` are what the tables had before. A user's later choice stays."""
     database.rows(f"DROP PUBLICATION IF EXISTS {NAME}")
-    restore_identities(database, identities)
+    for table in database.column(f"{_WITH_IDENTITY} 'f'"):
+        if table in identities:
+            gently(database, _set_identity(table, _IDENTITIES[identities[table]]))
 
 
-def restore_identities(database: Database, identities: Mapping[str, str]) -> None:
-    """Give tables the replica identities that they had before they were published."""
-    for table, identity in identities.items():
-        was = _IDENTITIES[identity]
-        gently(database, f"ALTER TABLE IF EXISTS ONLY {table} REPLICA IDENTITY {was}")
+def restore_identities(source: Database, copy: Database, identities: Mapping[str, str]) -> None:
+    """Give the copy's tables the replica identities that the source's had before the import."""
+    whole = set(source.column(f"{_WITH_IDENTITY} 'f'"))
+    wanted = {table: "FULL" for table in copy.column(f"{_WITH_IDENTITY} 'i'") if table in whole}
+    wanted |= {table: _IDENTITIES[was] for table, was in identities.items()}
+    if wanted:
+        gently(copy, "".join(starmap(_set_identity, wanted.items())))
+
+
+def _set_identity(table: str, identity: str) -> str:
+    return f"ALTER TABLE IF EXISTS ONLY {table} REPLICA IDENTITY {identity};"
 
 
 @contextmanager
@@ -131,6 +177,7 @@ def follow(copy: Database, name: str, conninfo: str) -> None:
         copy.rows(SILENCE_TRANSACTION)
         if not _has_noted(copy, "relations"):
             tighten(copy)
+            _use_indexes(copy)
             _relax(copy, fallback.RELAX)
         copy.rows(f"ALTER SUBSCRIPTION {name} CONNECTION {literal(conninfo)}")
         # At the level debug1, the subscription's worker logs its connection string.
@@ -142,6 +189,13 @@ def _relax(copy: Database, statements: str) -> None:
     """Rows are read with the currency of C, so only functions can have the application's."""
     currency = copy.computing.get("lc_monetary", "C")
     copy.rows(statements + ("" if currency == "C" else _CURRENCY.format(literal(currency))))
+
+
+def _use_indexes(copy: Database) -> None:
+    """Before PostgreSQL 16, the worker would read the whole table for each changed row."""
+    subscribed = "oid IN (SELECT srrelid FROM pg_subscription_rel)"
+    for table, index in copy.rows(_INDEXED.format(chosen=subscribed)):
+        copy.rows(_set_identity(table, f"USING INDEX {index}"))
 
 
 def _alter_worker(copy: Database) -> str:

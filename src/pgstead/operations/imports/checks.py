@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres import role_code
-from pgstead.clusters.imports import catalog, fence
+from pgstead.clusters.imports import catalog, fence, replication
 from pgstead.clusters.imports.catalog import OWN, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, own_name
 from pgstead.errors import CommandFailed, SpecError
@@ -221,11 +221,8 @@ def _cannot_replicate(ends: Ends, server: Database, chosen: list[Moving], checke
         return f"its wal_level is {level}, not logical"
     if min(slots, senders) < needed:
         return f"it needs {needed} free ones of max_replication_slots and of max_wal_senders"
-    try:
-        with ends.source.database(chosen[0].source, replication="database"):
-            pass
-    except ServerError as error:
-        return f"the login needs REPLICATION ({error.message.rpartition(':  ')[2]})"
+    if refusal := replication.refusal(ends.source, chosen[0].source):
+        return refusal
     if ends.here.value(_WORKERS) < len(chosen):
         checked.problems.append(
             f"to follow {len(chosen)} databases, raise max_logical_replication_workers,"
@@ -281,8 +278,9 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
         checked.notes.append(f"{name}: the cut-over compares {counted(large, 'large object')}")
     if followed:
         checked.changes.append(f"{name}: publication {NAME}, and slot {moving.own}")
-    if keyless := ", ".join(one.name for one in followed if one.needs_identity):
-        checked.changes.append(f"{name}: REPLICA IDENTITY FULL for tables without a key: {keyless}")
+    checked.changes += (
+        f"{name}: {one}" for one in replication.identity_changes(database, followed)
+    )
     checked.changes.append(f"{name}: closed to all clients from the cut-over on")
 
 

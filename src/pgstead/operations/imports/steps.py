@@ -480,7 +480,7 @@ class Import(Run):
             contents.make_equal(source, copy, pair.left)
         if not one.follows:
             self._refresh(pair)
-        replication.restore_identities(copy, one.identities)
+        replication.restore_identities(source, copy, one.identities)
 
     def _reopen(self) -> None:
         if self.record.stage is Stage.CLOSING:
