@@ -36,6 +36,10 @@ CREATE TABLE public.people (n int, name varchar(9), tags text[]);
 CREATE INDEX by_plain ON public.people (public.plain(n));
 CREATE OR REPLACE FUNCTION public.plain(int) RETURNS int IMMUTABLE LANGUAGE sql
   AS 'SELECT $1 + least_id()';
+CREATE TABLE traps.cast_to (n int);
+CREATE FUNCTION traps.parsed(text) RETURNS traps.cast_to LANGUAGE sql
+  AS $$ SELECT traps.spring('cast to a row') $$;
+CREATE CAST (text AS traps.cast_to) WITH FUNCTION traps.parsed;
 CREATE TABLE public.bare ()"""
 
 # Validating that foreign key is among what the warning names.
@@ -51,7 +55,17 @@ INSERT INTO traps.sampled VALUES (11);
 INSERT INTO traps.derived (net) VALUES (1), (NULL);
 INSERT INTO traps.parted VALUES (1);
 INSERT INTO people VALUES (1, 'a "b"', '{c,"d e"}'), (NULL, '', NULL);
-INSERT INTO bare DEFAULT VALUES"""
+INSERT INTO bare DEFAULT VALUES;
+UPDATE traps.guarded SET n = 5 WHERE id = 2;
+INSERT INTO traps.cast_to VALUES (1)"""
+
+PARTITION = """
+CREATE TABLE traps.second PARTITION OF traps.parted FOR VALUES IN (2);
+CREATE INDEX ON traps.second ((id + traps.spring('index of a partition')));
+INSERT INTO traps.parted VALUES (2)"""
+
+CHECKS = "SELECT oid FROM pg_constraint WHERE contype = 'c' ORDER BY 1"
+"""A check that refuses a row is dropped and added again."""
 
 
 @pytest.fixture(
@@ -186,6 +200,7 @@ def test_rows_are_compared_and_written_as_their_owner(server: Source, login: str
         tables = catalog.tables(served)
         assert all(contents.are_equal(served, copy, one) for one in tables)
 
+        checks = copy.column(CHECKS)
         (guarded,) = (one for one in tables if one.name == "traps.guarded")
         watched = changes.watch(served, [replace(guarded, size=changes.SMALL + 1)])
         sql(app, WRITES, names[0])
@@ -196,9 +211,12 @@ def test_rows_are_compared_and_written_as_their_owner(server: Source, login: str
         assert contents.are_equal(served, copy, guarded)
         changes.unwatch(served)
 
+        sql(app, PARTITION, names[0])
+        tables = catalog.tables(served)
         with served.snapshot():
-            contents.make_equal(served, copy, tables, in_haste=True)
+            contents.make_equal(served, copy, tables, returning=True)
         assert all(contents.are_equal(served, copy, one) for one in tables)
+        assert copy.column(CHECKS) == checks
     asked = "SELECT array_agg((id, net, gross)::text ORDER BY id) FROM traps.derived"
     assert sql(app, asked, names[1]) == ["(1,1,1)", "(2,,)"]
     assert sql(app, "SELECT count(*) FROM people, bare", names[1]) == 2

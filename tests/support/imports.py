@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -128,7 +128,7 @@ def application(stack: Stack) -> str:
 
 def sql(uri: str, text: str, database: str = lived_in.DATABASE) -> Any:
     """The first value that a statement gives, if any."""
-    with psycopg.connect(uri, dbname=database, autocommit=True) as session:
+    with psycopg.connect(uri, dbname=database, autocommit=True, client_encoding="UTF8") as session:
         cursor = session.execute(text.encode())
         return next(iter(cursor.fetchall()), [None])[0] if cursor.description else None
 
@@ -151,6 +151,32 @@ class Source:
     def application(self) -> str:
         return self.uri("shopkeeper", "of the shopkeeper")
 
+    def make_locale(self, name: str) -> None:
+        """Give this server alone a locale such as de_LU.ISO-8859-15."""
+        language, _, encoding = name.partition(".")
+        place = self.certificate.parent.parent / name
+        subprocess.run(["localedef", "-i", language, "-f", encoding, place], check=True)
+
+    @contextmanager
+    def configured(self, settings: dict[str, str]) -> Iterator[None]:
+        """With these settings in the server's configuration files."""
+        file = self.certificate.with_name("postgresql.auto.conf")
+        file.write_text("".join(f"{name} = '{value}'\n" for name, value in settings.items()))
+        self._reload()
+        try:
+            yield
+        finally:
+            file.write_text("")
+            self._reload()
+
+    def _reload(self) -> None:
+        asked = partial(
+            sql, self.uri(), "SELECT extract(epoch FROM pg_conf_load_time())", "postgres"
+        )
+        before = asked()
+        sql(self.uri(), "SELECT pg_reload_conf()", "postgres")
+        wait(lambda: asked() > before, deadline=30, what="the source to reload")
+
     def fill(self) -> None:
         """The lived-in databases, and the tables of `Shop`."""
         lived_in.before_backup(self.uri(), slot=False, more_traps=_TRAPS)
@@ -167,7 +193,8 @@ def source(
 
     def run(program: str, *words: object) -> None:
         argv = [str(one) for one in (programs / program, *words)]
-        subprocess.run(argv, capture_output=True, check=True, cwd="/", user=USER)
+        locales = {**os.environ, "LOCPATH": str(home)}
+        subprocess.run(argv, capture_output=True, check=True, cwd="/", user=USER, env=locales)
 
     with socket.create_server((address, 0)) as free:
         port = free.getsockname()[1]

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import closing, contextmanager
-from typing import Any, TypeVar
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from pgstead.agent.common.units import some
-from pgstead.clusters.imports import catalog, owners
+from pgstead.clusters.imports import catalog, owners, partitions, reactions, rows
 from pgstead.clusters.imports.catalog import Table
+from pgstead.clusters.imports.rows import both as both  # noqa: PLC0414 - for those who compare
 from pgstead.clusters.imports.sides import Database, literal
 from pgstead.errors import Refused
-from pgstead.parallel import together
-
-T = TypeVar("T")
-
-BUCKETS = 1 << 16
-"""Rows are sorted into so many by their hash; only buckets that differ are copied."""
 
 BATCH = 200
 """Sequences in one statement."""
@@ -24,51 +20,15 @@ BATCH = 200
 PIECE = 1 << 22
 """Bytes of a large object that are read at once."""
 
-# Statements that switch off what would react to copied rows, each with the one that undoes it.
-# The table's owner may run them. A superuser's `session_replication_role` spares foreign keys.
-# Before PostgreSQL 15, a partition's part of a trigger is internal, and cannot be disabled.
-_REACTIONS = """
-WITH changed AS (SELECT unnest({tables}::regclass[]) AS id),
-family AS (SELECT id FROM changed UNION SELECT pg_partition_ancestors(id) FROM changed)
-SELECT format('ALTER TABLE ONLY %s DISABLE %s %I', id, kind, name),
-  format('ALTER TABLE ONLY %s ENABLE %s %s %I',
-    id, CASE state WHEN 'A' THEN 'ALWAYS' WHEN 'R' THEN 'REPLICA' END, kind, name)
-FROM changed JOIN (
-  SELECT tgrelid, 'TRIGGER', tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal
-  UNION ALL SELECT ev_class, 'RULE', rulename, ev_enabled FROM pg_rewrite
-) AS reactions (relation, kind, name, state) ON relation = id WHERE state <> 'D'
-UNION ALL SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass),
-  format('%s; COMMENT ON TRIGGER %I ON %s IS %L;', pg_get_triggerdef(oid), tgname,
-    tgrelid::regclass, obj_description(oid, 'pg_trigger')) || CASE tgenabled WHEN 'O' THEN ''
-    ELSE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', tgrelid::regclass, tgname) END
-FROM pg_trigger JOIN pg_partitioned_table ON partrelid = tgrelid
-WHERE tgrelid IN (TABLE family) AND NOT tgisinternal AND tgtype & 1 = 1 AND tgenabled IN ('O', 'A')
-  AND current_setting('server_version_num')::int < 150000
-UNION ALL SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname),
-  format('ALTER TABLE %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %4$L',
-    conrelid::regclass, conname,
-    concat(pg_get_constraintdef(oid), CASE WHEN {in_haste} AND {plain} THEN ' NOT VALID' END),
-    obj_description(oid, 'pg_constraint'))
-FROM pg_constraint WHERE contype = 'f' AND conparentid = 0
-  AND current_setting('session_replication_role') <> 'replica'
-  AND (conrelid IN (TABLE family) OR confrelid IN (TABLE family))"""
-
-# A foreign key with a partitioned table cannot be validated later.
-_PLAIN = """convalidated
-  AND NOT EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid IN (conrelid, confrelid))"""
-
-_VALIDATIONS = f"""
-SELECT format('ALTER TABLE %s VALIDATE CONSTRAINT %I', conrelid::regclass, conname)
-FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND {_PLAIN}"""
-
 _WRITTEN = """
 SELECT relid::regclass::text, n_tup_ins + n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables
 WHERE schemaname !~ '^pg_temp'"""
 
 _LARGE_OBJECTS = f"""
-SELECT m.oid, pg_get_userbyid(lomowner), ARRAY(
-    SELECT format('%s ON LARGE OBJECT %s TO %s', privilege_type, m.oid,
-      CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+SELECT m.oid, lomowner::regrole::text, ARRAY(
+    SELECT format('%s ON LARGE OBJECT %s TO %s %s', privilege_type, m.oid,
+      CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
+      CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END)
     FROM aclexplode(lomacl) WHERE grantee <> lomowner ORDER BY 1),
   (WITH RECURSIVE pieces (next, size, digest) AS (SELECT 0::bigint, {PIECE}, ''
     UNION ALL SELECT next + {PIECE}, length(piece), md5(digest || md5(piece))
@@ -77,132 +37,117 @@ SELECT m.oid, pg_get_userbyid(lomowner), ARRAY(
 FROM pg_largeobject_metadata m"""
 
 
-def both(ask: Callable[[Database], T], one: Database, other: Database) -> tuple[T, T]:
-    """What both answer, asked side by side."""
-    said = together(ask, {"one": one, "other": other})
-    return said["one"], said["other"]
-
-
-def _hash(table: Table) -> str:
-    return f"""hashtextextended(ROW({", ".join(table.columns)})::text COLLATE "C", 0)"""
-
-
-def _rows(table: Table) -> str:
-    return f"(SELECT * FROM ONLY {table.name} {table.where}) AS rows"
-
-
 def are_equal(one: Database, other: Database, table: Table) -> bool:
-    """Whether both have the same rows. A sum of hashes needs no key and no order."""
-    asked = f"SELECT count(*), sum({_hash(table)}) FROM {_rows(table)}"
-    ours, theirs = both(lambda database: owners.rows(database, table.name, asked), one, other)
-    return ours == theirs
+    """Whether both have the same rows. Raises `Refused` if only generated columns differ."""
+    return not rows.differing_buckets(one, other, table, of=1)
 
 
-def _differing_buckets(one: Database, other: Database, table: Table) -> list[int]:
-    asked = (
-        f"SELECT hash & {BUCKETS - 1} AS bucket, count(*), sum(hash)"
-        f" FROM (SELECT {_hash(table)} AS hash FROM {_rows(table)} OFFSET 0) AS hashes GROUP BY 1"
-    )
-    ours, theirs = both(lambda database: set(owners.rows(database, table.name, asked)), one, other)
-    return sorted({bucket for bucket, *_ in ours ^ theirs})
+@dataclass(slots=True)
+class Copied:
+    """The tables that were `changed`, and `notes` on what else has changed in the copy.
 
+    `logs` are tables in which event triggers have left rows about pgstead's own statements.
+    """
 
-def validations(database: Database) -> list[str]:
-    """Statements that validate the foreign keys again that are valid now."""
-    return database.column(_VALIDATIONS)
+    changed: set[str] = field(default_factory=set)
+    logs: set[str] = field(default_factory=set)
+    notes: list[str] = field(default_factory=list)
 
 
 def make_equal(
-    origin: Database, copy: Database, tables: Sequence[Table], *, in_haste: bool = False
-) -> None:
+    origin: Database, copy: Database, tables: Sequence[Table], *, returning: bool = False
+) -> Copied:
     """Give `copy` the rows of these tables, and all sequences and large objects, and prove that.
 
     Both must stand still, `origin` at least in a snapshot. Rows and large objects change in one
-    transaction. `in_haste` leaves `validations` for later. Raises `Refused` for a difference.
+    transaction, after which `reactions.validations` may be due. When `returning`, the copy also
+    gets the origin's partitions, and generated columns are not compared. Raises `Refused`.
     """
-    with copy.transaction():
-        if copy.is_superuser:  # so that event triggers do not see it
-            copy.rows("SET LOCAL session_replication_role = replica")
-        unequal, written = _copy_rows(origin, copy, tables, in_haste=in_haste)
-        if written:
-            logs = [one for one in catalog.tables(origin) if one.name in written]
-            unequal = (unequal - written) | _copy_rows(origin, copy, logs, in_haste=in_haste)[0]
-        unequal |= {*_copy_large_objects(origin, copy), *_copy_sequences(origin, copy)}
-        if unequal:
-            raise Refused(f"{copy.title} differs after copying: {some(sorted(unequal))}")
+    with copy.transaction(), reactions.unseen(copy) as event_triggers:
+        copy.rows("SET CONSTRAINTS ALL IMMEDIATE")
+        return _Copying(origin, copy, returning, is_watched=bool(event_triggers)).run(tables)
 
 
-def _copy_rows(
-    origin: Database, copy: Database, tables: Sequence[Table], *, in_haste: bool
-) -> tuple[set[str], set[str]]:
-    """Returns the tables that still differ, and those that event triggers have written to."""
-    differing = [(one, _differing_buckets(origin, copy, one)) for one in tables]
-    changed = [(table, buckets) for table, buckets in differing if buckets]
-    names = literal([table.name for table, _ in changed])
-    reactions = copy.rows(_REACTIONS.format(tables=names, in_haste=in_haste, plain=_PLAIN))
-    written = _alter(copy, [off for off, _ in reactions])
-    if changed:
-        owners.look_again(copy)
-    # Code comes last, since it could add code to the owner's other tables.
-    for table, buckets in sorted(changed, key=lambda one: owners.has_code(copy, one[0].name)):
-        written |= _replace(origin, copy, table, buckets)
-    copy.rows("SET CONSTRAINTS ALL IMMEDIATE")
-    written |= _alter(copy, [on for _, on in reactions])
-    return {table.name for table, _ in changed if not are_equal(origin, copy, table)}, written
+@dataclass(slots=True)
+class _Copying:
+    """Where the copy `is_watched` by event triggers, these may log each ALTER TABLE in a table."""
 
+    origin: Database
+    copy: Database
+    returning: bool
+    is_watched: bool
+    done: Copied = field(default_factory=Copied)
+    unequal: set[str] = field(default_factory=set)
 
-@contextmanager
-def _noting_writes(database: Database) -> Iterator[set[str]]:
-    """Gives a set that has, afterwards, the tables that were written to."""
-    before, written = set(database.rows(_WRITTEN)), set[str]()
-    yield written
-    written |= {name for name, _ in set(database.rows(_WRITTEN)) - before}
+    def run(self, tables: Sequence[Table]) -> Copied:
+        origin, copy, done = self.origin, self.copy, self.done
+        advanced = _advance_sequences(origin, copy) if self.is_watched else set()
+        with self._noting_logs():
+            self.unequal |= {*_copy_large_objects(origin, copy)}
+        plan = partitions.plan(origin, copy) if self.returning else partitions.Plan()
+        with self._without_reactions(plan.parents, detaching=bool(plan.removing)):
+            self._alter(plan.removing)
+            self._copy_rows([one for one in tables if one.name not in plan.new])
+            with self._noting_logs():
+                partitions.add(origin, copy, plan)
+            self._copy_rows([one for one in tables if one.name in plan.new])
+        for verb, names in (("created", plan.new), ("dropped", plan.dropped)):
+            if names:
+                done.notes.append(f"these partitions were {verb}: {some(names)}")
+        if logs := done.logs:
+            done.logs, self.unequal = set(), self.unequal - logs
+            self._copy_rows([one for one in catalog.tables(origin) if one.name in logs])
+        # The rows that stay in a log have taken their keys.
+        taken = advanced - _positions(copy, [one[0] for one in advanced]) if done.logs else set()
+        self.unequal |= {*_copy_sequences(origin, copy, but={name for name, *_ in taken})}
+        if self.unequal:
+            raise Refused(f"{copy.title} differs after copying: {some(sorted(self.unequal))}")
+        return done
 
+    def _copy_rows(self, tables: Sequence[Table]) -> None:
+        origin, copy, done = self.origin, self.copy, self.done
+        tables = [replace(one, generated=[]) if self.returning else one for one in tables]
+        differing = [(one, rows.differing_buckets(origin, copy, one)) for one in tables]
+        if not (changed := [(table, buckets) for table, buckets in differing if buckets]):
+            return
+        names = [table.name for table, _ in changed]
+        done.changed.update(names)
+        with self._without_reactions(names):
+            owners.look_again(copy)
+            # Code comes last, since it could add code to the owner's other tables.
+            changed.sort(key=lambda one: owners.has_code(copy, one[0].name))
+            for table, buckets in changed:
+                if table.name in done.logs:
+                    buckets[:] = rows.differing_buckets(origin, copy, table)
+                with self._noting_logs(table.name):
+                    loosened = rows.write(origin, copy, table, buckets)
+                done.notes += (f"{one} is NOT VALID now, since rows break it" for one in loosened)
+            self.unequal |= {one.name for one, _ in changed if not are_equal(origin, copy, one)}
 
-def _alter(database: Database, statements: list[str]) -> set[str]:
-    if not statements:
-        return set()
-    with _noting_writes(database) as written:
-        for statement in statements:
-            database.rows(statement)
-    return written
+    @contextmanager
+    def _without_reactions(
+        self, names: Collection[str], *, detaching: bool = False
+    ) -> Iterator[None]:
+        switches = reactions.of_tables(self.copy, names, detaching=detaching)
+        self._alter([one.off for one in switches])
+        yield
+        self._alter([one.on for one in switches])
 
+    def _alter(self, statements: Sequence[str]) -> None:
+        if statements:
+            with self._noting_logs(), owners.computing(self.copy):
+                for statement in statements:
+                    self.copy.rows(statement)
 
-def _replace(origin: Database, copy: Database, table: Table, buckets: list[int]) -> set[str]:
-    """Returns the other tables that event triggers have written to."""
-    chosen = f"{_hash(table)} & {BUCKETS - 1} IN (SELECT unnest({literal(buckets)}::int8[]))"
-    if table.where:
-        chosen += f" AND ({table.where.strip()[len('WHERE') :]})"
-    columns, rows = ", ".join(table.columns), f"FROM ONLY {table.name} WHERE {chosen}"
-    if not owners.has_code(copy, table.name):
-        copy.rows(f"DELETE {rows}")
-        into = f"{table.name} ({columns})" if columns else table.name
-        _pass_on(origin, table, f"SELECT {columns} {rows}", copy, into)
-        return set()
-    with (
-        _noting_writes(copy) as written,
-        owners.replacing(copy, table.name, f"SELECT {columns} {rows}"),
-    ):
-        _pass_on(origin, table, f"SELECT ROW({columns})::text AS line {rows}", copy, owners.LINES)
-    return written - {table.name}
-
-
-def _pass_on(origin: Database, table: Table, query: str, copy: Database, into: str) -> None:
-    encoding = f"(ENCODING {literal(origin.value('SHOW server_encoding'))})"
-    writing = f"COPY {into} FROM STDIN {encoding}".encode()
-    with (
-        owners.reading(origin, table.name, query) as as_owner,
-        closing(_read(origin, f"COPY ({as_owner}) TO STDOUT {encoding}")) as pieces,
-        copy.errors(),
-        copy.connection.cursor().copy(writing) as stream,
-    ):
-        for piece in pieces:
-            stream.write(piece)
-
-
-def _read(database: Database, statement: str) -> Generator[Any, None, None]:
-    with database.errors(), database.connection.cursor().copy(statement.encode()) as out:
-        yield from out
+    @contextmanager
+    def _noting_logs(self, table: str = "") -> Iterator[None]:
+        """Note the tables that event triggers write to meanwhile, or the code of that table."""
+        if not (self.is_watched or (table and owners.has_code(self.copy, table))):
+            yield
+            return
+        before = set(self.copy.rows(_WRITTEN))
+        yield
+        self.done.logs |= {name for name, _ in set(self.copy.rows(_WRITTEN)) - before} - {table}
 
 
 def _large_objects(database: Database) -> dict[int, tuple[Any, ...]]:
@@ -214,6 +159,7 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
     wanted, there = both(_large_objects, origin, copy)
     if wanted == there:
         return []
+    roles = owners.roles(copy)
     for oid in (one for one in there if there[one] != wanted.get(one)):
         copy.rows(f"SELECT lo_unlink({oid})")
     for oid, (owner, grants, _) in (one for one in wanted.items() if one[1] != there.get(one[0])):
@@ -222,13 +168,14 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
         while piece := origin.value(f"SELECT lo_get({oid}, {at}, {PIECE})"):
             copy.rows(f"SELECT lo_put({oid}, {at}, decode('{piece.hex()}', 'hex'))")
             at += len(piece)
-        role = copy.value(f"SELECT quote_ident({literal(owner)})")
-        if not copy.value(f"SELECT pg_has_role({literal(owner)}, 'USAGE')"):
+        if not roles.get(owner):
+            login = copy.value("SELECT quote_ident(current_user)")
+            creating = "" if owner in roles else f"CREATE ROLE {owner}; "
             raise Refused(
                 f"{copy.title}: large object {oid} belongs to {owner}, which the login lacks",
-                hint=f"run GRANT {role} TO {copy.value('SELECT current_user')} there, and retry",
+                hint=f"run {creating}GRANT {owner} TO {login} there, and retry",
             )
-        copy.rows(f"ALTER LARGE OBJECT {oid} OWNER TO {role}")
+        copy.rows(f"ALTER LARGE OBJECT {oid} OWNER TO {owner}")
         for grant in grants:
             copy.rows(f"GRANT {grant}")
     there = _large_objects(copy)
@@ -256,9 +203,26 @@ def damaged_sequences(database: Database) -> list[str]:
     return sorted({*names} - {name for name, *_ in _positions(database, names)})
 
 
-def _copy_sequences(origin: Database, copy: Database) -> list[str]:
-    """Returns those that still differ."""
+def _advance_sequences(origin: Database, copy: Database) -> set[tuple[Any, ...]]:
+    """Put each past the keys of both sides, so that an event trigger takes none of them.
+
+    Returns the positions that they have then.
+    """
     names = [name for name, *_ in catalog.sequences(origin)]
+    wanted, there = both(lambda database: _positions(database, names), origin, copy)
+    values = {name: value for name, value, _ in there}
+    for name, value, _ in wanted - there:
+        copy.rows(
+            f"SELECT setval(seqrelid, {value}) FROM pg_sequence"
+            f" WHERE seqrelid = {literal(name)}::regclass"
+            f" AND sign(seqincrement::numeric) * {value - values.get(name, value)} >= 0"
+        )
+    return _positions(copy, names)
+
+
+def _copy_sequences(origin: Database, copy: Database, *, but: Collection[str]) -> list[str]:
+    """Returns those that still differ."""
+    names = [name for name, *_ in catalog.sequences(origin) if name not in but]
     wanted, there = both(lambda database: _positions(database, names), origin, copy)
     moved = wanted - there
     if moved:

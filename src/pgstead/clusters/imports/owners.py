@@ -9,18 +9,27 @@ The table is reached through a view of the login's, whose privileges and BYPASSR
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from pgstead.agent.common.sql import quote_ident
+from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
+from pgstead.agent.postgres.pgoptions import PINNED
 from pgstead.agent.postgres.role_code import CALLS, SHADOWS, search_path
-from pgstead.clusters.imports.sides import NAME, Database, ServerError
+from pgstead.clusters.imports.sides import NAME, READING, Database, ServerError, literal
 
-LINES = f"pg_temp.{NAME}_lines"
-"""Takes the text of each row that `replacing` is to write."""
+FIRING = """('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R'
+  ELSE 'O' END)"""
+"""The states in which a trigger or a rule fires in this session."""
+
+# With other values of these, the text of a row would be misread or refused.
+_PARSING = {name: (PINNED | READING)[name] for name in ("lc_monetary", "xmloption", "array_nulls")}
+
+_CAN_BECOME = """pg_has_role(oid, CASE WHEN current_setting('server_version_num')::int >= 160000
+  THEN 'SET' ELSE 'MEMBER' END)"""
 
 _VIEW, _FUNCTION = f"pg_temp.{NAME}_view", f"pg_temp.{NAME}_function"
 
@@ -29,21 +38,20 @@ _VIEW, _FUNCTION = f"pg_temp.{NAME}_view", f"pg_temp.{NAME}_function"
 _OWNERS = f"""SET jit = off;
 WITH {CALLS}, {SHADOWS}, roles AS MATERIALIZED (
   SELECT oid AS id, {search_path("owner.oid", first="0")} AS path,
-    pg_has_role(oid, CASE WHEN current_setting('server_version_num')::int >= 160000
-      THEN 'SET' ELSE 'MEMBER' END) AS can_become,
+    {_CAN_BECOME} AS can_become,
     current_setting('is_superuser')::bool
       OR has_database_privilege(oid, current_database(), 'TEMPORARY') AS has_temporary
   FROM pg_roles AS owner WHERE oid IN (SELECT relowner FROM pg_class)),
 relations AS (
   SELECT oid, relowner, oid IN (SELECT relation FROM calls)
+    OR reltype IN (SELECT casttarget FROM pg_cast)
     OR relispartition AND EXISTS (SELECT FROM calls WHERE kind = 'partition')
     OR EXISTS (SELECT FROM calls WHERE kind IN ('domain', 'range'))
       AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND atttypid >= 16384) AS has_code
-  FROM pg_class c WHERE relkind IN ('r', 'S') AND oid >= 16384)
+  FROM pg_class c WHERE relkind IN ('r', 'p', 'S') AND oid >= 16384)
 SELECT oid::regclass::text, CASE WHEN can_become THEN relowner::regrole::text
     ELSE 'CURRENT_USER' END, path, has_temporary OR NOT can_become, has_code,
-  has_code OR NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtenabled::text IN ('A',
-    CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END))
+  has_code OR NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtenabled::text IN {FIRING})
 FROM relations JOIN roles ON id = relowner"""
 
 _READ = f"""
@@ -52,15 +60,10 @@ CREATE FUNCTION {_FUNCTION}() RETURNS SETOF {_VIEW} STABLE LANGUAGE sql SECURITY
 GRANT EXECUTE ON FUNCTION {_FUNCTION} TO PUBLIC;
 ALTER FUNCTION {_FUNCTION} OWNER TO {{role}}"""
 
-_WRITE = f"""
-CREATE FUNCTION {_FUNCTION}() RETURNS bool LANGUAGE sql SET search_path = {{path}} AS '
-  DELETE FROM {_VIEW};
-  INSERT INTO {_VIEW} OVERRIDING SYSTEM VALUE
-  SELECT (fields).* FROM (SELECT line::{_VIEW} AS fields FROM {LINES} OFFSET 0) AS rows;
-  SELECT true';
+_RUN = f"""
+CREATE FUNCTION {_FUNCTION}() RETURNS bool LANGUAGE sql SET search_path = {{path}} AS {{body}};
 CREATE FUNCTION {_FUNCTION}(bool) RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT {_FUNCTION}()';
 GRANT EXECUTE ON FUNCTION {_FUNCTION}(), {_FUNCTION}(bool) TO PUBLIC;
-GRANT SELECT ON {LINES} TO PUBLIC;
 CREATE TABLE pg_temp.{NAME}_once AS SELECT true AS once;
 ALTER TABLE pg_temp.{NAME}_once OWNER TO {{role}};
 SET CONSTRAINTS ALL IMMEDIATE;
@@ -109,6 +112,12 @@ def role(database: Database, relation: str) -> str:
     return _owner(database, relation).role
 
 
+def roles(database: Database) -> dict[str, bool]:
+    """Each role by its quoted name, and whether the login can give it an object."""
+    asked = f"SELECT oid::regrole::text, {_CAN_BECOME} AND pg_has_role(oid, 'USAGE') FROM pg_roles"
+    return dict(database.rows(asked))
+
+
 @contextmanager
 def reading(database: Database, relation: str, query: str) -> Iterator[str]:
     """A query with the same rows, which runs that one as the relation's owner."""
@@ -129,20 +138,18 @@ def rows(database: Database, relation: str, query: str) -> list[tuple[Any, ...]]
         return database.rows(as_owner)
 
 
-@contextmanager
-def replacing(database: Database, relation: str, query: str) -> Iterator[None]:
-    """Within a transaction, replace the rows of a query by those that are put into `LINES`."""
+def run(database: Database, relation: str, statements: Sequence[str]) -> None:
+    """Within a transaction, run statements as the relation's owner; temporary objects then go."""
     owner = _owner(database, relation)
-    database.rows(f"{_view(query)} CREATE TABLE {LINES} (line text)")
-    yield
+    body = literal(";".join((*statements, "SELECT true")))
     database.rows(
-        f"{_temporary(database, owner, 'GRANT')} {_WRITE.format(**asdict(owner))};"
+        f"{_temporary(database, owner, 'GRANT')} {_RUN.format(body=body, **asdict(owner))};"
         f" {_temporary(database, owner, 'REVOKE')}"
     )
 
 
 def _view(query: str) -> str:
-    return f"CREATE VIEW {_VIEW} AS {query}; GRANT SELECT, INSERT, DELETE ON {_VIEW} TO PUBLIC;"
+    return f"CREATE VIEW {_VIEW} AS {query}; GRANT SELECT ON {_VIEW} TO PUBLIC;"
 
 
 def _temporary(database: Database, owner: _Owner, verb: str) -> str:
@@ -151,3 +158,42 @@ def _temporary(database: Database, owner: _Owner, verb: str) -> str:
     name = quote_ident(database.connection.info.dbname)
     whom = f"{'TO' if verb == 'GRANT' else 'FROM'} {owner.role}"
     return f"{verb} TEMPORARY ON DATABASE {name} {whom};"
+
+
+# -- the application's settings
+
+
+def _setting(values: Mapping[str, str]) -> list[str]:
+    return [f"pg_catalog.set_config({literal(k)}, {literal(v)}, true)" for k, v in values.items()]
+
+
+PARSING = f"SELECT {', '.join(_setting(_PARSING))}"
+"""Undoes `computing_after`, for a further statement."""
+
+
+@contextmanager
+def computing(database: Database) -> Iterator[None]:
+    """Within a transaction, have `Database.computing` hold, but for what `computing_after` sets.
+
+    Nothing may be printed or hashed meanwhile. The search path stays pgstead's.
+    """
+    wanted = {k.lower(): v for k, v in database.computing.items() if k.lower() != "search_path"}
+    if not wanted:
+        yield
+        return
+    if database.is_superuser:  # a custom setting may be a secret
+        database.rows(SILENCE_TRANSACTION)
+    before = database.rows(
+        "SELECT name, coalesce(current_setting(name, true), '')"
+        f" FROM unnest({literal(list(wanted))}::text[]) AS name"
+    )
+    database.rows(f"SELECT {', '.join(_setting(wanted | _PARSING))}")
+    yield
+    database.rows(f"SELECT {', '.join(_setting(dict(before)))}")
+
+
+def computing_after(database: Database, parsed: str) -> str:
+    """A true condition, which gives the remaining settings once a materialized query is read."""
+    late = {k: v for k, v in database.computing.items() if k.lower() in _PARSING}
+    calls = ", ".join(("pg_catalog.count(*)", *_setting(late)))
+    return f"(SELECT pg_catalog.concat({calls}) FROM {parsed}) IS NOT NULL"

@@ -40,8 +40,12 @@ _PATIENCE = {
 
 
 class ServerError(ClientError):
-    """A statement failed; `code` is its SQLSTATE, if the server sent one."""
+    """A statement failed; `code` is its SQLSTATE, if the server sent one.
 
+    Its `subject` are the schema, the domain and the constraint that the server has named.
+    """
+
+    subject: tuple[str | None, str | None, str | None] = (None, None, None)
     code: str | None = None
 
     @property
@@ -78,7 +82,8 @@ class Database:
             yield
         except psycopg.Error as error:
             failed = ServerError(f"{self.title}: {self.watchdog.verdict or first_line(error)}")
-            failed.code = error.sqlstate
+            failed.code, named = error.sqlstate, error.diag
+            failed.subject = named.schema_name, named.datatype_name, named.constraint_name
             raise failed from None
 
     def rows(self, statements: str) -> list[tuple[Any, ...]]:

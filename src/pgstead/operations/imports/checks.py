@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres import role_code
-from pgstead.clusters.imports import catalog, fence, replication
+from pgstead.clusters.imports import catalog, fence, obstacles, replication
 from pgstead.clusters.imports.catalog import OWN, Table
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, own_name
 from pgstead.errors import CommandFailed, SpecError
@@ -261,9 +261,8 @@ def _of_database(ends: Ends, database: Database, moving: Moving, checked: Checke
         (unreadable, "GRANT the login their owner's role, since it may not read"),
         (hiding, "give the login BYPASSRLS, since row security would hide rows of"),
     )
-    others = [one.name for one in tables if not one.owned]
-    others += [one for one, _, settable in sequences if not settable]
-    each(checked.no_way_back, (others, "the login does not own"))
+    checked.no_way_back += (f"{name}: {one}" for one in obstacles.in_source(database))
+    checked.notes += (f"{name}: {one}" for one in obstacles.warnings(database))
     each(
         checked.notes,
         ([one.name for one in apart] * online, "not followed, but copied during the cut-over"),

@@ -8,13 +8,15 @@ from dataclasses import replace
 
 from pgstead.agent.alerts.problems import Problem
 from pgstead.agent.common.units import format_size, some
-from pgstead.clusters.imports import catalog, replication, roles
+from pgstead.clusters.imports import catalog, fence, replication, roles
 from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import find_primary
 from pgstead.errors import PgsteadError
+from pgstead.operations.imports import baseline
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
+from pgstead.operations.imports.restore import has_database
 from pgstead.operations.session import Session
 from pgstead.waiting import latest
 
@@ -51,16 +53,49 @@ def progress(session: Session) -> tuple[str, ...]:
         return (interrupted if session.is_idle else "import: the sides are being changed",)
     try:
         ends = Ends(session, None, Patience(ANSWER_SECONDS, work=True))
+        briefly = {**ends.source.parameters, "connect_timeout": str(ANSWER_SECONDS)}
+        ends.source = replace(ends.source, parameters=briefly)
         if record.stage is Stage.MOVED:
-            lines = ["import: cut over; `pgstead import --finish` ends it, and `--back` returns"]
+            lines = [f"import: {line}" for line in _after_cut_over(ends, record)]
         else:
-            briefly = {**ends.source.parameters, "connect_timeout": str(ANSWER_SECONDS)}
-            ends.source = replace(ends.source, parameters=briefly)
             source = ends.there(record.home)
             lines = [line for one in record.databases for line in _of(ends, source, one)]
         return (*lines, *_passwords(ends, record))
     except PgsteadError as error:
         return (Problem(f"import: {error.message}", "import source"),)
+
+
+def _after_cut_over(ends: Ends, record: Record) -> list[str]:
+    """None of these is a `Problem`: the stack serves, and its user may not mean to return."""
+    found = [f"there may be no way back: {reason}" for reason in record.no_way_back]
+    found += (*_of_closed_source(ends, record), *_since_cut_over(ends, record))
+    but = ", but see the next lines" if found else ""
+    return [f"cut over; `pgstead import --finish` ends it, and `--back` returns{but}", *found]
+
+
+def _of_closed_source(ends: Ends, record: Record) -> Iterator[str]:
+    """Asked from another database, so that the imported ones stay closed."""
+    try:
+        home = ends.there(record.home)
+        for one in record.databases:
+            if not has_database(home, one.source):
+                yield f"there is no way back: the source has no database {one.source} any more"
+            elif not (one.read_only or fence.is_read_only(home, one.source)):
+                yield f"`--back` refuses while {one.source} is open for writes in the source"
+    except ServerError as error:
+        yield f"`--back` cannot reach the source: {error.message}"
+
+
+def _since_cut_over(ends: Ends, record: Record) -> Iterator[str]:
+    baselines = baseline.read(ends.session)
+    for one in (each for each in record.databases if each.source in baselines):
+        try:
+            if _has_leader(ends):
+                with ends.copy(one.target) as here:
+                    lines = baselines[one.source].obstacles(here)
+                yield from (f"{one.target}: {line}" for line in lines)
+        except ServerError as error:
+            yield f"what is in the way of `--back` is not known: {error.message}"
 
 
 def _has_leader(ends: Ends) -> bool:

@@ -13,7 +13,7 @@ from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database
 from pgstead.engine.secrets.materials import IMPORT_ROLES, IMPORT_SOURCE
 from pgstead.errors import PgsteadError, Refused
-from pgstead.operations.imports import checks
+from pgstead.operations.imports import baseline, checks
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
 from pgstead.operations.imports.restore import Derived
@@ -143,6 +143,7 @@ class Run:
     def _end(self, stage: str, seconds: float | None = None) -> Imported:
         session = self.ends.session
         session.importing.clear()
+        baseline.write(session, {})
         session.materials.forget(IMPORT_SOURCE)
         session.materials.forget(IMPORT_ROLES)
         session.materials.save()

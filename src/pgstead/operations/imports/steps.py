@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
 
 from pgstead.agent.common.sql import quote_ident
@@ -355,8 +356,7 @@ class Import(Run):
             self._note(Stage.CLOSING)
         if not self.record.stage.is_after_cut_over:
             self._reopen()
-            for reason in self.record.no_way_back:
-                self.say(f"there may be no way back: {reason}")
+            self._rollback.warn()
             if not accept(f"Close {self._names} on {self.ends.source}, and open the copy here?"):
                 return None
             seconds = self._move(force=force)
@@ -389,10 +389,12 @@ class Import(Run):
                 pair.moving.timeline = pair.copy.value(_TIMELINE)
             wanted = [self._prepare(pair) for pair in pairs]
             self.notes += self._admit(force=force)  # the comparison may have taken hours
+            self._rollback.prepare(pairs)
             for pair in (one for one in pairs if one.moving.follows):
                 replication.catch_up(pair.source, pair.copy, pair.moving.own)
             self._note(Stage.CLOSING)
             with self._in_haste(), self._or_else(self._reopen):
+                self._rollback.pause_subscriptions(pairs)
                 fence.note_outage(ends.here)
                 self.say(f"close {self._names} on {ends.source}")
                 began = time.monotonic()
@@ -442,7 +444,8 @@ class Import(Run):
         followed = catalog.published(pair.source)
         if tables := [table for table in pair.left if table.name not in followed]:
             with pair.source.snapshot(), waiting_for("the tables that are not followed", LONGEST):
-                contents.make_equal(pair.source, pair.copy, tables)
+                copied = contents.make_equal(pair.source, pair.copy, tables)
+            self.notes += (f"{pair.moving.target}: {note}" for note in copied.notes)
 
     def _refresh(self, pair: Pair) -> None:
         """The copy must not follow meanwhile, since its tables then lack their policies."""
@@ -477,7 +480,8 @@ class Import(Run):
         if (names := theirs.differences(ours)) or theirs.digest != one.copied:
             raise Refused(f"{one.source}: {_changed(names)}", hint=AGAIN)
         with waiting_for(f"the rest of {one.source} to be copied", LONGEST):
-            contents.make_equal(source, copy, pair.left)
+            copied = contents.make_equal(source, copy, pair.left)
+        self.notes += (f"{one.target}: {note}" for note in copied.notes)
         if not one.follows:
             self._refresh(pair)
         replication.restore_identities(source, copy, one.identities)
@@ -485,6 +489,7 @@ class Import(Run):
     def _reopen(self) -> None:
         if self.record.stage is Stage.CLOSING:
             self._open_source()
+            self._rollback.resume_subscriptions()
             self._note(Stage.COPYING)
             self.say(f"{self.ends.source} serves again")
             with suppress(PgsteadError):  # or status tells
@@ -530,7 +535,7 @@ class Import(Run):
 
     # -- the end
 
-    @property
+    @cached_property
     def _rollback(self) -> Rollback:
         return Rollback(self.ends, self.record, self.say, self.notes)
 
