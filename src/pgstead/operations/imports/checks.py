@@ -9,7 +9,7 @@ from pgstead.agent.common.units import counted, format_size, some
 from pgstead.agent.postgres import role_code
 from pgstead.clusters.imports import catalog, fence, obstacles, replication
 from pgstead.clusters.imports.catalog import OWN, Table
-from pgstead.clusters.imports.sides import NAME, Database, ServerError, own_name
+from pgstead.clusters.imports.sides import NAME, Database, own_name
 from pgstead.errors import CommandFailed, SpecError
 from pgstead.operations.imports import fit, logins, rehearsal
 from pgstead.operations.imports.ends import Ends
