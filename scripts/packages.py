@@ -30,6 +30,7 @@ OF_TESTS = {
     "/usr/lib/podman/netavark": "netavark",  # only recommended by podman
     "crun": "crun",
     "docker-registry": "docker-registry",
+    "/usr/share/i18n/locales/de_LU": "locales",
     "cc": "gcc",
     "pkg-config": "pkg-config",
     "/usr/include/libvirt/libvirt.h": "libvirt-dev",
@@ -38,13 +39,17 @@ OF_TESTS = {
 """A file or a program of each package."""
 
 
-def pgaudit() -> dict[str, str]:
-    """Its library and package, for the newest PostgreSQL that apt has installed."""
+def extensions() -> dict[str, str]:
+    """Libraries and packages of pgaudit and pg_cron, for the newest PostgreSQL that apt has."""
     servers = Path("/usr/lib/postgresql").glob("[0-9][0-9]/bin/postgres")
     newest = sorted(server.parent.parent for server in servers)[-1:]
-    return {f"{one}/lib/pgaudit.so": f"postgresql-{one.name}-pgaudit" for one in newest}
+    return {
+        f"{one}/lib/{library}.so": f"postgresql-{one.name}-{package}"
+        for one in newest
+        for library, package in (("pgaudit", "pgaudit"), ("pg_cron", "cron"))
+    }
 
 
 if __name__ == "__main__":
-    lacking = missing({**OF_A_HOST, **OF_AN_IMAGE, **SSH, **OF_TESTS, **pgaudit()})
+    lacking = missing({**OF_A_HOST, **OF_AN_IMAGE, **SSH, **OF_TESTS, **extensions()})
     print("\n".join(sorted(set(lacking.values()))))

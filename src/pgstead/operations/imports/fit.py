@@ -13,7 +13,7 @@ from pgstead.clusters.imports.sides import Database, ServerError, literal
 from pgstead.modules.parts.extensions import CRON_DATABASE, KNOWN, LIBRARIES
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record
-from pgstead.operations.imports.restore import has_database, listed_locale
+from pgstead.operations.imports.restore import has_database, listed_locale, owner_of
 
 _NEEDED = ("max_prepared_transactions", "cron.timezone")
 _ADVISED = ("track_commit_timestamp", "max_locks_per_transaction", "max_pred_locks_per_transaction")
@@ -34,6 +34,13 @@ def of_database(ends: Ends, source: Database, moving: Moving, record: Record) ->
     if cron.is_in(source):
         fit.problems += _cron_problems(ends, source, moving, record)
         fit.notes.append("pg_cron's jobs move at the cut-over; the log of their runs stays behind")
+    owner = owner_of(source)
+    for listed in ends.servers.access.databases:
+        if listed.name == moving.target and listed.owner != owner and not listed.drop:
+            fit.notes.append(
+                f"the next `up` would give it to {listed.owner}: to keep its owner, set"
+                f" `owner: {_word(owner)}` in the stack file"
+            )
     _check_locale(ends, source, moving, fit)
     _check_settings(ends, source, fit)
     return fit
@@ -46,10 +53,25 @@ def _setting(server: Database, name: str) -> str | None:
     return found
 
 
-def _in_file(database: str, line: str) -> str:
+def _word(name: str) -> str:
+    """A name as YAML takes it."""
+    return name if name.isidentifier() else dumps(name, ensure_ascii=False)
+
+
+def _in_file(database: str, keys: str, more: str = "") -> str:
     """The words for a line that the stack file needs."""
-    name = database if database.isidentifier() else dumps(database, ensure_ascii=False)
-    return f"add `{name}: {{{line}}}` to the stack file's `databases`, and run `pgstead up`"
+    line = f"`{_word(database)}: {{{keys}}}`"
+    return f"add {line} to the stack file's `databases`{more}, and run `pgstead up`"
+
+
+def _listing(ends: Ends, source: Database, moving: Moving, keys: str) -> str:
+    """`up` gives a listed database its listed owner, so the line names the source's."""
+    owner, access = owner_of(source), ends.servers.access
+    if owner == access.superuser.name:
+        return _in_file(moving.target, keys)
+    is_listed = any(role.name == owner for role in access.roles)
+    more = "" if is_listed else f" and {_word(owner)} to its `roles`"
+    return _in_file(moving.target, f"{keys}, owner: {_word(owner)}", more)
 
 
 def _lacking_extensions(ends: Ends, source: Database) -> Iterator[str]:
@@ -85,7 +107,7 @@ def _cron_problems(ends: Ends, source: Database, moving: Moving, record: Record)
     if (home := _setting(ends.here, CRON_DATABASE)) != moving.target:
         yield (
             f"it has pg_cron, which works in one database, here in {home or 'none'}: "
-            + _in_file(moving.target, "extensions: [pg_cron]")
+            + _listing(ends, source, moving, "extensions: [pg_cron]")
         )
 
 
@@ -109,7 +131,7 @@ def _check_locale(ends: Ends, source: Database, moving: Moving, fit: Fit) -> Non
     options = locales.options(source, ends.here.major, listed)
     if missing := locales.missing(ends.here, options):
         nearest = locales.in_utf8(missing[0]) or "C.UTF-8"
-        advice = _in_file(moving.target, f"locale: {nearest}")
+        advice = _listing(ends, source, moving, f"locale: {nearest}")
         if listed:
             advice = "run `pgstead up`"
         elif has_database(ends.here, moving.target):

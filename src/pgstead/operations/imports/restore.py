@@ -29,11 +29,15 @@ def listed_locale(ends: Ends, target: str) -> str | None:
     return next((one.locale for one in listed), None)
 
 
+def owner_of(database: Database) -> str:
+    """The role that owns the session's database."""
+    asked = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = current_database()"
+    return str(database.value(asked))
+
+
 def create(ends: Ends, source: Database, name: str, target: str) -> None:
     """An empty database that only superusers can enter, and that is to become `target`."""
-    owner = source.value(
-        "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = current_database()"
-    )
+    owner = owner_of(source)
     options = locales.options(source, ends.here.major, listed_locale(ends, target))
     ends.here.rows(
         f"CREATE DATABASE {name} TEMPLATE template0 OWNER {quote_ident(owner)} CONNECTION LIMIT 0"
