@@ -13,6 +13,8 @@ from support.stack_edits import require
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(900), NEEDS_SERVERS]
 
+Answers = dict[tuple[str, str], object]
+
 PASSWORD = "of the shopkeeper"
 ROLES = ("shopkeeper", "gateway", "reports", "azureuser", "tenant", "stranger")
 
@@ -101,9 +103,9 @@ QUERIES = (
 )
 
 
-def answers(login: Callable[[str, str], str]) -> dict[tuple[str, str], object]:
+def answers(login: Callable[[str, str], str]) -> Answers:
     """The text that each query gives each role, or its error code. Nothing is committed."""
-    found: dict[tuple[str, str], object] = {}
+    found: Answers = {}
     for role in ROLES:
         try:
             session = psycopg.connect(login(role, PASSWORD), dbname=DATABASE)
@@ -114,6 +116,14 @@ def answers(login: Callable[[str, str], str]) -> dict[tuple[str, str], object]:
             for query in QUERIES:
                 found[role, query] = _answer(session, query)
     return found
+
+
+def differences(one: Answers, other: Answers) -> list[str]:
+    return [
+        f"{asked}: {one.get(asked)} != {other.get(asked)}"
+        for asked in one | other
+        if one.get(asked) != other.get(asked)
+    ]
 
 
 def _answer(session: psycopg.Connection, query: str) -> object:
@@ -147,7 +157,7 @@ def test_each_role_gets_the_same_answers_and_refusals(sides: Sides) -> None:
         assert before["gateway", "TABLE salaries"] == "42501"
         assert before["stranger", "login"] == f'permission denied for database "{DATABASE}"'
         importing(stack, "--cut-over")
-        assert answers(sides.here) == before
+        assert differences(before, answers(sides.here)) == []
         stack.up()
         sql(sides.here(), LATER.replace(":45", ":50"))
         after = answers(sides.here)
@@ -155,4 +165,4 @@ def test_each_role_gets_the_same_answers_and_refusals(sides: Sides) -> None:
         assert after["gateway", "TABLE salaries"] == "42501"
         importing(stack, "--back")
         sql(old.application, LATER.splitlines()[-1])
-        assert answers(old.uri) == after
+        assert differences(after, answers(old.uri)) == []

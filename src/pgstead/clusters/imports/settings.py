@@ -29,7 +29,10 @@ _CATEGORIES = ("Client Connection Defaults", "Version and Platform Compatibility
 
 _SETTABLE = ("user", "superuser")
 
-_OF_THE_MACHINE = ("default_tablespace", "temp_tablespaces", "*_preload_libraries", "*_path")
+_OF_THE_MACHINE = (
+    *("default_tablespace", "temp_tablespaces", "*_preload_libraries"),
+    *("dynamic_library_path", "extension_control_path"),
+)
 _OF_THE_SERVER = (
     *_OF_THE_MACHINE,
     *("vacuum_*", "transaction_isolation", "transaction_read_only", "transaction_deferrable"),
@@ -247,7 +250,7 @@ def _store(server: Database, setting: Setting, database: str | None, *, keep: bo
         if setting.name == "search_path":  # a list, which is stored with its quotes
             statement = (
                 f"SELECT set_config('search_path', {value}, true);"
-                f"ALTER {whose} SET search_path FROM CURRENT"
+                f"ALTER {whose} SET search_path FROM CURRENT; RESET search_path"
             )
         if _succeeds(server, statement, keep=keep):
             return True
