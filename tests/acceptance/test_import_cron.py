@@ -74,7 +74,7 @@ def test_a_database_with_pg_cron_moves_in_and_back(own_folder: Path, *, superuse
         assert sql(sides.here(), jobs) == ["noting", "later"]
         here = f"SELECT count(*) FROM runs WHERE port <> {old.port}"
         eventually(lambda: sql(sides.here(), here), 60)
-        assert sql(old.uri(), SCHEDULERS, "postgres") == (not superuser)
+        assert sql(old.uri(), SCHEDULERS, "postgres") == 1
         sql(sides.here(), "SELECT cron.unschedule('later')")
         importing(stack, "--back")
         assert sql(old.application, jobs) == ["noting"]

@@ -18,15 +18,14 @@ LEAVING_SECONDS = 10.0
 READ_ONLY = "default_transaction_read_only"
 
 # Autovacuum has no user. Senders of logical replication write nothing; without the right to see a
-# session's kind, they are known by their slots. Only a superuser can end pg_cron's scheduler, whose
-# jobs cannot enter a closed database in any case.
+# session's kind, they are known by their slots. pg_cron's scheduler stays, since its jobs cannot
+# enter a closed database, and since it may not come back (`cron.dismiss`).
 SESSIONS = f"""
 FROM pg_stat_activity WHERE datname = {{name}} AND usesysid IS NOT NULL AND pid <> pg_backend_pid()
   AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active)
-  AND (current_setting('is_superuser')::bool OR NOT {SCHEDULER})"""
+  AND NOT {SCHEDULER}"""
 
-_CLIENTS = f"""
-SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{NAME}' AND NOT {SCHEDULER}"""
+_CLIENTS = f"SELECT DISTINCT usename::text {SESSIONS} AND application_name <> '{NAME}'"
 
 # A session that is still logging in holds this lock, and is not in pg_stat_activity yet.
 _ARRIVING = """
@@ -116,11 +115,6 @@ def note_outage(target: Database) -> None:
 def end_outage(target: Database) -> None:
     """Undo `note_outage`, if that was called."""
     target.rows(_END_OUTAGE)
-
-
-def clients(server: Database, name: str) -> list[str]:
-    """The roles that have sessions there, besides pgstead's."""
-    return server.column(_CLIENTS.format(name=literal(name)))
 
 
 def staying(server: Database, name: str) -> list[str]:

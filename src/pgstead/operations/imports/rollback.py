@@ -16,6 +16,7 @@ from pgstead.clusters.imports import (
     catalog,
     changes,
     contents,
+    cron,
     fence,
     obstacles,
     owners,
@@ -155,6 +156,8 @@ class Rollback(Run):
             seconds = time.monotonic() - began
             for pair in pairs:
                 changes.unwatch(pair.copy)
+                cron.reload(pair.source)
+                cron.dismiss(pair.copy)
         return seconds
 
     def _copy_back(self, pair: Pair) -> dict[str, changes.Watched]:
@@ -246,5 +249,6 @@ class Rollback(Run):
         ):
             start = one.target.encode()[:36].decode(errors="ignore")
             kept = f"{start}_returned_{datetime.now(UTC):%Y%m%d_%H%M%S}"
+            cron.end_scheduler(here, one.target)
             here.rows(f"ALTER DATABASE {quote_ident(one.target)} RENAME TO {quote_ident(kept)}")
             self.notes.append(f"the closed database {kept} stays here; drop it when you are sure")

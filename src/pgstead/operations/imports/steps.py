@@ -18,6 +18,7 @@ from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import (
     catalog,
     contents,
+    cron,
     fence,
     properties,
     replication,
@@ -364,6 +365,8 @@ class Import(Run):
             self._open()
             self._tidy()
             self._note(Stage.MOVED)
+        if any(cron.lacks_scheduler(self.ends.here, one.target) for one in self.record.databases):
+            self.notes.append("pg_cron runs no jobs here until a switchover, or a restart")
         return self._result("moved", seconds)
 
     def _is_in_doubt(self) -> bool:
@@ -463,6 +466,8 @@ class Import(Run):
                 fence.close(here, name, keep=[database.pid])
                 if thing := catalog.holds(database):
                     fence.reopen(here, name, read_only=read_only)
+                else:
+                    cron.dismiss(database)
         if thing:
             raise Refused(
                 f"the target's database {name} is not empty any more: it has {thing}",
