@@ -42,11 +42,12 @@ SELECT kind, name,
 FROM parts GROUP BY 1, 2 ORDER BY 1, 2"""
 
 # The tables and sequences of extensions that have rows of the user's, and whether the login could
-# write to them. Only an owner can switch triggers off.
+# write to them. Only an owner can switch row triggers off.
 _OF_EXTENSIONS = f"""{OWN}
 SELECT oid::regclass::text, pg_has_role(relowner, 'USAGE') OR has_table_privilege(oid, 'UPDATE')
   AND (relkind = 'S' OR has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'DELETE')
-    AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal))
+    AND NOT EXISTS (SELECT FROM pg_trigger
+      WHERE tgrelid = c.oid AND NOT tgisinternal AND tgtype & 1 = 1))
 FROM pg_class c WHERE relkind IN ('r', 'S') AND oid IN (SELECT oid FROM configured) ORDER BY 1"""
 
 _OF_LARGE_OBJECTS = """

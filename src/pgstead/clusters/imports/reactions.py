@@ -31,6 +31,7 @@ _COMMENT = """CASE WHEN obj_description(oid, 'pg_constraint') IS NOT NULL THEN
 _PLAIN = "NOT EXISTS (SELECT FROM pg_partitioned_table WHERE partrelid IN (conrelid, confrelid))"
 
 # The table's owner may run these. `session_replication_role` spares foreign keys.
+# Statement triggers stay on another's table: pg_cron's only tells its scheduler of a change.
 # Before PostgreSQL 15, a partition's part of a trigger is internal, and cannot be disabled.
 _OF_TABLES = f"""
 WITH changed AS (SELECT unnest({{tables}}::regclass[]) AS id),
@@ -39,6 +40,8 @@ SELECT lower(kind), format('ALTER TABLE ONLY %s DISABLE %s %I', id, kind, name),
   format('ALTER TABLE ONLY %s ENABLE %s %s %I', id, {_WHEN}, kind, name)
 FROM changed JOIN (
   SELECT tgrelid, 'TRIGGER', tgname, tgenabled::text FROM pg_trigger WHERE NOT tgisinternal
+    AND (tgtype & 1 = 1
+      OR pg_has_role((SELECT relowner FROM pg_class WHERE oid = tgrelid), 'USAGE'))
   UNION ALL SELECT ev_class, 'RULE', rulename, ev_enabled::text FROM pg_rewrite
 ) AS reactions (relation, kind, name, state) ON relation = id
 WHERE state IN {FIRING} AND id NOT IN (SELECT partrelid FROM pg_partitioned_table)
