@@ -44,6 +44,7 @@ ALTER ROLE tenant IN DATABASE {DATABASE} SET shop.region = 'south';
 REVOKE ALL ON DATABASE {DATABASE} FROM PUBLIC;
 GRANT CONNECT ON DATABASE {DATABASE} TO gateway, reports, azureuser, tenant;
 CREATE EXTENSION pg_trgm; CREATE EXTENSION tablefunc; CREATE EXTENSION citext;
+CREATE EXTENSION earthdistance CASCADE; ALTER FUNCTION earth OWNER TO shopkeeper;
 CREATE SCHEMA sales AUTHORIZATION shopkeeper; GRANT USAGE ON SCHEMA sales TO PUBLIC;
 GRANT CREATE ON SCHEMA public TO reports;
 SET ROLE shopkeeper;
@@ -64,6 +65,8 @@ CREATE POLICY own ON sales.orders USING (region = current_setting('shop.region')
 GRANT SELECT ON sales.orders TO service, reports, tenant;
 CREATE UNLOGGED TABLE visits (at timestamptz, made date GENERATED ALWAYS AS (day(at)) STORED);
 CREATE INDEX ON visits (day(at));
+CREATE TABLE places (north float8, place earth GENERATED ALWAYS AS (ll_to_earth(north, 0)) STORED);
+INSERT INTO places VALUES (0);
 CREATE TABLE salaries AS SELECT 1 AS amount, 'Ada' AS name;
 GRANT SELECT ON salaries TO service; GRANT SELECT (name) ON salaries TO tenant;
 CREATE VIEW days AS SELECT NULL::date AS at, 0::bigint AS count;
@@ -79,6 +82,8 @@ LATER = """
 INSERT INTO orders
 SELECT generate_series('2026-01-02 00:45'::timestamptz, '2026-01-02 11:45', '1h');
 INSERT INTO visits VALUES ('2026-01-02 03:00');
+SELECT lo_create(7) WHERE NOT EXISTS (TABLE pg_largeobject_metadata);
+COMMENT ON LARGE OBJECT 7 IS 'later';
 REFRESH MATERIALIZED VIEW daily; REFRESH MATERIALIZED VIEW busiest"""
 
 BY_INDEX = "SET enable_seqscan = off; SELECT count(*) FROM {} WHERE day(at) = '2026-01-02'"
@@ -93,6 +98,8 @@ QUERIES = (
     "SELECT count(*) FROM orders WHERE found @@ to_tsquery('haus') AND what % 'Hausboot'",
     "SELECT '03/04/2026'::date - '2026-01-01', current_setting('transaction_isolation')",
     "SHOW statement_timeout",
+    "SELECT obj_description(7, 'pg_largeobject'), place FROM places",
+    "ALTER FUNCTION earth COST 2; SELECT 1",
     "TABLE salaries",
     "SELECT name FROM salaries",
     "SET ROLE service; TABLE salaries",

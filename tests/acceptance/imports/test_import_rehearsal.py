@@ -22,7 +22,11 @@ CREATE TABLE texts AS SELECT to_tsvector('some words') AS words;
 CREATE MATERIALIZED VIEW lexemes AS SELECT word FROM ts_stat('SELECT words FROM texts');
 ALTER TABLE texts OWNER TO author"""
 
-# It would make its owner a superuser, if a superuser ran it.
+UNDUMPED = """
+CREATE FUNCTION pg_catalog.mine() RETURNS int LANGUAGE sql AS 'SELECT 1';
+ALTER TEXT SEARCH CONFIGURATION english ALTER MAPPING FOR word WITH simple"""
+
+# It creates a role if a superuser runs it.
 TRAP = """
 SET ROLE shopkeeper;
 CREATE FUNCTION seize() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
@@ -48,7 +52,9 @@ def test_a_rehearsal_names_what_cannot_be_restored_and_leaves_nothing(sides: Sid
     sql(old.uri(), f"DROP MATERIALIZED VIEW lexemes; {TRAP}")
     assert "was not rehearsed" in stack.run("import", str(stack.file), "--check").stdout
     assert sql(sides.admin, THINGS, "postgres") == before
-    assert "was not rehearsed" not in importing(stack, "--check")
+    sql(old.uri(), UNDUMPED)
+    said = importing(stack, "--check")
+    assert "uses them: function mine(), text search configuration english" in said
     assert sql(sides.admin, "SELECT to_regrole('seized')", "postgres") == "seized"
 
 

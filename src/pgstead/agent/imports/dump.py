@@ -28,7 +28,7 @@ MOST_ERRORS = 10
 
 _STATEMENT = re.compile(r"\nCommand was: ((?:CREATE|ALTER|GRANT|REVOKE|COMMENT) [^(\n']*)")
 
-_ENTRY = re.compile(r"^(\d+;) \d+ \d+ (?!MATERIALIZED VIEW DATA )", re.MULTILINE)
+_ENTRY = re.compile(r"^(\d+;) \d+ \d+ (?!MATERIALIZED VIEW DATA )(\w*)", re.MULTILINE)
 """In the list of a dump's contents. pgstead refreshes the views itself, with their settings."""
 
 
@@ -94,7 +94,7 @@ class Dump:
         return {"free": shutil.disk_usage(self.options["data"]).free, "started": int(started)}
 
     def dump(self) -> dict[str, Any]:
-        """Dump the source as the snapshot sees it, and restore its empty tables."""
+        """Dump the source as the snapshot sees it, and restore what precedes its first table."""
         skipped = (f"--exclude-table-data={one}" for one in self.options["skipped"].split())
         with self.take_over():
             shutil.rmtree(self.folder, ignore_errors=True)
@@ -107,10 +107,32 @@ class Dump:
                 f"--encoding={self.options['encoding']}",
                 settings="-c lc_monetary=C -c role=none",
             )
-            # User mappings of foreign servers have passwords.
-            silent = "".join(f" -c {name}={value}" for name, value in SILENT.items())
-            self._restore("--section=pre-data", settings=silent)
+            self._restore_definitions(first=True)
         return {}
+
+    def define(self) -> dict[str, Any]:
+        """Restore the empty tables. Their columns may call functions that need a search path."""
+        with self.take_over():
+            self._restore_definitions(first=False)
+        return {}
+
+    def _restore_definitions(self, *, first: bool) -> None:
+        entries = self._entries("pre-data")
+        table = [*(kind for _, kind in entries), "TABLE"].index("TABLE")
+        chosen = self._choosing(entries[:table] if first else entries[table:])
+        # User mappings of foreign servers have passwords.
+        silent = "".join(f" -c {name}={value}" for name, value in SILENT.items())
+        self._restore("--section=pre-data", chosen, settings=silent)
+
+    def _entries(self, section: str) -> list[tuple[str, str]]:
+        """The number and the kind of each, in the order of a restore."""
+        return _ENTRY.findall(self._run("pg_restore", "-l", f"--section={section}", self.folder))
+
+    def _choosing(self, entries: list[tuple[str, str]]) -> str:
+        """The option with which pg_restore takes only these."""
+        file = self.folder / "entries"
+        file.write_text("".join(f"{number}\n" for number, _ in entries), "ascii")
+        return f"--use-list={file}"
 
     def load(self) -> dict[str, Any]:
         """Restore the rows."""
@@ -121,10 +143,8 @@ class Dump:
     def index(self) -> dict[str, Any]:
         """Restore indexes and constraints, and remove the dump."""
         with self.take_over():
-            entries = self.folder / "entries"
-            listed = self._run("pg_restore", "--list", "--section=post-data", self.folder)
-            entries.write_text("\n".join(_ENTRY.findall(listed)) + "\n", "ascii")
-            self._restore("--section=post-data", "--jobs", JOBS, f"--use-list={entries}")
+            chosen = self._choosing(self._entries("post-data"))
+            self._restore("--section=post-data", "--jobs", JOBS, chosen)
             shutil.rmtree(self.folder)
         return {}
 

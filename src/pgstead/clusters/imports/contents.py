@@ -33,7 +33,9 @@ SELECT m.oid, lomowner::regrole::text, ARRAY(
   (WITH RECURSIVE pieces (next, size, digest) AS (SELECT 0::bigint, {PIECE}, ''
     UNION ALL SELECT next + {PIECE}, length(piece), md5(digest || md5(piece))
     FROM pieces, lo_get(m.oid, next, {PIECE}) AS piece WHERE size = {PIECE})
-  SELECT digest FROM pieces ORDER BY next DESC LIMIT 1)
+  SELECT digest FROM pieces ORDER BY next DESC LIMIT 1),
+  (SELECT description FROM pg_description
+    WHERE objoid = m.oid AND classoid = 'pg_largeobject'::regclass)
 FROM pg_largeobject_metadata m"""
 
 
@@ -162,7 +164,8 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
     roles = owners.roles(copy)
     for oid in (one for one in there if there[one] != wanted.get(one)):
         copy.rows(f"SELECT lo_unlink({oid})")
-    for oid, (owner, grants, _) in (one for one in wanted.items() if one[1] != there.get(one[0])):
+    for oid in (one for one in wanted if wanted[one] != there.get(one)):
+        owner, grants, _, comment = wanted[oid]
         copy.rows(f"SELECT lo_create({oid})")
         at = 0
         while piece := origin.value(f"SELECT lo_get({oid}, {at}, {PIECE})"):
@@ -175,6 +178,8 @@ def _copy_large_objects(origin: Database, copy: Database) -> list[str]:
                 f"{copy.title}: large object {oid} belongs to {owner}, which the login lacks",
                 hint=f"run {creating}GRANT {owner} TO {login} there, and retry",
             )
+        if comment is not None:
+            copy.rows(f"COMMENT ON LARGE OBJECT {oid} IS {literal(comment)}")
         copy.rows(f"ALTER LARGE OBJECT {oid} OWNER TO {owner}")
         for grant in grants:
             copy.rows(f"GRANT {grant}")

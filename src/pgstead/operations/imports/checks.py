@@ -62,7 +62,7 @@ SELECT ARRAY(SELECT subname::text FROM pg_subscription JOIN pg_database d ON d.o
   ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()
     AND NOT starts_with(slot_name, '{NAME}')),
   ARRAY(SELECT name FROM relations WHERE reltablespace <> 0),
-  ARRAY(SELECT name FROM relations WHERE relkind = 'm')"""
+  ARRAY(SELECT name FROM relations WHERE relkind = 'm' AND relispopulated)"""
 
 _LARGE_OBJECTS = """
 SELECT count(*), count(*) FILTER (WHERE NOT pg_has_role(lomowner, 'USAGE')),

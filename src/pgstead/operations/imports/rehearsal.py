@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
-from pgstead.clusters.imports import catalog, locales
+from pgstead.clusters.imports import catalog, contents, extensions, locales
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.errors import CommandFailed, PgsteadError, Refused
 from pgstead.operations.imports import restore
@@ -55,6 +55,14 @@ def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Outco
     return outcome
 
 
+_CHANGE = (
+    "change or drop these objects in the source, the first one first; you can create them again"
+    " here after the cut-over"
+)
+_UNQUALIFIED = (
+    "a restore has no search path, so IS DISTINCT FROM, NULLIF and USING find no operator of an"
+    " extension: in the source, compare the values as text, or with OPERATOR(schema.=)"
+)
 _NOT_REHEARSED = (
     "the schema was not rehearsed, since that may run its roles' code; if you trust them,"
     " `pgstead import --check --yes` does it"
@@ -110,11 +118,13 @@ def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
         with ends.copy(DATABASE) as copy:
             steps = restore.Restore(ends, moving.source, copy, derived, rehearsal=True)
             steps.dump(source.value("SELECT pg_export_snapshot()"), source.encoding)
-            steps.load()
-            return Outcome(list(_problems(source, copy)), list(_notes(source, copy, derived)))
+            steps.load(extensions.owners(source))
+            problems = list(_problems(source, copy))
+            return Outcome(problems, [] if problems else list(_notes(source, copy, derived)))
     except CommandFailed as error:
         lines = error.message.removeprefix(f"{ends.leader}: ").splitlines()
-        return Outcome([f"the schema cannot be restored: {line}" for line in lines])
+        problems = [f"the schema cannot be restored: {line}" for line in lines]
+        return Outcome([*problems, _UNQUALIFIED if "operator does not" in lines[0] else _CHANGE])
     except Refused as error:
         return Outcome([f"{error.message}; {error.hint}"])
     except ServerError as error:
@@ -139,6 +149,18 @@ def _problems(source: Database, copy: Database) -> Iterator[str]:
 def _notes(source: Database, copy: Database, derived: restore.Derived) -> Iterator[str]:
     if not locales.sort_alike(source, copy):
         yield "text sorts in another order here, since the locale or its library differs"
+    if changed := extensions.changed(source, copy):
+        yield (
+            "a dump leaves out what was done to these, so do it again after the cut-over, and"
+            f" REINDEX what uses them: {', '.join(changed)}"
+        )
+    for table in (one for one in catalog.tables(source) if one.where):
+        own = replace(table, where=f"WHERE ({table.where.strip()[len('WHERE') :]}) IS NOT TRUE")
+        if not contents.are_equal(source, copy, own):
+            yield (
+                f"the rows that an extension brings in {table.name} are not copied, and differ"
+                " here: they were edited in the source, or the extension's versions differ"
+            )
     if source.major < _HAS_SAFE_SEARCH_PATH <= copy.major:
         try:
             restore.refresh(copy, derived, rehearsal=True)

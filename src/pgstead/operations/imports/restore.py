@@ -9,7 +9,15 @@ from dataclasses import dataclass
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.imports import catalog, cron, fence, locales, replication, settings
+from pgstead.clusters.imports import (
+    catalog,
+    cron,
+    extensions,
+    fence,
+    locales,
+    replication,
+    settings,
+)
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.errors import Refused
 from pgstead.operations.imports.ends import Ends
@@ -95,9 +103,11 @@ class Restore:
         """Dump the source as the snapshot sees it, and restore its empty tables."""
         with waiting_for(f"the dump of {self.database}", LONGEST):
             self._call("dump", snapshot=snapshot, encoding=encoding, skipped=" ".join(cron.HISTORY))
+            with replication.finding_functions(self.copy):
+                self._call("define")
 
-    def load(self) -> None:
-        """Restore rows, indexes and constraints, and fill the materialized views."""
+    def load(self, owners: list[str]) -> None:
+        """Restore rows and indexes, give `extensions.owners`, and fill the materialized views."""
         copy = self.copy
         copy.computing = settings.computing(self.derived.of_rows, copy)
         settings.share_computing(copy)
@@ -110,6 +120,7 @@ class Restore:
         ):
             self._call("index")
             copy.rows(f"DROP PUBLICATION IF EXISTS {NAME}")
+            extensions.give_owners(copy, owners)
             if not self.rehearsal:
                 copy.rows("ANALYZE")
             refresh(copy, self.derived, rehearsal=self.rehearsal)

@@ -19,6 +19,7 @@ from pgstead.clusters.imports import (
     catalog,
     contents,
     cron,
+    extensions,
     fence,
     properties,
     replication,
@@ -253,7 +254,7 @@ class Import(Run):
                 self.say(f"{one.source}: dump, and restore the schema")
                 steps.dump(snapshot, source.encoding)
                 self.say(f"{one.source}: restore rows and indexes")
-                steps.load()
+                steps.load(extensions.owners(source))
                 if differing := schema.differences(catalog.schema(copy)):
                     raise Refused(
                         f"{one.source}: the copy's schema differs from the source's:"
