@@ -69,6 +69,8 @@ CREATE TABLE places (north float8, place earth GENERATED ALWAYS AS (ll_to_earth(
 INSERT INTO places VALUES (0);
 CREATE TABLE salaries AS SELECT 1 AS amount, 'Ada' AS name;
 GRANT SELECT ON salaries TO service; GRANT SELECT (name) ON salaries TO tenant;
+CREATE VIEW alike AS SELECT count(*) FROM sales.orders
+JOIN (SELECT 'hÄUSER'::citext AS what) AS other USING (what);
 CREATE VIEW days AS SELECT NULL::date AS at, 0::bigint AS count;
 CREATE MATERIALIZED VIEW busiest AS TABLE days;
 CREATE MATERIALIZED VIEW daily AS
@@ -100,6 +102,7 @@ QUERIES = (
     "SHOW statement_timeout",
     "SELECT obj_description(7, 'pg_largeobject'), place FROM places",
     "ALTER FUNCTION earth COST 2; SELECT 1",
+    "TABLE alike",
     "TABLE salaries",
     "SELECT name FROM salaries",
     "SET ROLE service; TABLE salaries",
@@ -161,6 +164,7 @@ def test_each_role_gets_the_same_answers_and_refusals(sides: Sides) -> None:
         assert before["shopkeeper", "SELECT array_agg(b) FROM busiest b"] == [
             b'{"(02/01/2026,25)"}'
         ]
+        assert before["shopkeeper", "TABLE alike"] == [b"24"]
         assert before["gateway", "TABLE salaries"] == "42501"
         assert before["stranger", "login"] == f'permission denied for database "{DATABASE}"'
         importing(stack, "--cut-over")

@@ -22,6 +22,12 @@ CREATE TABLE texts AS SELECT to_tsvector('some words') AS words;
 CREATE MATERIALIZED VIEW lexemes AS SELECT word FROM ts_stat('SELECT words FROM texts');
 ALTER TABLE texts OWNER TO author"""
 
+OVERLOADED = """
+CREATE EXTENSION citext;
+CREATE FUNCTION lower(int) RETURNS int LANGUAGE sql AS 'SELECT 1';
+CREATE VIEW same AS SELECT count(*)
+FROM (SELECT 'a'::citext AS word) AS one JOIN (SELECT 'A'::citext AS word) AS other USING (word)"""
+
 UNDUMPED = """
 CREATE FUNCTION pg_catalog.mine() RETURNS int LANGUAGE sql AS 'SELECT 1';
 ALTER TEXT SEARCH CONFIGURATION english ALTER MAPPING FOR word WITH simple"""
@@ -49,7 +55,9 @@ def test_a_rehearsal_names_what_cannot_be_restored_and_leaves_nothing(sides: Sid
     assert 'materialized view public.lexemes cannot be refreshed: relation "texts"' in said
     assert sql(old.uri(), LEFT_IN_SOURCE) == []
     assert stack.status()["imports"] == []
-    sql(old.uri(), f"DROP MATERIALIZED VIEW lexemes; {TRAP}")
+    sql(old.uri(), f"DROP MATERIALIZED VIEW lexemes; {OVERLOADED}")
+    assert "how these compare values: public.same" in importing(stack, "--check", code=1)
+    sql(old.uri(), f"DROP VIEW same; {TRAP}")
     assert "was not rehearsed" in stack.run("import", str(stack.file), "--check").stdout
     assert sql(sides.admin, THINGS, "postgres") == before
     sql(old.uri(), UNDUMPED)

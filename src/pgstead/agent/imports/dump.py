@@ -107,8 +107,23 @@ class Dump:
                 f"--encoding={self.options['encoding']}",
                 settings="-c lc_monetary=C -c role=none",
             )
+            if self.options["schemas"]:
+                self._set_search_path(f"pg_catalog,{self.options['schemas']}")
             self._restore_definitions(first=True)
         return {}
+
+    def _set_search_path(self, path: str) -> None:
+        """pg_restore has no option for it: it runs a statement of the dump's table of contents.
+
+        There a text follows a sign and its length (WriteStr in pg_backup_archiver.c).
+        """
+
+        def entry(value: str) -> bytes:
+            text = f"SELECT pg_catalog.set_config('search_path', '{value}', false);\n".encode()
+            return b"\0" + len(text).to_bytes(4, "little") + text
+
+        contents = self.folder / "toc.dat"
+        contents.write_bytes(contents.read_bytes().replace(entry(""), entry(path), 1))
 
     def define(self) -> dict[str, Any]:
         """Restore the empty tables. Their columns may call functions that need a search path."""

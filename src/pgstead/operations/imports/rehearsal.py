@@ -60,8 +60,9 @@ _CHANGE = (
     " here after the cut-over"
 )
 _UNQUALIFIED = (
-    "a restore has no search path, so IS DISTINCT FROM, NULLIF and USING find no operator of an"
-    " extension: in the source, compare the values as text, or with OPERATOR(schema.=)"
+    "USING, CASE, NULLIF and IS DISTINCT FROM cannot name their operator's schema, and a restore"
+    " does not search one in which users have operators or overload PostgreSQL's functions: in the"
+    " source, write these comparisons with ="
 )
 _NOT_REHEARSED = (
     "the schema was not rehearsed, since that may run its roles' code; if you trust them,"
@@ -117,7 +118,7 @@ def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
         restore.create(ends, source, DATABASE, moving.target)
         with ends.copy(DATABASE) as copy:
             steps = restore.Restore(ends, moving.source, copy, derived, rehearsal=True)
-            steps.dump(source.value("SELECT pg_export_snapshot()"), source.encoding)
+            steps.dump(source, source.value("SELECT pg_export_snapshot()"))
             steps.load(extensions.owners(source))
             problems = list(_problems(source, copy))
             return Outcome(problems, [] if problems else list(_notes(source, copy, derived)))
@@ -136,6 +137,8 @@ def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
 def _problems(source: Database, copy: Database) -> Iterator[str]:
     if differing := catalog.schema(source).differences(catalog.schema(copy)):
         yield f"a restore does not bring these back as they are: {some(differing)}"
+    elif rebound := extensions.other_operators(source, copy):
+        yield f"a restore would change how these compare values: {some(rebound)}; {_UNQUALIFIED}"
     ours = {table.name: table.columns for table in catalog.tables(copy)}
     if not differing and (
         other := [one.name for one in catalog.tables(source) if ours.get(one.name) != one.columns]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+
+from psycopg.pq import TransactionStatus
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
@@ -99,10 +101,18 @@ class Restore:
         name, rehearsal = self.copy.connection.info.dbname, "yes" if self.rehearsal else ""
         self.ends.call(verb, self.database, name, rehearsal=rehearsal, **more)
 
-    def dump(self, snapshot: str, encoding: str) -> None:
+    def dump(self, source: Database, snapshot: str) -> None:
         """Dump the source as the snapshot sees it, and restore its empty tables."""
+        with source.snapshot(snapshot) if _is_idle(source) else nullcontext():
+            schemas = extensions.operator_schemas(source)
         with waiting_for(f"the dump of {self.database}", LONGEST):
-            self._call("dump", snapshot=snapshot, encoding=encoding, skipped=" ".join(cron.HISTORY))
+            self._call(
+                "dump",
+                snapshot=snapshot,
+                encoding=source.encoding,
+                skipped=" ".join(cron.HISTORY),
+                schemas=",".join(schemas),
+            )
             with replication.finding_functions(self.copy):
                 self._call("define")
 
@@ -124,6 +134,10 @@ class Restore:
             if not self.rehearsal:
                 copy.rows("ANALYZE")
             refresh(copy, self.derived, rehearsal=self.rehearsal)
+
+
+def _is_idle(database: Database) -> bool:
+    return database.connection.info.transaction_status == TransactionStatus.IDLE
 
 
 def refresh(copy: Database, derived: Derived, *, rehearsal: bool = False) -> None:

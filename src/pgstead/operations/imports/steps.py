@@ -252,10 +252,11 @@ class Import(Run):
             with ends.copy(one.own) as copy:
                 steps = restore.Restore(ends, one.source, copy, derived)
                 self.say(f"{one.source}: dump, and restore the schema")
-                steps.dump(snapshot, source.encoding)
+                steps.dump(source, snapshot)
                 self.say(f"{one.source}: restore rows and indexes")
                 steps.load(extensions.owners(source))
-                if differing := schema.differences(catalog.schema(copy)):
+                differing = schema.differences(catalog.schema(copy))
+                if differing := differing or extensions.other_operators(source, copy):
                     raise Refused(
                         f"{one.source}: the copy's schema differs from the source's:"
                         f" {some(differing)}",
