@@ -137,14 +137,18 @@ class Dump:
         chosen = self._choosing(entries[:table] if first else entries[table:])
         # User mappings of foreign servers have passwords.
         silent = "".join(f" -c {name}={value}" for name, value in SILENT.items())
-        self._restore("--section=pre-data", chosen, settings=silent)
+        self._restore(chosen, settings=silent)
 
     def _entries(self, section: str) -> list[tuple[str, str]]:
         """The number and the kind of each, in the order of a restore."""
         return _ENTRY.findall(self._run("pg_restore", "-l", f"--section={section}", self.folder))
 
     def _choosing(self, entries: list[tuple[str, str]]) -> str:
-        """The option with which pg_restore takes only these."""
+        """The option with which pg_restore takes only these.
+
+        It must not be combined with --section: the list reorders the entries, and a grant or a
+        comment counts to the section of the entry before it.
+        """
         file = self.folder / "entries"
         file.write_text("".join(f"{number}\n" for number, _ in entries), "ascii")
         return f"--use-list={file}"
@@ -158,8 +162,7 @@ class Dump:
     def index(self) -> dict[str, Any]:
         """Restore indexes and constraints, and remove the dump."""
         with self.take_over():
-            chosen = self._choosing(self._entries("post-data"))
-            self._restore("--section=post-data", "--jobs", JOBS, chosen)
+            self._restore(self._choosing(self._entries("post-data")), "--jobs", JOBS)
             shutil.rmtree(self.folder)
         return {}
 
