@@ -47,6 +47,10 @@ class Held:
     host: Host
     program: str
 
+    def go_on(self) -> None:
+        """Let the program go on before the block has ended."""
+        Path(f"/proc/{self.host.first}/root{_HELD}").unlink()
+
 
 @contextmanager
 def held_switchover(stack: Stack, host: Host, step: str, *words: str) -> Iterator[Held]:
@@ -69,7 +73,7 @@ def held_switchover(stack: Stack, host: Host, step: str, *words: str) -> Iterato
 
             try:
                 yield Held(command, host, wait(program, deadline=300, what=f"the step {step}"))
-                held.unlink()
+                held.unlink(missing_ok=True)
                 assert_no_crash(command.communicate(timeout=stack.deadline)[1])
             finally:
                 command.kill()

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
+from pgstead.waiting import wait
 from support.held_handover import STEPS, Held, held_switchover
 from support.hosts.stacks import hosts_of
 from support.pooled_cluster import PooledCluster
@@ -69,3 +71,26 @@ def test_the_successor_dies(cluster: PooledCluster, step: str) -> None:
     dying.wait_until_up()
     cluster.healthy()
     assert_no_pooler_is_paused(cluster)
+
+
+def test_the_successor_dies_before_anybody_has_its_timeline(cluster: PooledCluster) -> None:
+    """Patroni then elects nobody, and the command holds the agents that would nominate a member."""
+    former, successor, _ = cluster.healthy()
+    host, dying = cluster.host(former), cluster.host(successor)
+    machine = Path(f"/proc/{dying.first}/root/var/lib/pgstead/{cluster.stack.name}/{successor}")
+    asked = machine / "var/lib/postgresql/data/promote"
+    startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"
+    replay = dying.run("pgstead-host", "psql", "-Atc", startup).stdout.strip()
+    with (
+        cluster.clients(host),
+        held_switchover(cluster.stack, host, "replayed", "--to", successor) as held,
+    ):
+        dying.run("kill", "-STOP", replay)
+        held.go_on()
+        wait(asked.exists, deadline=60, what="the guard to allow the promotion")
+        dying.power_off()
+    dying.power_on()
+    dying.wait_until_up()
+    cluster.healthy()
+    said = held.command.communicate()[1]
+    assert held.command.returncode == 0 or f"{former} leads again" in said, said

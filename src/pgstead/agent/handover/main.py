@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -41,7 +42,9 @@ from pgstead.agent.daemon.web import web_request
 from pgstead.agent.failover.leader_key import give_leader_key
 from pgstead.agent.failover.observation import EtcdView, etcd_view
 from pgstead.agent.failover.probes import TRIAL_COMMIT
-from pgstead.agent.failover.proof import roster_from
+from pgstead.agent.failover.proof import Roster, addresses_of, roster_from
+from pgstead.agent.failover.succession import nominee
+from pgstead.agent.failover.wal_reports import read_wal_reports
 from pgstead.agent.handover.balancers import Balancers
 from pgstead.agent.handover.hooks import STOP_HOOK, Hook
 from pgstead.agent.handover.successor import guard_ahead
@@ -61,6 +64,7 @@ _SENDER_SECONDS = 0.25
 slower read on from the new leader."""
 
 _LEADER_SECONDS, _COMMIT_SECONDS = 60.0, 15.0
+_NOMINATION_SECONDS = 2.0
 _CLOSELY = 0.004
 
 _SENDERS = "SELECT pid, application_name FROM pg_stat_replication"
@@ -79,10 +83,11 @@ class Handover:
     """
 
     def __init__(
-        self, member: LocalMember, balancers: Balancers, request: Mapping[str, Any]
+        self, member: LocalMember, roster: Roster, balancers: Balancers, request: Mapping[str, Any]
     ) -> None:
         assert member.etcd is not None  # noqa: S101 - only Patroni members have this program
         self._member, self._balancers, self._request = member, balancers, request
+        self._roster = roster
         self._successor: str = request["successor"]
         self._etcd = Etcd(member.etcd, member.address, timeout=2.0)
         self._own = SqlSession(member, crowded=True)
@@ -290,9 +295,24 @@ class Handover:
             session = SqlSession(self._member, self._addresses[name], crowded=True)
             is_new = self._sessions.setdefault(name, session) is session
             threading.Timer(1.0 if is_new and expected else 0, watch, [name]).start()
-        with suppress(queue.Empty):
-            return self._primaries.get(timeout=_LEADER_SECONDS)
+        for _ in attempts(_LEADER_SECONDS, 0):
+            with suppress(queue.Empty):
+                return self._primaries.get(timeout=_NOMINATION_SECONDS)
+            if expected:
+                with suppress(OSError):
+                    self._replace_lost_successor()
         return ""
+
+    def _replace_lost_successor(self) -> None:
+        """Nominate a member if the key is free again, as the agents would if they were not held.
+
+        Once the successor's guard has recorded its timeline, Patroni elects nobody who lacks it.
+        """
+        view = replace(etcd_view(self._etcd.read()), held="")
+        if not view.leader:
+            reports = read_wal_reports(self._member, addresses_of(view, self._roster))
+            if member := nominee(view, self._roster, reports):
+                give_leader_key(self._etcd, member, view.revisions("leader", "config"))
 
     def _commits(self, leader: str) -> bool:
         (answer,) = ask_all(self._sessions[leader].rows, [TRIAL_COMMIT], _COMMIT_SECONDS)
@@ -324,7 +344,7 @@ def _answer(file: str, request: Mapping[str, Any]) -> dict[str, object]:
         return {}
     balancers = Balancers(member, request["balancers"], settings.get("pooler_password", ""))
     try:
-        handover = Handover(member, balancers, request)
+        handover = Handover(member, roster_from(settings["roster"]), balancers, request)
         if request.get("trial"):
             if not _has_stop_hook(Path(file).with_name("patroni.yml"), member.data):
                 why = f"Patroni of {member.name} has not read its new files; see `pgstead plan`"
