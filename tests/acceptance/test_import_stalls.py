@@ -158,8 +158,9 @@ def _a_cut_over_gives_up(stack: Stack, shop: Shop) -> None:
 
 def _a_killed_cut_over_is_an_alert(old: Source, stack: Stack, hook: Hook) -> None:
     closed = "SELECT count(*) FROM pg_database WHERE NOT datallowconn AND NOT datistemplate"
-    with psycopg.connect(admin(stack), dbname=the_copy(stack)) as holder:
-        holder.execute("LOCK staging")  # which is first read when the source is closed
+    with psycopg.connect(admin(stack), dbname="postgres") as holder:
+        # The copy gets its comment only when the source is closed.
+        holder.execute(f"COMMENT ON DATABASE {the_copy(stack)} IS NULL".encode())
         with stack.start("import", str(stack.file), "--yes", "--cut-over") as process:
             try:
                 eventually(lambda: sql(old.uri(), closed, "postgres") == 2, 120)
