@@ -108,7 +108,7 @@ def measure(rounds: int = 1) -> list[Measure]:
             returns.append(outage(file, new, old, 1 << 30, "--back"))
     return [
         Measure("import of 2 GB: copy and compare", tuple(copies)),
-        Measure("import of 2 GB: write outage of the cut-over", tuple(cut_overs), limit=5),
+        Measure("import of 2 GB: write outage of the cut-over", tuple(cut_overs), limit=2),
         Measure("import of 2 GB: write outage of the return", tuple(returns)),
     ]
 
