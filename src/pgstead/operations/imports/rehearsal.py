@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
@@ -13,6 +13,7 @@ from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
 from pgstead.errors import CommandFailed, PgsteadError, Refused
 from pgstead.operations.imports import restore
 from pgstead.operations.imports.ends import Ends
+from pgstead.operations.imports.fit import Fit
 from pgstead.operations.imports.record import Moving
 from pgstead.waiting import interruption
 
@@ -32,24 +33,16 @@ SELECT DISTINCT pg_get_userbyid(roleid), pg_get_userbyid(member) FROM pg_auth_me
 _HAS_SAFE_SEARCH_PATH = 17
 
 
-@dataclass(slots=True)
-class Outcome:
-    """What would stop the copy, and what else the user should know."""
-
-    problems: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-
-
-def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Outcome:
+def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Fit:
     """Unless its roles are `trusted`, a database is left out if a restore may run their code."""
-    outcome = Outcome()
+    outcome = Fit()
     with _cleaning_up(ends):
         for moving in databases:
             with ends.source.database(moving.source) as source, source.snapshot():
                 if trusted or not catalog.exposed_code(source):
                     found = _rehearse(ends, source, moving)
                 else:
-                    found = Outcome(notes=[_NOT_REHEARSED])
+                    found = Fit(notes=[_NOT_REHEARSED])
             outcome.problems += (f"{moving.source}: {one}" for one in found.problems)
             outcome.notes += (f"{moving.source}: {one}" for one in found.notes)
     return outcome
@@ -110,7 +103,7 @@ def _create_roles(source: Database, here: Database) -> None:
         here.rows(";".join(statements))
 
 
-def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
+def _rehearse(ends: Ends, source: Database, moving: Moving) -> Fit:
     restore.drop(ends, DATABASE)
     _create_roles(source, ends.here)
     derived = restore.Derived.read(ends, source)
@@ -121,17 +114,17 @@ def _rehearse(ends: Ends, source: Database, moving: Moving) -> Outcome:
             steps.dump(source, source.value("SELECT pg_export_snapshot()"))
             steps.load(extensions.owners(source))
             problems = list(_problems(source, copy))
-            return Outcome(problems, [] if problems else list(_notes(source, copy, derived)))
+            return Fit(problems, [] if problems else list(_notes(source, copy, derived)))
     except CommandFailed as error:
         lines = error.message.removeprefix(f"{ends.leader}: ").splitlines()
         problems = [f"the schema cannot be restored: {line}" for line in lines]
-        return Outcome([*problems, _UNQUALIFIED if "operator does not" in lines[0] else _CHANGE])
+        return Fit([*problems, _UNQUALIFIED if "operator does not" in lines[0] else _CHANGE])
     except Refused as error:
-        return Outcome([f"{error.message}; {error.hint}"])
+        return Fit([f"{error.message}; {error.hint}"])
     except ServerError as error:
         if error.is_passing:
             raise
-        return Outcome([f"the copy cannot be made: {error.message}"])
+        return Fit([f"the copy cannot be made: {error.message}"])
 
 
 def _problems(source: Database, copy: Database) -> Iterator[str]:
