@@ -163,11 +163,12 @@ def _temporary(database: Database, owner: _Owner, verb: str) -> str:
 # -- the application's settings
 
 
-def _setting(values: Mapping[str, str]) -> list[str]:
+def assignments(values: Mapping[str, str]) -> list[str]:
+    """Expressions that set these until the transaction ends."""
     return [f"pg_catalog.set_config({literal(k)}, {literal(v)}, true)" for k, v in values.items()]
 
 
-PARSING = f"SELECT {', '.join(_setting(_PARSING))}"
+PARSING = f"SELECT {', '.join(assignments(_PARSING))}"
 """Undoes `computing_after`, for a further statement."""
 
 
@@ -187,13 +188,13 @@ def computing(database: Database) -> Iterator[None]:
         "SELECT name, coalesce(current_setting(name, true), '')"
         f" FROM unnest({literal(list(wanted))}::text[]) AS name"
     )
-    database.rows(f"SELECT {', '.join(_setting(wanted | _PARSING))}")
+    database.rows(f"SELECT {', '.join(assignments(wanted | _PARSING))}")
     yield
-    database.rows(f"SELECT {', '.join(_setting(dict(before)))}")
+    database.rows(f"SELECT {', '.join(assignments(dict(before)))}")
 
 
 def computing_after(database: Database, parsed: str) -> str:
     """A true condition, which gives the remaining settings once a materialized query is read."""
     late = {k: v for k, v in database.computing.items() if k.lower() in _PARSING}
-    calls = ", ".join(("pg_catalog.count(*)", *_setting(late)))
+    calls = ", ".join(("pg_catalog.count(*)", *assignments(late)))
     return f"(SELECT pg_catalog.concat({calls}) FROM {parsed}) IS NOT NULL"

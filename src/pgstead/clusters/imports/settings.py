@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
-from pgstead.clusters.imports import catalog, locales
+from pgstead.clusters.imports import catalog, locales, owners
 from pgstead.clusters.imports.sides import Database, ServerError, Side, literal
 
 COMPUTING = (
@@ -308,11 +308,8 @@ def computing(values: Mapping[str, str], session: Database) -> dict[str, str]:
 
 
 def local(values: Mapping[str, str]) -> str:
-    """Statements that set these until the transaction ends."""
-    return "".join(
-        f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, true);"
-        for name, value in values.items()
-    )
+    """A statement that sets these until the transaction ends."""
+    return f"SELECT {', '.join(owners.assignments(values))}"
 
 
 def _digest(copy: Database) -> str:
