@@ -375,7 +375,7 @@ def _modules() -> Iterator[Section]:
     for name, model in terraform.items():
         ours = name.partition("-")[2]
         words = f"""`source: {name}`. As [{ours}](#{ours}), but for these keys and the rules in
-            [seeds.md](seeds.md):"""
+            [terraform.md](terraform.md):"""
         if name == "openstack-etcd-server":
             words = f"""`source: {name}`. An etcd member with keys of its own, besides those of a
                 [data disk](#data-disk) and of [servers of a cloud](#servers-of-a-cloud):"""

@@ -206,7 +206,7 @@ def test_defaults_are_those_of_old(module: str) -> None:
 
 @pytest.mark.parametrize("module", VARIABLES)
 def test_every_variable_has_a_row(module: str, project: Path) -> None:
-    text = (project / "docs" / "seeds.md").read_text("utf-8")
+    text = (project / "docs" / "terraform.md").read_text("utf-8")
     table = text.split(f"\n## `{module}`\n")[1].split("\n## ")[0]
     rows = re.findall(r"^\| `([^`]+)` \| .+ \|$", table, re.MULTILINE)
     assert sorted(rows) == sorted(set(VARIABLES[module].split()))
