@@ -87,19 +87,29 @@ MODULES = {
     "modules.parts.upgrades": "modules.upgrades",
     "modules.parts.way_back_on_machine": "agent.upgrades.fallback",
     "modules.resolving": "modules.references",
+    "operations.access": "operations.connect.access",
     "operations.adopt": "operations.state.adopt",
     "operations.asking": "operations.callbacks",
+    "operations.certificate": "operations.connect.certificate",
     "operations.checking": "operations.preflight",
+    "operations.client_files": "operations.connect.client_files",
     "operations.content_check": "operations.preflight",
     "operations.etcd_backup": "clusters.backups.etcd_snapshots",
     "operations.etcd_restore": "operations.backups.etcd_restore",
     "operations.former": "operations.former_names",
     "operations.major_upgrade": "operations.upgrades.major",
+    "operations.other_site": "operations.sites.other_site",
     "operations.preview": "operations.backups.preview",
+    "operations.promote": "operations.sites.promote",
     "operations.recording": "operations.history",
     "operations.recovering": "operations.state.recover_secrets",
+    "operations.rejoin": "operations.sites.rejoin",
     "operations.restore": "operations.backups.restore",
     "operations.restore_elsewhere": "operations.backups.restore_elsewhere",
+    "operations.site_differences": "operations.sites.differences",
+    "operations.site_pair": "operations.sites.pair",
+    "operations.site_refusals": "operations.sites.refusals",
+    "operations.source": "operations.sites.source",
     "operations.standing_in": "operations.placeholders",
     "operations.stopping": "operations.interruption",
     "operations.transfer": "operations.state.transfer",
@@ -209,6 +219,17 @@ NAMES = {
         " LOGIN_FILES CHANGE_SECONDS Target Looked targets of_scope of_machine resource_of"
         " given_parameters PostgresProvider earlier_passwords shut_out connected changing"
         " NotInEffect read_back disagreements find_primary wait_primary wait_answers"
+    },
+    "operations.connect": {
+        "operations.connect.endpoints": "AUTHORITIES AUTHORITY by_name chosen connections"
+        " for_first_write reachable refresh_files with_both_sites write_private",
+        "operations.connect.psql_client": "psql",
+        "operations.connect.strings": "Printed dsn dsn_with_advice",
+    },
+    "operations.sites": {
+        "operations.sites.discovery": "OLDEST_PATRONI describe follow_of inherit is_new open_other"
+        " other_file publish read_other resolved scope_of slot_left source_url stands_alone"
+        " url_to_copy way_to"
     },
     "operations.imports.checks": {"operations.imports.logins": "new_roles"},
     "operations.maintenance": {"computer": "BOOT_ID"},

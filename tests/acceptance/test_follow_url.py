@@ -13,8 +13,8 @@ import psycopg
 import pytest
 
 from pgstead.clusters.groups import patch_config
-from pgstead.operations.promote import Promotion
-from pgstead.operations.site_pair import open_pair
+from pgstead.operations.sites.pair import open_pair
+from pgstead.operations.sites.promote import Promotion
 from support import lived_in
 from support.backups import backed_up
 from support.hosts.fixtures import hosts

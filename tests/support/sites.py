@@ -12,8 +12,8 @@ import psycopg
 from pgstead.clusters.groups import PatroniScope
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
-from pgstead.operations import sites
 from pgstead.operations.session import open_session
+from pgstead.operations.sites import discovery
 from pgstead.waiting import wait
 from support.hosts.lab import PROXY, Lab
 from support.stack import SMALL, Stack, stack_in
@@ -62,7 +62,7 @@ def two_sites(
 def scope_of(stack: Stack) -> PatroniScope:
     """Its cluster; this process must have the stack's HOME."""
     with open_session(stack.file) as session:
-        return sites.scope_of(session)
+        return discovery.scope_of(session)
 
 
 def ask(stack: Stack, sql: str) -> list[tuple[Any, ...]]:

@@ -12,9 +12,9 @@ from typing import Any
 
 import psycopg
 
-from pgstead.operations.promote import COMMAND, Promotion
 from pgstead.operations.session import open_session
-from pgstead.operations.site_pair import open_pair
+from pgstead.operations.sites.pair import open_pair
+from pgstead.operations.sites.promote import COMMAND, Promotion
 from support import lived_in
 from support.site_ledger import SiteLedger, writing_to
 from support.stack import Stack

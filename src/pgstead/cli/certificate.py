@@ -45,7 +45,7 @@ def certificate(
     Writes its key, the certificate and the CA's certificate, and prints how to connect.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.certificate import for_operator, for_role  # noqa: PLC0415 - start-up
+    from pgstead.operations.connect.certificate import for_operator, for_role  # noqa: PLC0415 - start-up
 
     if operator == (role is not None):
         raise typer.BadParameter("give either --role ROLE or --operator")

@@ -125,7 +125,7 @@ def dsn(
 ) -> None:
     """Print a connection string that is ready to use."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.connect import dsn_with_advice  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.strings import dsn_with_advice  # noqa: PLC0415 - start-up time
 
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
     _check_client(client, direct=direct)
@@ -178,7 +178,7 @@ def env(
 ) -> None:
     """Write what an application elsewhere needs: the CA and its environment."""
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.client_files import write_client_files  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.client_files import write_client_files  # noqa: PLC0415 - start-up time
 
     if not folder:  # as from a variable that is not set
         raise typer.BadParameter("is empty; name a folder", param_hint="--to")
@@ -235,7 +235,7 @@ def psql(
     Arguments after `--` go to psql: pgstead psql stack.yaml -- -c 'SELECT 1'
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.connect import psql as run  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.psql_client import psql as run  # noqa: PLC0415 - start-up time
 
     file, arguments = split_file(words)
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports)
@@ -262,7 +262,7 @@ def access(
     form: Output = Format.TEXT,
 ) -> None:
     """Show whether a role may log in, and which rule decides."""
-    from pgstead.operations.access import decide  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.access import decide  # noqa: PLC0415 - start-up time
 
     _check_client(address)
     found = decide(file, role, address, database)

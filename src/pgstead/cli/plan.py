@@ -36,9 +36,9 @@ def plan(
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
     from pgstead.cli.status_view import show_versions  # noqa: PLC0415
     from pgstead.operations.agents import obstacles  # noqa: PLC0415
-    from pgstead.operations.other_site import with_other_site  # noqa: PLC0415
     from pgstead.operations.plan import footprint, host_losses, make, requests, save  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.sites.other_site import with_other_site  # noqa: PLC0415
     from pgstead.operations.status import older_versions  # noqa: PLC0415
     from pgstead.operations.tuning import offers, tunings  # noqa: PLC0415
 

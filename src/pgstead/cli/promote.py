@@ -11,7 +11,7 @@ from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
 from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, warn
 
 if TYPE_CHECKING:
-    from pgstead.operations.promote import Promoted, Promoting
+    from pgstead.operations.sites.promote import Promoted, Promoting
 
 QUESTIONS = {
     "swap": "Move writes from {other} to {stack}? They stop for a few seconds, and none is lost.",
@@ -50,8 +50,8 @@ def promote(
     back, run the command with the other site's file. If it is interrupted, run it again.
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.promote import Wanted  # noqa: PLC0415
-    from pgstead.operations.promote import promote as run  # noqa: PLC0415
+    from pgstead.operations.sites.promote import Wanted  # noqa: PLC0415
+    from pgstead.operations.sites.promote import promote as run  # noqa: PLC0415
 
     def accept(planned: Promoting) -> bool:
         loss = [planned.loss] if yes and planned.loss else []

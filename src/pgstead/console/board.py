@@ -23,7 +23,7 @@ from pgstead.engine.state.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
 from pgstead.operations import agents, drill_reports, plan, sentinel_events
-from pgstead.operations.connect import reachable
+from pgstead.operations.connect.endpoints import reachable
 from pgstead.operations.platforms import folder_of
 from pgstead.operations.poller import Look, Slowly, Watcher
 from pgstead.operations.session import Session, open_session

@@ -17,7 +17,7 @@ from pgstead.connection import Target
 from pgstead.console.record import Record
 from pgstead.drills.wire import Failed, Patience, Wire, connect
 from pgstead.errors import PgsteadError
-from pgstead.operations.connect import connections
+from pgstead.operations.connect.endpoints import connections
 from pgstead.operations.session import open_session
 
 EVERY = 0.25

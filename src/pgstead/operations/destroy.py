@@ -17,11 +17,12 @@ from pgstead.engine.resource import Data, Observed, Provider, Recorded, Resource
 from pgstead.errors import PlatformError, SpecError, StateError
 from pgstead.machine import OnChange
 from pgstead.membership import AGENT
-from pgstead.operations import alerts, other_site, platforms, source
+from pgstead.operations import alerts, platforms
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Deletion, Destroyed
 from pgstead.operations.session import Session, archives, observe, open_session
+from pgstead.operations.sites import other_site, source
 from pgstead.operations.up import apply_plan
 from pgstead.parallel import together
 from pgstead.platforms.guests.attributes import GIVEN_DATA

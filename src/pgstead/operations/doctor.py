@@ -90,7 +90,7 @@ def _of_stack(stack: Stack) -> Look:
 
 def _for_remote_machines() -> Sequence[Finding]:
     """Check a computer that runs no servers itself."""
-    from pgstead.operations.connect import find_psql  # noqa: PLC0415 - start-up time
+    from pgstead.operations.connect.psql_client import find_psql  # noqa: PLC0415 - start-up time
 
     hint = "the platform local and `image build` need Linux; all other platforms work from here"
     found = [Finding("system", True, system_name(), hint=hint, advice=True)]

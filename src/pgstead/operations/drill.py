@@ -35,12 +35,12 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
 from pgstead.operations import drill_reports, sentinel_events
-from pgstead.operations.connect import connections
+from pgstead.operations.connect.endpoints import connections
 from pgstead.operations.interruption import Tell, nobody
-from pgstead.operations.promote import Promotion
 from pgstead.operations.session import DRILL, Session, open_session
-from pgstead.operations.site_pair import Pair, has_site, open_pair
-from pgstead.operations.site_refusals import refuse_following
+from pgstead.operations.sites.pair import Pair, has_site, open_pair
+from pgstead.operations.sites.promote import Promotion
+from pgstead.operations.sites.refusals import refuse_following
 from pgstead.operations.status import status
 from pgstead.sentinel.events import Kind
 from pgstead.waiting import wait

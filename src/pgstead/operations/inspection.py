@@ -20,7 +20,7 @@ from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NoAnswer, NotReady, Refused, SpecError
 from pgstead.membership import LoadBalancer
 from pgstead.operations.session import Session
-from pgstead.operations.site_refusals import is_following
+from pgstead.operations.sites.refusals import is_following
 
 __all__ = ["activity", "cancel", "queries", "tables", "terminate"]
 

@@ -15,7 +15,7 @@ from pgstead.connection import as_network, host_port
 from pgstead.errors import ClientError, SpecError
 from pgstead.membership import METRICS_USER, LoadBalancer, PatroniMember
 from pgstead.monitoring.pages import merged
-from pgstead.operations.connect import write_private
+from pgstead.operations.connect.endpoints import write_private
 from pgstead.parallel import side_by_side
 from pgstead.spec.expansion import METRICS_PASSWORD
 

@@ -21,12 +21,13 @@ from pgstead.membership import AlertSender, Watcher
 from pgstead.modules import upgrades
 from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.patroni_server.credentials import rejected_certificate
-from pgstead.operations import agents, preflight, sites, source, tuning
+from pgstead.operations import agents, preflight, tuning
 from pgstead.operations.patroni_release import remember_patroni
 from pgstead.operations.pooler_release import check_poolers
 from pgstead.operations.preflight import check_by_trial, check_written
 from pgstead.operations.results import Folder, Footprint
 from pgstead.operations.session import Session, archives
+from pgstead.operations.sites import discovery, source
 from pgstead.platforms.base import CountsRequests, HasStackFolder
 from pgstead.platforms.guests import roles
 
@@ -57,9 +58,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     from pgstead.operations import client_impact  # noqa: PLC0415 - start-up time
 
     session.must_have_state()
-    sites.read_other(session)
+    discovery.read_other(session)
     tuning.measure(session)
-    sites.inherit(session)
+    discovery.inherit(session)
     remember_patroni(session)
     desired = session.desired  # first: it settles the machines' addresses
     check_written(session)
@@ -100,9 +101,9 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 
         made = repository_change.explained(session, made)
     if changes_servers:
-        from pgstead.operations import site_differences  # noqa: PLC0415 - start-up time
+        from pgstead.operations.sites import differences  # noqa: PLC0415 - start-up time
 
-        made = site_differences.explained(session, made)
+        made = differences.explained(session, made)
     made = tuning.explained(session, agents.offered(session, made))
     if changes_servers:
         made = client_impact.arranged(session, made)

@@ -10,7 +10,7 @@ from pgstead.clusters.postgres import collations
 from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NotReady
 from pgstead.operations.session import open_session
-from pgstead.operations.site_refusals import refuse_following
+from pgstead.operations.sites.refusals import refuse_following
 
 
 def reindex(

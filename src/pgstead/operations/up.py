@@ -21,17 +21,18 @@ from pgstead.engine.plan import ETCD, MACHINE, Action, Change, Phase, Plan
 from pgstead.errors import NotReady, Refused
 from pgstead.membership import PatroniMember
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import agents, other_site, source
+from pgstead.operations import agents
 from pgstead.operations import plan as planning
 from pgstead.operations.backups import inventory, repository_change
 from pgstead.operations.callbacks import Asking
-from pgstead.operations.connect import for_first_write, reachable, refresh_files
+from pgstead.operations.connect.endpoints import for_first_write, reachable, refresh_files
 from pgstead.operations.doctor import require
 from pgstead.operations.expired_certificates import replace_expired
 from pgstead.operations.first_write import FirstWrite, Witness, is_awaited
 from pgstead.operations.history import AppliedJournal, run_recorded, unseen
 from pgstead.operations.results import Footprint, Up
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.sites import other_site, source
 from pgstead.operations.state import applied_files
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import about_sharing, store

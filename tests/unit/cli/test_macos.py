@@ -25,7 +25,7 @@ from pgstead.agent.common.process import TIMED_OUT, time_limited
 from pgstead.certificates import CertificateRequest, issue, make_authority
 from pgstead.certificates.verification import rejection
 from pgstead.errors import MissingSoftware, PlatformError
-from pgstead.operations import connect
+from pgstead.operations.connect import endpoints, psql_client
 from pgstead.operations.doctor import doctor, require
 from pgstead.operations.image import build_image
 from pgstead.operations.init import init
@@ -177,23 +177,23 @@ def test_passfiles_differ_in_more_than_case_and_accents() -> None:
     roles: list[Any] = [
         SimpleNamespace(name=one) for one in ("app", "App", "%41pp", "é", "e\u0301")
     ]
-    names = [connect._passfile(session, role).stem for role in roles]
+    names = [endpoints._passfile(session, role).stem for role in roles]
     assert names == ["app", "%41pp", "%2541pp", "%C3%A9", "e%CC%81"]
 
 
 @pytest.mark.usefixtures("darwin")
 def test_psql_is_found_outside_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    patterns, hint = connect._PSQL_ON_MACOS
+    patterns, hint = psql_client._PSQL_ON_MACOS
     below = tuple(f"{tmp_path.relative_to('/')}/{one}" for one in patterns)
-    monkeypatch.setattr(connect, "_PSQL_ON_MACOS", (below, hint))
+    monkeypatch.setattr(psql_client, "_PSQL_ON_MACOS", (below, hint))
     with pytest.raises(MissingSoftware) as raised:
-        connect.find_psql()
+        psql_client.find_psql()
     assert raised.value.hint == "brew install libpq"
     psql = tmp_path / "opt/homebrew/opt/libpq/bin/psql"
     psql.parent.mkdir(parents=True)
     psql.touch()
-    assert connect.find_psql() == str(psql)
+    assert psql_client.find_psql() == str(psql)
 
 
 @pytest.mark.parametrize(("uid", "is_in_it"), [(501, True), (1_234_567_890, False)])

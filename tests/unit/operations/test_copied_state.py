@@ -10,7 +10,7 @@ import pytest
 from pgstead.connection import Target
 from pgstead.engine.state.home import Home, is_copy
 from pgstead.errors import StateError
-from pgstead.operations.connect import dsn
+from pgstead.operations.connect.strings import dsn
 from pgstead.operations.destroy import destroy
 from pgstead.operations.session import open_session
 from pgstead.operations.state.transfer import begin_anew, export, moved

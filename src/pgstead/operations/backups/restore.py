@@ -55,7 +55,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import RESTORE, Session, open_session
-from pgstead.operations.site_refusals import refuse_followed, refuse_following
+from pgstead.operations.sites.refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
 from pgstead.parallel import together
 from pgstead.platforms.base import KEPT

@@ -35,7 +35,7 @@ from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.plan import major_of
 from pgstead.operations.session import RESTORE, Session, open_session
-from pgstead.operations.sites import follow_of
+from pgstead.operations.sites.discovery import follow_of
 from pgstead.operations.stored_state import latest, store, system_of
 from pgstead.operations.up import up
 from pgstead.operations.upgrades.members import targets as by_owner

@@ -26,7 +26,7 @@ from pgstead.clusters.servers import Servers, leading, login_to
 from pgstead.errors import NotReady, PlatformError, SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
-from pgstead.operations.site_refusals import refuse_following
+from pgstead.operations.sites.refusals import refuse_following
 
 T = TypeVar("T", bound="Servers | EtcdCluster")
 

@@ -29,7 +29,7 @@ from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import UPGRADE, Session, open_session
-from pgstead.operations.site_refusals import refuse_followed
+from pgstead.operations.sites.refusals import refuse_followed
 from pgstead.operations.status import await_serving
 from pgstead.operations.upgrades.major import (
     HOLD_CLIENTS,

@@ -48,13 +48,13 @@ from pgstead.modules.pooler.pgbouncer import SERVICE as PGBOUNCER
 from pgstead.operations import plan as planning
 from pgstead.operations.backups.places import note_upgrade
 from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
-from pgstead.operations.connect import for_first_write
+from pgstead.operations.connect.endpoints import for_first_write
 from pgstead.operations.first_write import FirstWrite
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import UPGRADE, Session, open_session
-from pgstead.operations.site_refusals import refuse_followed, refuse_following
+from pgstead.operations.sites.refusals import refuse_followed, refuse_following
 from pgstead.operations.status import await_serving
 from pgstead.operations.stored_state import store
 from pgstead.operations.upgrades.checks import Checked, Checks, copies_all, left_to_do

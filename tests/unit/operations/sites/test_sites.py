@@ -14,11 +14,12 @@ from pgstead.connection import Target
 from pgstead.drivers import Driver
 from pgstead.errors import Refused, SpecError
 from pgstead.membership import SITE_SLOT, PatroniMember
-from pgstead.operations import other_site, plan, sites
-from pgstead.operations.client_files import write_client_files
-from pgstead.operations.connect import dsn
+from pgstead.operations import plan
+from pgstead.operations.connect.client_files import write_client_files
+from pgstead.operations.connect.strings import dsn
 from pgstead.operations.destroy import destroy
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.sites import discovery, other_site
 from pgstead.operations.up import up
 from support.asking import ASKING
 
@@ -37,7 +38,7 @@ def write(file: Path, passwords: object = None, **postgres: object) -> Path:
 
 def member(file: Path) -> PatroniMember:
     with open_session(file) as session:
-        return sites.scope_of(session).first
+        return discovery.scope_of(session).first
 
 
 def passwords(file: Path) -> dict[str, str]:
@@ -57,9 +58,9 @@ def lead(monkeypatch: pytest.MonkeyPatch) -> Lead:
 
     def let(name: str) -> None:
         def follows(session: Session) -> bool | None:
-            return None if sites.is_new(session) else session.stack.name != name
+            return None if discovery.is_new(session) else session.stack.name != name
 
-        monkeypatch.setattr(sites, "_follows", follows)
+        monkeypatch.setattr(discovery, "_follows", follows)
 
     let("east")
     return let

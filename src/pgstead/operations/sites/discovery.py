@@ -1,7 +1,7 @@
 """A stack's other site: find it, describe this one to it, and read what it says of itself.
 
 Each state keeps a description of the other side (`modules.sites.Pairing`), so that all commands
-work while that side is gone. `operations.other_site` changes the other side.
+work while that side is gone. `other_site` changes the other side.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.operations.power import start_servers, stop_servers
 from pgstead.operations.session import Session
-from pgstead.operations.site_pair import Pair
+from pgstead.operations.sites.pair import Pair
 from pgstead.waiting import wait
 
 STANDBYS_SECONDS = 60.0

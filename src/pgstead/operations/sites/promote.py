@@ -17,13 +17,13 @@ from pgstead.clusters.promotion import Seen, Way
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
-from pgstead.operations import rejoin, site_differences, source
 from pgstead.operations.alerts import note_accepted_loss
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import open_session
-from pgstead.operations.site_differences import SiteDifference
-from pgstead.operations.site_pair import Pair, open_pair
+from pgstead.operations.sites import differences, rejoin, source
+from pgstead.operations.sites.differences import SiteDifference
+from pgstead.operations.sites.pair import Pair, open_pair
 
 COMMAND = "promote"
 
@@ -237,18 +237,18 @@ class Promotion:
             return
         here, other, leader = self.pair.here.scope, self.pair.other, self.ours.leader
         if other and self.theirs and self.theirs.lead:
-            yield from site_differences.of_settings(here, leader, other.scope, self.theirs.leader)
-        content = site_differences.of_content(self.pair.session, here, leader)
-        yield from site_differences.named(content)
+            yield from differences.of_settings(here, leader, other.scope, self.theirs.leader)
+        content = differences.of_content(self.pair.session, here, leader)
+        yield from differences.named(content)
         if other:
-            yield from site_differences.unlisted(here.access, other.scope.access)
+            yield from differences.unlisted(here.access, other.scope.access)
 
     def _record_content(self) -> None:
         if self._takes_over_from_stack:
             session, here = self.pair.session, self.pair.here.scope
             with suppress(ClientError):
-                content = site_differences.of_content(session, here, self.ours.leader)
-                site_differences.record(session, here, content)
+                content = differences.of_content(session, here, self.ours.leader)
+                differences.record(session, here, content)
 
     def _needs_flag(self, loss: str) -> Refused:
         here, name = self.pair.here.name, self.pair.other_name

@@ -14,7 +14,7 @@ from pgstead.connection import Connection, Target, host_port
 from pgstead.errors import NotReady, Refused, SpecError
 from pgstead.membership import EtcdMember, PatroniMember
 from pgstead.modules.patroni_server.credentials import is_etcd_apart
-from pgstead.operations.connect import by_name, connections
+from pgstead.operations.connect.endpoints import by_name, connections
 from pgstead.operations.session import Session, open_session
 
 DAYS = 365

@@ -12,8 +12,8 @@ from pgstead.clusters.source.checks import Follower, Obstacle, findings
 from pgstead.clusters.source.shutdown import Shutdown
 from pgstead.errors import ClientError, PgsteadError, PlatformError, Refused, StateError
 from pgstead.modules.sites import pairing_of
-from pgstead.operations import sites
 from pgstead.operations.session import Session
+from pgstead.operations.sites import discovery
 from pgstead.spec.follow import AT
 
 _LACKED = "source_logins"
@@ -22,7 +22,7 @@ _LACKED = "source_logins"
 
 def check(session: Session) -> None:
     """Before a stack's first `up`, warn of what differs at the source. Raises `Refused`."""
-    url = None if session.state.recorded() else sites.url_to_copy(session)
+    url = None if session.state.recorded() else discovery.url_to_copy(session)
     if url is None:
         return
     found = findings(server.read(url), _follower(session))
@@ -40,7 +40,7 @@ def check(session: Session) -> None:
 
 def prepare(session: Session) -> None:
     """Give the source what a new cluster needs to copy it."""
-    if url := sites.url_to_copy(session):
+    if url := discovery.url_to_copy(session):
         follower = _follower(session)
         missing = server.lacking(url, follower.logins)
         logins = [one for one in follower.logins if one.name in missing]
@@ -59,7 +59,7 @@ def plan_shutdown(session: Session, here: PatroniSite) -> tuple[Shutdown | None,
 
     Raises `Refused` or `NotReady` if it must not be stopped now.
     """
-    url, other = sites.source_url(session), here.scope.first.other_site
+    url, other = discovery.source_url(session), here.scope.first.other_site
     why = "the stack file has no `follow.url`"
     if url and other and other.slot:
         try:
@@ -95,14 +95,14 @@ def release(session: Session, *, delete_data: bool) -> tuple[str, ...]:
     if other is None or other.stack_id or other.slot is None:
         return ()
     with suppress(PgsteadError):
-        if delete_data and (url := sites.source_url(session)):
+        if delete_data and (url := discovery.source_url(session)):
             server.undo(url, other.slot, _lacked(session))
             return ()
-    return (sites.slot_left(other),)
+    return (discovery.slot_left(other),)
 
 
 def _follower(session: Session) -> Follower:
-    scope = sites.scope_of(session)
+    scope = discovery.scope_of(session)
     machines = [session.machine(name) for name in scope.members]
     settings = next(one for one in session.blueprint.servers if one.machine in scope.members)
     locales = (machines[0].locale, *(one.locale for one in scope.access.databases if not one.drop))

@@ -11,7 +11,7 @@ from pgstead.certificates import Authority, make_authority, read, signed_by
 from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.membership import PatroniMember
 from pgstead.operations import plan as planning
-from pgstead.operations.certificate import for_operator, for_role
+from pgstead.operations.connect.certificate import for_operator, for_role
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
 from support.asking import ASKING

@@ -23,8 +23,8 @@ from pgstead.errors import PgsteadError
 from pgstead.membership import PostgresAccess
 from pgstead.modules.sites import pairing_of
 from pgstead.modules.tuning.sizing import GB, MODEST, Share, sized
-from pgstead.operations import sites
 from pgstead.operations.session import Session
+from pgstead.operations.sites import discovery
 from pgstead.redaction import redact
 from pgstead.spec.parameters.values import same
 
@@ -220,11 +220,11 @@ def _warn_of_return(session: Session, keys: list[str]) -> None:
     if other is None or not other.stack_id:
         return
     verb = "may still list"
-    with suppress(PgsteadError), sites.open_other(session) as there:
-        listed = _listed(sites.scope_of(there).access)
+    with suppress(PgsteadError), discovery.open_other(session) as there:
+        listed = _listed(discovery.scope_of(there).access)
         keys, verb = [key for key in keys if listed.get(key)], "still lists"
     for key in keys:
         session.warn(
             f"the file of {other.name} {verb} {_subject(key)}, and would create it again once that"
-            f" site leads: give it `drop: true` in {sites.other_file(session)}, too"
+            f" site leads: give it `drop: true` in {discovery.other_file(session)}, too"
         )

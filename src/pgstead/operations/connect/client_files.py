@@ -10,14 +10,8 @@ from pathlib import Path
 from pgstead.connection import Target
 from pgstead.drivers import Driver, advice, variables
 from pgstead.errors import SpecError
-from pgstead.operations.connect import (
-    AUTHORITY,
-    OTHER_CLIENTS,
-    chosen,
-    direct_warnings,
-    for_application,
-    write_private,
-)
+from pgstead.operations.connect.endpoints import AUTHORITY, chosen, write_private
+from pgstead.operations.connect.strings import OTHER_CLIENTS, direct_warnings, for_application
 from pgstead.operations.session import open_session
 from pgstead.passwords import is_one_line
 

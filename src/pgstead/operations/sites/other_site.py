@@ -20,9 +20,9 @@ from pgstead.errors import ClientError, Interrupted, PgsteadError, Refused, Stat
 from pgstead.membership import SITE_SLOT, OtherSite
 from pgstead.modules.sites import LIMIT, PASSWORD, keep_pairing, pairing_of
 from pgstead.operations import plan as planning
-from pgstead.operations import sites
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.session import Session
+from pgstead.operations.sites import discovery
 
 KIND = "site"
 
@@ -39,7 +39,7 @@ def with_other_site(session: Session, made: Plan) -> Plan:
         return made
     is_open = False
     try:
-        with sites.open_other(session) as other:
+        with discovery.open_other(session) as other:
             is_open = True
             wanted = _description(session)
             if _knows(other, session, wanted):
@@ -58,10 +58,10 @@ def with_other_site(session: Session, made: Plan) -> Plan:
     except PgsteadError as error:
         if _depends_on_it(session):
             raise
-        if is_open:  # else `sites.read_other` has said so
+        if is_open:  # else `discovery.read_other` has said so
             session.warn(_untold(session, error, parts=_description(session) is None))
         return made
-    reasons = (f"at the other site, {sites.other_file(session)}:", *reasons)
+    reasons = (f"at the other site, {discovery.other_file(session)}:", *reasons)
     change = Change(f"{KIND}.{name}", Action.UPDATE, reasons, impacts=impacts)
     return replace(made, changes=(change, *made.changes))
 
@@ -85,9 +85,9 @@ def finish(session: Session, asking: Asking, apply: Apply, *, is_shown: bool) ->
     left: tuple[str, ...] = ()
     if is_shown:
         if (wanted := _description(session)) is not None:
-            sites.publish(session)
+            discovery.publish(session)
         left = _told(session, wanted, asking, apply)
-    sites.publish(session)
+    discovery.publish(session)
     return left
 
 
@@ -95,11 +95,11 @@ def before_destroying(session: Session) -> tuple[str, ...]:
     """What removing this site means for the other one."""
     with suppress(PgsteadError):  # the machines of a state whose key is lost can be removed, too
         if session.state.materials() and _has_stack(session):
-            with sites.open_other(session) as other:
+            with discovery.open_other(session) as other:
                 name = other.stack.name
                 if not _is_ours(other, session):
                     return ()
-                if other.platform.kind != "memory" and follows(sites.scope_of(other)):
+                if other.platform.kind != "memory" and follows(discovery.scope_of(other)):
                     words = f"{name} follows this site, and will stay read-only"
                     return (f"{words}; `pgstead promote {other.file}` lets it lead first",)
                 return (f"the other site, {name}, will drop this one's slot and stop trusting it",)
@@ -130,12 +130,12 @@ def _has_stack(session: Session) -> bool:
 
 def _depends_on_it(session: Session) -> bool:
     pairing = pairing_of(session.materials)
-    return sites.is_new(session) and pairing.is_declared and pairing.published is None
+    return discovery.is_new(session) and pairing.is_declared and pairing.published is None
 
 
 def _description(session: Session) -> OtherSite | None:
     """What the other site should know of this one; None if the two part."""
-    return sites.describe(session) if pairing_of(session.materials).other else None
+    return discovery.describe(session) if pairing_of(session.materials).other else None
 
 
 def _meanwhile(before: OtherSite, after: OtherSite) -> OtherSite:
@@ -171,7 +171,7 @@ def _knows(other: Session, session: Session, wanted: OtherSite | None) -> bool:
         return True  # another stack has taken its place
     if theirs.other is not None and theirs.other.name != wanted.name:
         raise Refused(f"{other.stack.name} has another site now, {theirs.other.name}")
-    file = sites.way_to(session.file, other.file)
+    file = discovery.way_to(session.file, other.file)
     return (theirs.other, theirs.file, theirs.is_applied) == (wanted, file, True)
 
 
@@ -193,7 +193,7 @@ def _planned(other: Session, session: Session, wanted: OtherSite | None) -> Plan
 
 
 def _note(other: Session, session: Session, wanted: OtherSite | None, *, is_applied: bool) -> None:
-    file = sites.way_to(session.file, other.file) if wanted else None
+    file = discovery.way_to(session.file, other.file) if wanted else None
     noted = replace(pairing_of(other.materials), other=wanted, file=file, is_applied=is_applied)
     keep_pairing(other.materials, noted)
     other.build_anew()
@@ -223,15 +223,15 @@ def _untold(session: Session, error: PgsteadError, *, parts: bool = False) -> st
     how = " with `follow: false`, so that it keeps no WAL for this site" if parts else ""
     return (
         f"the other site was not brought up to date ({error.message}): if it still runs, run"
-        f" `pgstead up {sites.other_file(session)}`{how}"
+        f" `pgstead up {discovery.other_file(session)}`{how}"
     )
 
 
 def _tell(session: Session, wanted: OtherSite | None, asking: Asking, apply: Apply) -> None:
-    with sites.open_other(session) as other:
+    with discovery.open_other(session) as other:
         if _knows(other, session, wanted):
             return
-    with sites.open_other(session, "up") as other:
+    with discovery.open_other(session, "up") as other:
         try:
             made = _planned(other, session, wanted)
         except PgsteadError:
@@ -240,8 +240,8 @@ def _tell(session: Session, wanted: OtherSite | None, asking: Asking, apply: App
             raise
         apply(other, made, _labelled(asking, other.stack.name))
         if not made.left_out:
-            sites.publish(other)
-            _note_values(session, sites.describe(other))
+            discovery.publish(other)
+            _note_values(session, discovery.describe(other))
 
 
 def _note_values(session: Session, other: OtherSite) -> None:
@@ -256,7 +256,7 @@ def _drop_slot(other: Session, session: Session) -> None:
     """The part of a parting that cannot wait for the other site's own `up`."""
     if other.platform.kind != "memory":
         with suppress(ClientError):
-            patch_config(sites.scope_of(other), {"slots": {SITE_SLOT: None}})
+            patch_config(discovery.scope_of(other), {"slots": {SITE_SLOT: None}})
     other.read_materials_anew()  # without what its waiting changes have made
     _note(other, session, None, is_applied=True)
     other.materials.save()

@@ -1,14 +1,11 @@
-"""Connect to a stack's PostgreSQL: URIs, the files they refer to, and psql."""
+"""The endpoints of a stack's PostgreSQL, and the CA certificate and passfiles that they need."""
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from pgstead.agent.common.files import write_durably
@@ -16,15 +13,13 @@ from pgstead.clusters.postgres.content import HOME, password_key
 from pgstead.clusters.postgres.provider import KIND as POSTGRES
 from pgstead.computer import is_linux
 from pgstead.connection import Connection, Endpoint, Target, passfile_line
-from pgstead.drivers import Driver, advice, connection_string
-from pgstead.errors import MissingSoftware, PgsteadError, SpecError
+from pgstead.drivers import Driver
+from pgstead.errors import PgsteadError, SpecError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer, PatroniMember, PostgresAccess, Role, StandaloneServer
 from pgstead.modules.sites import pairing_of
-from pgstead.operations.access import refusals
-from pgstead.operations.session import Session, open_session
-from pgstead.operations.site_refusals import is_following
-from pgstead.operations.sites import open_other
+from pgstead.operations.session import Session
+from pgstead.operations.sites.discovery import open_other
 from pgstead.passwords import is_one_line
 from pgstead.spec.nearest import suggestion
 
@@ -290,153 +285,6 @@ def write_private(file: Path, text: str) -> None:
     write_durably(file, content)
 
 
-@dataclass(frozen=True, slots=True)
-class Printed:
-    """A connection string, what its user should know, and why it may not work: whole sentences."""
-
-    text: str
-    advice: tuple[str, ...]
-    warnings: tuple[str, ...] = ()
-
-
-def dsn(
-    file: Path,
-    target: Target,
-    *,
-    admin: bool,
-    with_password: bool,
-    role: str | None = None,
-    database: str | None = None,
-    driver: Driver | None = None,
-    both_sites: bool = False,
-    direct: bool = False,
-) -> str:
-    """The string for that driver; without one, a libpq URI without timeouts.
-
-    A `direct` string names the members themselves, and is by default for libpq, with its timeouts.
-    Raises `SpecError` if the stack has no such endpoint or never came up.
-    """
-    return dsn_with_advice(
-        file,
-        target,
-        admin=admin,
-        with_password=with_password,
-        role=role,
-        database=database,
-        driver=driver,
-        both_sites=both_sites,
-        direct=direct,
-        check=False,
-    ).text
-
-
-def dsn_with_advice(
-    file: Path,
-    target: Target,
-    *,
-    admin: bool,
-    with_password: bool,
-    role: str | None = None,
-    database: str | None = None,
-    driver: Driver | None = None,
-    both_sites: bool = False,
-    direct: bool = False,
-    client: str | None = None,
-    check: bool = True,
-) -> Printed:
-    """As `dsn`, with what the string cannot carry.
-
-    With `check`, the members of a `direct` string are asked whether they admit the address
-    `client`, by default this computer's.
-    """
-    driver = driver or (Driver.LIBPQ if direct else None)
-    with open_session(file) as session:
-        found = chosen(session, target, admin=admin, role=role, database=database, direct=direct)
-        found = for_application(
-            session, found, target, driver, both_sites=both_sites, direct=direct
-        )
-        warnings: tuple[str, ...] = ()
-        if direct and check:
-            warnings = direct_warnings(session, found, client, both_sites=both_sites)
-        is_paired = bool((other := pairing_of(session.materials).other) and other.stack_id)
-        hosts = {one.address for one in session.machines}
-        several = len(found.endpoint.hosts) > 1 or (
-            session.platform.kind != "local" and len(hosts) > 1
-        )
-    if not (with_password or is_one_line(found.password)):
-        raise SpecError(
-            f"the password of {found.role} has a line break, which a passfile cannot hold",
-            hint="add --with-password, or remove the line break: YAML's `|` adds one at the end",
-        )
-    notes: tuple[str, ...] = (_NOT_POOLED,) if admin and target is Target.POOLED else ()
-    if is_paired and not both_sites and target in (Target.PRIMARY, Target.POOLED):
-        notes += (_ONE_SITE,)
-    if direct and client is None:
-        notes += (OTHER_CLIENTS,)
-    if driver is None:
-        notes += (_USE_FOR,) if several else ()
-        return Printed(found.uri(with_password=with_password), notes)
-    return Printed(
-        connection_string(found, driver, with_password=with_password),
-        (*notes, *advice(found, driver, with_password=with_password)),
-        warnings,
-    )
-
-
-def for_application(
-    session: Session,
-    connection: Connection,
-    target: Target,
-    driver: Driver | None,
-    *,
-    both_sites: bool,
-    direct: bool,
-) -> Connection:
-    """The connection as an application gets it. Raises `SpecError` if its driver cannot use it."""
-    found = by_name(session, connection)
-    if both_sites:
-        found = with_both_sites(session, found, target, driver, direct=direct)
-    if direct and driver is Driver.NODE and len(found.endpoint.hosts) > 1:
-        raise SpecError(
-            "node's pg takes only one host, so it cannot choose among the members",
-            hint="leave out --direct, and give the load balancers a `virtual_ip`",
-        )
-    return found
-
-
-def direct_warnings(
-    session: Session, connection: Connection, client: str | None, *, both_sites: bool
-) -> tuple[str, ...]:
-    """Why an application at the address `client` would not get in by that direct connection."""
-    found = refusals(session, connection, client)
-    if both_sites:
-        with open_other(session) as other:
-            other.use_running()
-            return (*found, *refusals(other, connection, client))
-    if connection.endpoint.session == "primary" and is_following(session):
-        following = (
-            f"{session.stack.name} follows another site, so this string finds no primary until it"
-            " is promoted. Add --read-only to read here."
-        )
-        return (*found, following)
-    return found
-
-
-OTHER_CLIENTS = (
-    "PostgreSQL sees the application's own address. For one on another machine, add --from ADDRESS"
-    " to check that the members admit it, and open their port to it."
-)
-
-_NOT_POOLED = "The pooler lets no superuser in: leave out --pooled."
-
-_ONE_SITE = "This string writes only while this site leads; --both-sites finds the one that does."
-
-_USE_FOR = (
-    f"For an application, add --for {'|'.join(Driver)}: the string then fits the driver, and has"
-    " the timeouts by which it leaves a dead host."
-)
-
-
 def chosen(
     session: Session,
     target: Target,
@@ -473,55 +321,3 @@ _MISSING = {
     Target.REPLICA: ("read-only endpoint", "read_only: {enabled: true}"),
     Target.POOLED: ("connection pooler", "pooler: {}"),
 }
-
-
-def psql(
-    file: Path,
-    target: Target,
-    arguments: Sequence[str],
-    *,
-    admin: bool,
-    role: str | None = None,
-    database: str | None = None,
-    watching: Callable[[], AbstractContextManager[object]] = nullcontext,
-    direct: bool = False,
-) -> None:
-    """Replace this process by psql, connected. Raises `MissingSoftware` without psql.
-
-    What comes before, and may wait for hosts, runs inside `watching`.
-    """
-    with watching(), open_session(file) as session:
-        found = chosen(session, target, admin=admin, role=role, database=database, direct=direct)
-        if found.endpoint.session == "primary" and is_following(session):
-            found = replace(found, endpoint=replace(found.endpoint, session="prefer-standby"))
-    uri = connection_string(found, Driver.DUMP, with_password=False)
-    program = find_psql()
-    if not is_one_line(found.password):
-        os.environ["PGPASSWORD"] = found.password
-    sys.stdout.flush()
-    os.execv(program, ["psql", uri, *arguments])  # noqa: S606 - an argument list, no shell
-
-
-def find_psql() -> str:
-    """The path of psql. Raises `MissingSoftware`."""
-    if found := shutil.which("psql"):
-        return found
-    patterns, hint = _PSQL_ON_LINUX if is_linux() else _PSQL_ON_MACOS
-    for pattern in patterns:
-        if installed := sorted(Path("/").glob(f"{pattern}/bin/psql")):
-            return str(installed[-1])
-    raise MissingSoftware("psql is not installed", hint=hint)
-
-
-_PSQL_ON_LINUX = ("usr/lib/postgresql/*",), "apt-get install postgresql-client"
-_PSQL_ON_MACOS = (
-    (
-        "opt/homebrew/opt/libpq",
-        "opt/homebrew/opt/postgresql@*",
-        "usr/local/opt/libpq",
-        "usr/local/opt/postgresql@*",
-        "Applications/Postgres.app/Contents/Versions/latest",
-    ),
-    "brew install libpq",
-)
-"""Folders that installers leave out of PATH, and how to get psql."""

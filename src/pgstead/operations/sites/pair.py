@@ -13,7 +13,7 @@ from pgstead.clusters.source.server import answers
 from pgstead.errors import PgsteadError, SpecError, StateError
 from pgstead.membership import POSTGRES_PORT, STANDBY_CLUSTER
 from pgstead.operations.session import Session
-from pgstead.operations.sites import open_other, scope_of
+from pgstead.operations.sites.discovery import open_other, scope_of
 from pgstead.parallel import together
 
 

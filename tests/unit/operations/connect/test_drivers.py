@@ -13,7 +13,7 @@ from sqlalchemy import create_engine
 
 from pgstead.connection import Connection, Endpoint
 from pgstead.drivers import Driver, advice, connection_string, variables
-from pgstead.operations.client_files import _quoted
+from pgstead.operations.connect.client_files import _quoted
 
 ODD = ("app", "Kunden Daten", "a+b", "50%25", "ä/ö?x=1&y#2", 'it\'s "$so`"', "a@b:c,d", "\\x")
 ONE, THREE = [("10.0.0.1", 5000)], [(f"10.0.0.{n}", 5000) for n in (1, 2, 3)]

@@ -14,8 +14,8 @@ from pgstead.connection import Target
 from pgstead.drivers import Driver
 from pgstead.errors import SpecError
 from pgstead.membership import PatroniMember
-from pgstead.operations.client_files import write_client_files
-from pgstead.operations.connect import dsn
+from pgstead.operations.connect.client_files import write_client_files
+from pgstead.operations.connect.strings import dsn
 from pgstead.operations.session import open_session
 from pgstead.operations.up import up
 from support.asking import ASKING

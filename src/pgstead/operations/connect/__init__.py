@@ -1,0 +1,1 @@
+"""How clients reach a stack: endpoints, connection strings, certificates and psql."""

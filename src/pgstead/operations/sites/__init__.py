@@ -1,0 +1,1 @@
+"""A second site: following another cluster, promotion, and rejoining afterwards."""
