@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs bench drill planned picture lock clean
+.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs site bench drill planned picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -39,7 +39,7 @@ run: ## install what pgstead needs
 dev: ## install what the tests need
 	@scripts/setup.sh dev
 
-test: lint ## linters, types, the fast tests, and the life of one real cluster
+test: lint ## linters, types, the manual, the fast tests, and the life of one real cluster
 	$(PYTEST) $(PARALLEL) -m '(not real or quick) and not exhaustive'
 
 lint: dev ## ruff, mypy, shellcheck
@@ -87,6 +87,9 @@ again: dev ## repeat the known flaky tests that have just failed, one after anot
 
 docs: dev ## write docs/stack-file.md from the models
 	$(BIN)/python scripts/reference.py
+
+site: dev ## build the manual: open build/site/index.html in a browser
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
 bench: dev ## measure how fast pgstead is; also writes build/bench.json
 	$(BIN)/python bench/run.py

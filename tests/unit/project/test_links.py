@@ -25,8 +25,8 @@ def test_links_lead_somewhere(project: Path) -> None:
     assert not broken
 
 
-def test_the_readme_lists_every_page(project: Path) -> None:
-    readme = (project / "README.md").read_text()
-    assert not [
-        page.name for page in project.glob("docs/*.md") if f"(docs/{page.name})" not in readme
-    ]
+def test_the_index_lists_every_page(project: Path) -> None:
+    """On a git host, it takes the place of the site's navigation."""
+    index = (project / "docs/index.md").read_text()
+    pages = {page.name for page in project.glob("docs/*.md")}
+    assert {page for page in pages if f"({page})" not in index} == {"index.md"}

@@ -1,0 +1,99 @@
+# The manual as a site: `make site`. Paths are those of the repository (scripts/manual/hooks.py).
+site_name: pgstead
+site_description: Highly available PostgreSQL on your own machines, from one file
+site_dir: build/site
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+hooks: [scripts/manual/hooks.py]
+
+theme:
+  name: material
+  custom_dir: scripts/manual/theme
+  font: false # it would be loaded from the internet
+  icon: {logo: material/database}
+  features: [content.code.copy, navigation.footer, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey}
+extra_css: [manual.css]
+extra:
+  polyfills: [iframe-worker.js]
+plugins:
+  - search: {separator: '[\s\-,:;!?=\[\]()"`/]+|\.(?!\d)'}
+  - offline
+markdown_extensions:
+  - toc: {permalink: true}
+  - sane_lists
+  - pymdownx.highlight
+  - pymdownx.superfences
+
+nav:
+  - Overview: docs/index.md
+  - Start:
+      - docs/concepts.md
+      - docs/production.md
+      - docs/connecting.md
+  - Platforms:
+      - docs/hosts.md
+      - docs/layout.md
+      - docs/local.md
+      - docs/libvirt.md
+      - docs/containers.md
+      - docs/openstack.md
+      - docs/systems.md
+      - docs/packages.md
+      - docs/image.md
+      - docs/unreachable-machines.md
+  - Configure:
+      - docs/databases.md
+      - docs/logical-replication.md
+      - docs/parameters.md
+      - docs/performance.md
+      - docs/load-balancer.md
+      - docs/pooler.md
+      - docs/certificates.md
+  - Operate:
+      - docs/operating.md
+      - docs/planned-work.md
+      - docs/backup.md
+      - docs/restore.md
+      - docs/upgrades.md
+      - docs/os-upgrade.md
+      - docs/import.md
+      - docs/second-site.md
+      - docs/state.md
+      - docs/pipeline.md
+      - docs/upgrading.md
+  - Observe:
+      - docs/console.md
+      - docs/inspect.md
+      - docs/monitoring.md
+      - docs/alerts.md
+  - Emergency:
+      - docs/troubleshooting.md
+      - docs/on-call.md
+      - docs/etcd.md
+  - Understand:
+      - docs/guarantees.md
+      - docs/agent.md
+      - docs/sentinel.md
+      - docs/timings.md
+      - docs/drills.md
+      - docs/security.md
+      - docs/comparison.md
+  - Reference:
+      - docs/commands.md
+      - docs/stack-file.md
+      - docs/library.md
+      - docs/terraform.md
+      - docs/benchmarks.md
+      - docs/tested.md
+  - Project:
+      - CHANGELOG.md
+      - SECURITY.md
+      - ARCHITECTURE.md
+      - CONTRIBUTING.md
