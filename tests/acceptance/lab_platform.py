@@ -41,6 +41,7 @@ class LabPlatform:
     """As much of a platform as the providers of clusters need, on a `Lab`."""
 
     kind = "lab"
+    has_servers = True
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab

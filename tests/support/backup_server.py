@@ -45,6 +45,7 @@ class BackupServer:
     repository: Path
     programs: Path
     kind = "local"
+    has_servers = True
 
     def place(self, name: str) -> Path:
         """Where a path of the machine is."""

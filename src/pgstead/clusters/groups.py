@@ -235,7 +235,7 @@ def group(
         elif isinstance(member, StandaloneServer):
             standalone[name] = member
 
-    reach = platform.reach if platform is not None and platform.kind != "memory" else None
+    reach = platform.reach if platform is not None and platform.has_servers else None
 
     def folders(names: Iterable[str]) -> dict[str, DataFolder]:
         return {

@@ -173,7 +173,7 @@ class Board:
         try:
             with self._session() as session:
                 session.must_exist()
-                if session.stack.backup is None or session.platform.kind == "memory":
+                if session.stack.backup is None or not session.platform.has_servers:
                     return Archive(configured=session.stack.backup is not None)
                 found = tuple(
                     backups
@@ -295,7 +295,7 @@ def _agents(session: Session) -> Iterator[Event]:
 
 def _leaders(session: Session) -> Iterator[Event]:
     """Each change of leaders that Patroni remembers."""
-    real = session.platform.kind != "memory" and session.state.recorded()
+    real = session.platform.has_servers and session.state.recorded()
     machines = session.machines if real else ()
     members = [m.membership for m in machines if isinstance(m.membership, PatroniMember)]
     for one in _history(members):

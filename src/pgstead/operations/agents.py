@@ -66,7 +66,7 @@ class Seen:
 def look(session: Session) -> Seen:
     """Ask etcd; for a standalone server, its machine."""
     recorded = session.state.recorded()
-    if session.platform.kind == "memory" or not recorded:
+    if not session.platform.has_servers or not recorded:
         return Seen()
     groups = _groups(session)
     found: dict[str, AgentStatus] = {}
@@ -145,7 +145,7 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
         seen = Question(partial(_once_running, session, judged, RETURNING)).answer_or(seen)
     down = {name: question.answer_or(()) for name, question in causes.items()}
     problems = (*_problems(session, seen, judged, down), *_unseen_collations(session, seen, status))
-    real = status.platform != "memory"
+    real = session.platform.has_servers
     return replace(
         status,
         members=tuple(replace(one, agent=seen.agents.get(one.machine)) for one in status.members),

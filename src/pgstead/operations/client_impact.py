@@ -36,7 +36,7 @@ def with_restarts(session: Session, plan: Plan) -> Plan:
 
     These are for parameters of extensions, those that are removed, and those of ALTER SYSTEM.
     """
-    scopes = () if session.platform.kind == "memory" else _groups(session).patroni.values()
+    scopes = _groups(session).patroni.values() if session.platform.has_servers else ()
     owners = {address: one for one in scopes for address in (one.address, one.postgres_address)}
     changes = (
         _with_restarts(change, owners[change.address]) if change.address in owners else change
@@ -128,13 +128,13 @@ def _asked(session: Session, plan: Plan, running: Running) -> Running:
 
 
 def _pooler_settings(session: Session, target: Pooled) -> Mapping[str, Mapping[str, str] | None]:
-    return {} if session.platform.kind == "memory" else settings_of(target)
+    return settings_of(target) if session.platform.has_servers else {}
 
 
 def _why_slow(session: Session, scope: PatroniScope, leader: str) -> str:
     """Why the handover cannot run on the leader's machine (`clusters.patroni.handover`)."""
     known = session.state.recorded().get(f"{MACHINE}.{leader}")
-    if scope.first.other_site and session.platform.kind != "memory" and sites.follows(scope):
+    if scope.first.other_site and session.platform.has_servers and sites.follows(scope):
         return "it follows another site"
     if known is None or f"file:{HANDOVER}" in known.values:
         return ""
@@ -148,10 +148,10 @@ def _groups(session: Session) -> Groups:
 
 
 def _views(session: Session, groups: Groups) -> Iterator[tuple[PatroniScope, View]]:
-    """The clusters that run. On the platform memory, where nothing does, the first member leads."""
+    """The clusters that run. On a platform without servers, the first member counts as leader."""
     for scope in groups.patroni.values():
         made = those_made(scope.members, session.state.recorded())
-        if made and session.platform.kind == "memory":
+        if made and not session.platform.has_servers:
             names = [member.name for name, member in scope.members.items() if name in made]
             nodes = tuple(Node(name, leader=name == names[0], serving=True) for name in names)
             yield scope, View(nodes, frozenset(names))

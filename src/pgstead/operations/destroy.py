@@ -132,7 +132,7 @@ def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:
 
     members = {
         _name(one): _name(one)
-        for one in (made.pending if session.platform.kind != "memory" else ())
+        for one in (made.pending if session.platform.has_servers else ())
         if one.action is Action.DELETE and one.recorded and archives(one.recorded)
     }
     warnings = (together(partial(archive, name), members).values() for name in repositories)

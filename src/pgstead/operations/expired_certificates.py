@@ -40,7 +40,7 @@ def replace_expired(session: Session, plan: Plan, journal: Journal) -> bool:
         for one in plan.pending
         if one.kind == MACHINE and one.action is Action.UPDATE and _takes_certificates(one)
     }
-    if session.platform.kind == "memory" or not changes:
+    if not session.platform.has_servers or not changes:
         return False
     valid = _presented(session, changes)
     found = together(

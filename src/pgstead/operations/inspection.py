@@ -230,7 +230,7 @@ def _servers(session: Session, machine: str | None) -> list[Server]:
         for target in targets(group(session.machines, previous)).values()
         for name in target.servers
     ]
-    if not found or session.platform.kind == "memory":
+    if not found or not session.platform.has_servers:
         raise NotReady(f"the stack {session.stack.name} runs no PostgreSQL server")
     named = [one for one in found if machine in (None, one.machine)]
     if not named:

@@ -31,7 +31,7 @@ __all__ = ["offline"]
 
 def offline(session: Session, stand_ins: StandIns, reason: Unreachable) -> Session:
     """The same stack and state, offline for that `reason`. This computer is still asked."""
-    if session.stack.platform.kind in ("local", "memory"):
+    if not session.stack.platform.is_remote:
         return session
     return _Offline(
         session.file,
@@ -49,6 +49,7 @@ class _Unasked:
 
     kind: str
     reason: Unreachable
+    has_servers = True
 
     def allocate(self, _machines: Iterable[str], _taken: Mapping[str, str]) -> Mapping[str, str]:
         raise self.reason

@@ -12,8 +12,6 @@ from pgstead.modules.patroni_server import release
 from pgstead.operations.session import Session
 from pgstead.parallel import first_answer
 
-_INSTALL_NOTHING = ("local", "memory")
-
 _LEADING = ("primary", "standby_leader")
 
 _VERSION = re.compile(r"\d+(\.\d+)*")
@@ -26,7 +24,7 @@ def remember_patroni(session: Session) -> None:
     That is the leader's. Without a leader it is the newest that a member has, and if no member
     answers, the one that was kept last.
     """
-    if session.lacking or session.platform.kind in _INSTALL_NOTHING:
+    if session.lacking or not session.stack.platform.is_remote:
         return
     session.settle_addresses()
     materials = session.materials

@@ -77,7 +77,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     if (
         made.pending
         and not made.refused
-        and _has_servers(session)
+        and session.platform.has_servers
         and not session.facts.shares_kernel
     ):
         from pgstead.operations import package_sources  # noqa: PLC0415 - start-up time
@@ -87,7 +87,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
         from pgstead.operations.backups import pgbackrest_release  # noqa: PLC0415 - start-up time
 
         pgbackrest_release.check_pgbackrest(session, made)
-    if made.pending and not made.refused and _has_servers(session):
+    if made.pending and not made.refused and session.platform.has_servers:
         preflight.check_roles(session, made)
         preflight.check_extensions(session, made)
         check_poolers(session, made)
@@ -113,7 +113,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
 def concerns_backups(session: Session) -> bool:
     """Whether the stack has backups, or had some until now."""
     had = any(map(archives, session.state.recorded().values()))
-    return _has_servers(session) and (session.stack.backup is not None or had)
+    return session.platform.has_servers and (session.stack.backup is not None or had)
 
 
 def _check_replication(session: Session) -> None:
@@ -161,7 +161,11 @@ def _check_rollback(session: Session, plan: Plan) -> None:
         and key in change.recorded.values
         and not (change.resource and key in change.resource.attributes)
     ]
-    if losing and _has_servers(session) and (seen := fallback.look(session.platform, losing)):
+    if (
+        losing
+        and session.platform.has_servers
+        and (seen := fallback.look(session.platform, losing))
+    ):
         raise Refused(
             f"PostgreSQL {seen.way.old} is still kept for a rollback, which needs all members and"
             " `upgrade.fallback` in the stack file",
@@ -173,19 +177,14 @@ def leaders(session: Session) -> frozenset[str]:
     """The addresses of the current leaders' machines, which are changed last."""
     from pgstead.clusters import health  # noqa: PLC0415 - start-up time
 
-    return health.leaders(session.machines) if _has_servers(session) else frozenset()
-
-
-def _has_servers(session: Session) -> bool:
-    """Whether there are real servers to ask: the platform memory has none."""
-    return session.platform.kind != "memory"
+    return health.leaders(session.machines) if session.platform.has_servers else frozenset()
 
 
 def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> None:
     """Raise `Refused` if data could be lost because a cluster starts from nothing."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
-    if _has_servers(session):
+    if session.platform.has_servers:
         plan_checks.check_renewed(group(session.machines), plan, recreate)
 
 
@@ -193,7 +192,7 @@ def _check_joining(session: Session, plan: Plan) -> None:
     """Raise `Refused` if members should join an etcd that cannot accept any now."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
-    if _has_servers(session):
+    if session.platform.has_servers:
         plan_checks.check_joining(group(session.machines, session.materials.server_passwords), plan)
 
 

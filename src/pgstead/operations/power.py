@@ -39,7 +39,7 @@ def stop(
         session.hold_agents("stop")
         groups = group(session.machines, session.materials.server_passwords, session.platform)
         for scope in groups.patroni.values():
-            if session.platform.kind != "memory" and scope.members.keys() & names:
+            if session.platform.has_servers and scope.members.keys() & names:
                 with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
                     for step in slots.keep(scope):
                         step.run()

@@ -73,7 +73,7 @@ def check_by_trial(session: Session, plan: Plan) -> None:
     Tries them on every existing machine; on the local platform once for all, even before the first
     `up`. If that is not possible, the session has a warning.
     """
-    if session.platform.kind == "memory" or plan.refused:
+    if not session.platform.has_servers or plan.refused:
         return
     changes = {change.address: change for change in plan.changes}
     trials: dict[str, _Trial] = {}

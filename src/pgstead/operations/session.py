@@ -228,7 +228,7 @@ class Session:
     ) -> str | None:
         """An etcd member's version, if it exists and answers."""
         made = f"machine.{member.name}" in self.state.recorded()
-        if not made or self.platform.kind == "memory":
+        if not made or not self.platform.has_servers:
             return None
         with suppress(ClientError):
             place = (member.address, member.client_port)
@@ -293,7 +293,7 @@ class Session:
         from pgstead.clusters import balancer  # noqa: PLC0415 - start-up time
         from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
 
-        is_made_up = self.platform.kind == "memory" or (self.stand_ins and self.stand_ins.reason)
+        is_made_up = not self.platform.has_servers or (self.stand_ins and self.stand_ins.reason)
         mended = (f"repaired what a killed drill had left broken: {w}" for w in self.brought_back)
         unfinished = (f"{one.message}: {one.hint}" for one in self.unfinished.values())
         return (
@@ -481,7 +481,7 @@ class Session:
 
         with ExitStack() as holding:
             with suppress(PgsteadError):  # the command itself says so, if it needs the machines
-                machines = () if kind == "memory" else self.machines
+                machines = self.machines if self.platform.has_servers else ()
                 groups = group(machines, self.materials.server_passwords)
                 for scope in groups.patroni.values():
                     if any(acts(groups.machines[name]) for name in scope.members):
@@ -858,7 +858,7 @@ def _explain(session: Session, error: NotReady) -> None:
     from pgstead.clusters import services  # noqa: PLC0415 - only after an error
 
     with suppress(PgsteadError):
-        if "blueprint" in vars(session) and session.platform.kind != "memory":
+        if "blueprint" in vars(session) and session.platform.has_servers:
             recorded, resting = session.state.recorded(), session.resting
             made = (one for one in session.machines if f"machine.{one.name}" in recorded)
             meant = [one for one in made if one.guest.running and one.name not in resting]

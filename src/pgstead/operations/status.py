@@ -143,7 +143,7 @@ def _status(
     """All is asked at the start, so that a question that hangs takes no time from another."""
     known = {one.machine: one for one in earlier.members} if earlier else {}
     readers, previous, began = Readers(), session.materials.server_passwords, time.monotonic()
-    real = conditions and session.platform.kind != "memory"
+    real = conditions and session.platform.has_servers
     parts: dict[str, Question[Any]] = {}
 
     def ask(what: str, question: Callable[[], T]) -> Question[T]:
@@ -408,7 +408,7 @@ def _upgrade(session: Session, groups: Groups) -> tuple[str, ...]:
         return (
             "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",
         )
-    if session.platform.kind == "memory" or not any(one.fallback for one in session.machines):
+    if not session.platform.has_servers or not any(one.fallback for one in session.machines):
         return ()
     from pgstead.clusters.upgrades import fallback  # noqa: PLC0415 - only for stacks that want one
 
@@ -482,7 +482,7 @@ def _look(
     causes: bool = True,
 ) -> Seen:
     """Without `causes`, a machine that is down has the services that are `known` to be down."""
-    real = conditions and view.platform.kind != "memory"
+    real = conditions and view.platform.has_servers
     backups = Question(partial(_backups, view)) if conditions else None
     inside = condition.ask(view.platform, view.machines if conditions else ())
     presenting = Question(partial(certificates.look, view.machines if real else ()))
@@ -542,7 +542,7 @@ def _look(
 
 def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """How the stack's backups are, a sentence each, and what is wrong with them."""
-    if view.stack.backup is None or view.platform.kind == "memory":
+    if view.stack.backup is None or not view.platform.has_servers:
         return (), ()
     from pgstead.clusters.backups import catalog  # noqa: PLC0415 - only for stacks that have some
 
@@ -551,7 +551,7 @@ def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
 
 def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:
     """When the last alert was sent, in words, and why none can be sent now."""
-    if session.stack.alerts is None or session.platform.kind == "memory":
+    if session.stack.alerts is None or not session.platform.has_servers:
         return "", ()
     from pgstead.operations import alerts  # noqa: PLC0415 - only for stacks that have some
 

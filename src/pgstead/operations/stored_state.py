@@ -38,7 +38,7 @@ TOLD = "If everything here is lost, the backups and one passphrase bring it back
 
 def store(session: Session) -> tuple[str, ...]:
     """Store the state in each repository; gives what the user should know, in sentences."""
-    if session.stack.backup is None or session.platform.kind == "memory":
+    if session.stack.backup is None or not session.platform.has_servers:
         return ()
     # Without a PostgreSQL there is no machine to store it; or its data is still to come.
     chosen = servers(session)

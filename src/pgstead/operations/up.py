@@ -181,11 +181,11 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
             session, "up", lambda journal: _rounds(session, applied, asking, journal, first)
         )
         _settled(session, made)
-        if _repairs(made) and session.platform.kind != "memory":
+        if _repairs(made) and session.platform.has_servers:
             for scope in _with_new_etcd(session, applied):
                 patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
-        if session.platform.kind != "memory":
+        if session.platform.has_servers:
             await_logins(group(session.machines), session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None
@@ -225,7 +225,7 @@ def _with_internal_authority(
 
 
 def _patroni_members(session: Session) -> list[PatroniMember]:
-    found = (one.membership for one in session.machines if session.platform.kind != "memory")
+    found = (one.membership for one in session.machines if session.platform.has_servers)
     return [one for one in found if isinstance(one, PatroniMember)]
 
 

@@ -223,6 +223,8 @@ class Platform(Protocol):
     """A kind of place where machines run. All methods raise `PlatformError`."""
 
     kind: ClassVar[str]
+    has_servers: ClassVar[bool]
+    """Whether its machines run servers that can be reached, and are not only simulated."""
 
     def resolve(self) -> Facts:
         """What exists already: server versions and the like. Raises `MissingSoftware`."""

@@ -124,6 +124,7 @@ class MemoryPlatform:
     """Implements `platforms.base.Platform` but for what needs a machine that runs."""
 
     kind: ClassVar[str] = "memory"
+    has_servers: ClassVar[bool] = False
 
     def __init__(self, world: World) -> None:
         self.provider = MemoryProvider(world)

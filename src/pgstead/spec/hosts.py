@@ -6,7 +6,7 @@ import ipaddress
 import re
 import shlex
 from collections.abc import Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
@@ -186,6 +186,8 @@ class HostSettings(Model):
 
 class HostsPlatform(Model):
     """Hosts that exist already, reached by SSH: Debian, or Ubuntu (not tested)."""
+
+    is_remote: ClassVar[bool] = True
 
     kind: Literal["hosts"] = Field("hosts", description="Hosts that exist already.")
     hosts: dict[

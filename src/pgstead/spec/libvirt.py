@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import AfterValidator, Field, model_validator
 
@@ -80,6 +80,8 @@ class LibvirtPool(Model):
 
 class LibvirtPlatform(Model):
     """Virtual machines on one or more libvirt hosts."""
+
+    is_remote: ClassVar[bool] = True
 
     kind: Literal["libvirt"] = Field("libvirt", description="Virtual machines by libvirt.")
     uri: Uri = Field(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field, model_validator
 
@@ -15,6 +15,8 @@ ANYWHERE = "0.0.0.0/0"
 
 class OpenStackPlatform(Model):
     """Servers of an OpenStack cloud. Images, flavors and networks are given by id or name."""
+
+    is_remote: ClassVar[bool] = True
 
     kind: Literal["openstack"] = Field("openstack", description="Servers of an OpenStack cloud.")
     cloud: Line | None = Field(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr, model_validator
 
@@ -80,6 +80,9 @@ class Binaries(Model):
 class LocalPlatform(Model):
     """This machine: each machine of the stack is a folder and a loopback address."""
 
+    is_remote: ClassVar[bool] = False
+    """Whether the machines are other computers, each with its own system and packages."""
+
     kind: Literal["local"] = Field("local", description="This machine.")
     user: Annotated[Text, AfterValidator(_user)] | None = Field(
         None,
@@ -112,6 +115,8 @@ class LocalPlatform(Model):
 
 class MemoryPlatform(Model):
     """Machines that exist only in pgstead's memory: for tests, and to try out plans."""
+
+    is_remote: ClassVar[bool] = False
 
     kind: Literal["memory"] = Field("memory", description="No real machines.")
 
@@ -283,7 +288,7 @@ def why_unshared(platform: Platform, state: State) -> str:
     """Why the machines cannot keep the state; empty if they can."""
     if state.url is not None:
         return "state.url names another place; remove one of the two"
-    if isinstance(platform, LocalPlatform | MemoryPlatform):
+    if not platform.is_remote:
         return f"the platform {platform.kind} has no other computers; use state.url"
     if (isinstance(platform, LibvirtPlatform) and platform.reach == "none") or (
         isinstance(platform, OpenStackPlatform) and platform.delivery == "user_data"

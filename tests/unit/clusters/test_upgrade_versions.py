@@ -73,7 +73,7 @@ def test_of_a_patroni_from_pypi_only_the_tested_version_is_available(
 ) -> None:
     monkeypatch.setattr(versions, "_programs", lambda _machine: {versions.PATRONI: ()})
     monkeypatch.setattr(versions, "_running", lambda *_: {})
-    platform, machine = Mock(kind="hosts"), Mock(release=None)
+    platform, machine = Mock(has_servers=True), Mock(release=None)
     platform.reach().run().stdout = f"venv {installed}"
     machine.software.services = [Mock(command=(path(f"{UNNAMED}/bin/patroni"),))]
     ((patroni,),) = versions.look(platform, [machine], {}).values()

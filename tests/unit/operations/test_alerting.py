@@ -62,7 +62,7 @@ def view() -> View:
     tls = TlsClient("ca", "certificate", "key")
     member = PatroniMember("shop", "/", "db", "127.9.0.1", tls, {}, PostgresAccess(()))
     machine = Machine("db", "db", "127.9.0.1", Software(), member)
-    platform = SimpleNamespace(kind="hosts")
+    platform = SimpleNamespace(kind="hosts", has_servers=True)
     return View(Watched("shop", Path("shop.yaml"), None, (machine,)), cast("Any", platform))
 
 
@@ -125,7 +125,10 @@ def test_status_tells_once_of_an_alertmanager_that_refuses(
     notes: Notes, start: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = "name: shop\ncluster: {}\nalerts: {alertmanager: 'http://alerts.example.org'}\n"
-    stack, platform = loads(text, folder=tmp_path, environ={}), SimpleNamespace(kind="hosts")
+    stack, platform = (
+        loads(text, folder=tmp_path, environ={}),
+        SimpleNamespace(kind="hosts", has_servers=True),
+    )
     session: Any = SimpleNamespace(stack=stack, platform=platform, client_folder=tmp_path)
     monkeypatch.setattr(alerts, "_senders", lambda _: [])
     alerts.notes_of(session).write_text(notes.text)

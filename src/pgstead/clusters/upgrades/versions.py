@@ -138,7 +138,7 @@ def ask(
         except PgsteadError as error:
             return error
 
-    real = machines if platform.kind != "memory" else ()
+    real = machines if platform.has_servers else ()
     return {one.name: Question(partial(programs, one), seconds) for one in real if _programs(one)}
 
 

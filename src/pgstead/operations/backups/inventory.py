@@ -209,7 +209,7 @@ def named_place(text: str, own: Sequence[Place]) -> Place:
 def _survey(session: Session, top: Place) -> list[dict[str, Any]]:
     """Ask a member, if one answers: this computer may have no way to the repository."""
     name = session.stack.name
-    if session.stack.backup and session.stack.platform.kind not in ("local", "memory"):
+    if session.stack.backup and session.stack.platform.is_remote:
         recorded = session.state.recorded()
         members = (one for each in servers(session) for one in each.machines) if recorded else ()
         for one in (member for member in members if f"machine.{member}" in recorded):

@@ -49,7 +49,7 @@ def advice(session: Session) -> str:
 def too_old(session: Session, machines: Iterable[Machine]) -> list[str]:
     """Why those machines could take no backups; machines with the same reason share a sentence."""
     settings = session.stack.backup
-    if settings is None or session.platform.kind == "memory":
+    if settings is None or not session.platform.has_servers:
         return []
     buckets = (each.s3 for each in settings.of_each_repository().values())
     at_addresses = [s3 for s3 in buckets if s3 and s3.is_at_an_address]

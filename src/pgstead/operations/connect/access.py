@@ -92,7 +92,7 @@ def refusals(session: Session, connection: Connection, client: str | None) -> tu
 
     `client` is the application's address; by default this computer's, as each server sees it.
     """
-    if session.platform.kind == "memory":
+    if not session.platform.has_servers:
         return ()
     previous = session.materials.server_passwords
     (target,) = targets(group(session.machines, previous)).values()

@@ -143,7 +143,7 @@ def reachable(session: Session) -> dict[Target, Connection]:
 
 
 def _if_any(session: Session) -> dict[Target, Connection]:
-    if session.platform.kind == "memory":
+    if not session.platform.has_servers:
         return {}
     try:
         return connections(session)

@@ -112,7 +112,7 @@ def is_new(session: Session) -> bool:
 
 def _follows(session: Session) -> bool | None:
     """Whether its cluster follows; None if there is nobody to ask."""
-    has_servers = session.platform.kind != "memory" and session.state.recorded()
+    has_servers = session.platform.has_servers and session.state.recorded()
     return follows(scope_of(session)) if has_servers else None
 
 
@@ -351,7 +351,7 @@ def _check_partner(
         raise _not_empty(session)
     if words := _misfit(session, other, theirs):
         raise session.stack.source.error((*AT, "stack"), words)
-    if session.platform.kind == "memory":
+    if not session.platform.has_servers:
         return
     other.use_running()
     scope = scope_of(other)
@@ -385,7 +385,7 @@ def _misfit(session: Session, other: Session, theirs: Pairing) -> str | None:
             f"{name} has another site already, {theirs.other.name}; destroy that one, or if it is"
             f" lost, run `pgstead up` once with `follow: false` in {other.file}"
         )
-    if len(kinds) > 1 and kinds & {"local", "memory"}:
+    if len(kinds) > 1 and not (session.stack.platform.is_remote and other.stack.platform.is_remote):
         return f"stacks on the platforms {' and '.join(sorted(kinds))} cannot reach each other"
     return None
 

@@ -99,7 +99,7 @@ def before_destroying(session: Session) -> tuple[str, ...]:
                 name = other.stack.name
                 if not _is_ours(other, session):
                     return ()
-                if other.platform.kind != "memory" and follows(discovery.scope_of(other)):
+                if other.platform.has_servers and follows(discovery.scope_of(other)):
                     words = f"{name} follows this site, and will stay read-only"
                     return (f"{words}; `pgstead promote {other.file}` lets it lead first",)
                 return (f"the other site, {name}, will drop this one's slot and stop trusting it",)
@@ -254,7 +254,7 @@ def _note_values(session: Session, other: OtherSite) -> None:
 
 def _drop_slot(other: Session, session: Session) -> None:
     """The part of a parting that cannot wait for the other site's own `up`."""
-    if other.platform.kind != "memory":
+    if other.platform.has_servers:
         with suppress(ClientError):
             patch_config(discovery.scope_of(other), {"slots": {SITE_SLOT: None}})
     other.read_materials_anew()  # without what its waiting changes have made

@@ -12,7 +12,7 @@ from pgstead.operations.session import Session
 
 def is_following(session: Session) -> bool:
     """Whether the stack's cluster follows another site now."""
-    return session.platform.kind != "memory" and any(map(follows, every_server(session)))
+    return session.platform.has_servers and any(map(follows, every_server(session)))
 
 
 def refuse_following(session: Session, so: str, hint: str = "") -> None:
@@ -30,7 +30,7 @@ def refuse_followed(session: Session, change: str, otherwise: str = "") -> None:
 
     One that is gone does not count: it must not hold up a repair.
     """
-    if session.platform.kind == "memory":
+    if not session.platform.has_servers:
         return
     groups = group(session.machines, session.materials.server_passwords)
     for scope in (one for one in groups.patroni.values() if one.first.other_site):

@@ -168,10 +168,10 @@ def _on_machines(
 def _in_repository(
     stack: spec.Stack, file: Path, found: Chosen, passphrases: tuple[str, ...]
 ) -> Content | None:
-    if stack.backup is None or stack.platform.kind == "memory":
+    if stack.backup is None:
         return None
     with _of_found(file, stack, None, found) as session:
-        texts = inventory.stored_states(session)
+        texts = inventory.stored_states(session) if session.platform.has_servers else []
     contents = (opened(text, stack.name, one) for text in texts for one in passphrases)
     own = [one for one in contents if one and found.stack_id in (None, one["stack_id"])]
     if texts and not own:

@@ -128,7 +128,7 @@ class _Upgrade:
     def ask_sources(self, say: Callable[[str], None]) -> None:
         """Have each system get new lists of packages, and pip look for the tested Patroni."""
         platform = self.session.platform
-        if platform.kind in ("local", "memory"):
+        if not self.session.stack.platform.is_remote:
             return
         say("get new lists of packages")
         errors: dict[str, None] = {}

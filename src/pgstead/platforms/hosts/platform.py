@@ -41,6 +41,7 @@ class HostsPlatform:
     """
 
     kind: ClassVar[str] = "hosts"
+    has_servers: ClassVar[bool] = True
 
     def __init__(
         self,

@@ -50,6 +50,7 @@ class LibvirtPlatform:
     """
 
     kind: ClassVar[str] = "libvirt"
+    has_servers: ClassVar[bool] = True
 
     def __init__(
         self,

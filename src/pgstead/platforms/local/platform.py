@@ -84,6 +84,7 @@ class LocalPlatform:
     """Implements `platforms.base.Platform`. Its methods may be used from several threads."""
 
     kind: ClassVar[str] = "local"
+    has_servers: ClassVar[bool] = True
 
     def __init__(
         self,

@@ -56,6 +56,7 @@ class OpenStackPlatform:
     """
 
     kind: ClassVar[str] = "openstack"
+    has_servers: ClassVar[bool] = True
 
     def __init__(
         self,
