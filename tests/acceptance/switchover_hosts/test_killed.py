@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -73,12 +74,65 @@ def test_the_successor_dies(cluster: PooledCluster, step: str) -> None:
     assert_no_pooler_is_paused(cluster)
 
 
+def data_of(cluster: PooledCluster, member: str) -> Path:
+    """Its data directory, for as long as its host runs."""
+    root = Path(f"/proc/{cluster.host(member).first}/root")
+    return root / f"var/lib/pgstead/{cluster.stack.name}/{member}/var/lib/postgresql/data"
+
+
+def test_the_successor_dies_when_it_has_begun_its_timeline(cluster: PooledCluster) -> None:
+    """PostgreSQL writes the history file, and hangs at a pipe in place of its `.ready` file."""
+    former, successor, _ = cluster.healthy()
+    host, dying = cluster.host(former), cluster.host(successor)
+    wal = data_of(cluster, successor) / "pg_wal"
+    timeline = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"
+    history = (
+        f"{int(host.run('pgstead-host', 'psql', '-Atc', timeline).stdout, 16) + 1:08X}.history"
+    )
+    note = wal / f"archive_status/{history}.ready"
+    with (
+        cluster.clients(host),
+        held_switchover(cluster.stack, host, "replayed", "--to", successor) as held,
+    ):
+        os.mkfifo(note)
+        note.chmod(0o666)
+        held.go_on()
+        wait((wal / history).exists, deadline=60, what="the successor to begin its timeline")
+        note.unlink()
+        dying.power_off()
+    dying.power_on()
+    dying.wait_until_up()
+    assert cluster.healthy()[0] != successor
+
+
+def test_a_patroni_that_died_beside_its_standby_keeps_the_parameters(
+    cluster: PooledCluster,
+) -> None:
+    _, successor, _ = cluster.healthy()
+    host, file = cluster.host(successor), data_of(cluster, successor) / "postgresql.conf"
+    unit = f"pgstead_{cluster.stack.name}_{successor}_patroni.service"
+
+    def keepalives() -> list[str]:
+        return [line for line in file.read_text().splitlines() if line.startswith("tcp_")]
+
+    def patroni() -> str:
+        return host.run("systemctl", "show", "--value", "--property=MainPID", unit).stdout.strip()
+
+    before, killed = keepalives(), patroni()
+    assert before
+    host.run("kill", "-KILL", killed)
+    wait(lambda: patroni() not in (killed, "0"), deadline=60, what="another Patroni")
+    cluster.healthy()
+    cluster.stack.run("switchover", "--yes", "--to", successor)
+    wait(lambda: keepalives() == before, deadline=90, what="the parameters to be as before")
+    assert cluster.healthy()[0] == successor
+
+
 def test_the_successor_dies_before_anybody_has_its_timeline(cluster: PooledCluster) -> None:
     """Patroni then elects nobody, and the command holds the agents that would nominate a member."""
     former, successor, _ = cluster.healthy()
     host, dying = cluster.host(former), cluster.host(successor)
-    machine = Path(f"/proc/{dying.first}/root/var/lib/pgstead/{cluster.stack.name}/{successor}")
-    asked = machine / "var/lib/postgresql/data/promote"
+    asked = data_of(cluster, successor) / "promote"
     startup = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'"
     replay = dying.run("pgstead-host", "psql", "-Atc", startup).stdout.strip()
     with (

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from pgstead.agent.repair.decision import (
+    DEAD_TIMELINE,
     RepairView,
     ahead_after_interruption,
+    has_lost_parameters,
     recent_copies,
     repair_delay,
     wal_handling,
@@ -115,3 +117,17 @@ def test_only_a_server_whose_socket_nobody_has_chosen_is_ended(
     altered.unlink()
     file.write_text(f"{os.getpid()}\n{data}\n100\n5432\n\n")
     assert _unconfigured_server(data, "/own") is None, "it has no socket yet"
+
+
+@pytest.mark.parametrize(
+    ("written", "wanted", "is_lost"),
+    [("0", 2, True), ("0", "10s", True), ("2", 2, False), ("0", 0, False), ("0", "0s", False)],
+)
+def test_parameters_that_patroni_has_lost(written: str, wanted: object, *, is_lost: bool) -> None:
+    file = f"lock_timeout = '0'\ntcp_keepalives_idle = '{written}'\ntcp_user_timeout = '0'\n"
+    assert has_lost_parameters(file, {"tcp_keepalives_idle": wanted, "lock_timeout": 5}) is is_lost
+
+
+def test_a_timeline_that_the_leader_does_not_know() -> None:
+    assert DEAD_TIMELINE.search("ERROR:  requested timeline 5 is not in this server's history")
+    assert not DEAD_TIMELINE.search("requested timeline 3 is not a child of this server's history")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -13,6 +14,13 @@ MOST_COPIES = 3
 """In a day. A standby that breaks more often has a fault that no copy repairs."""
 
 _COPIES_WINDOW, _ROOMS_WINDOW = 24 * 3600, 3600
+
+
+DEAD_TIMELINE = re.compile(r"timeline \d+ is not in this server's history")
+"""The leader's answer to a standby that asks for a timeline which it began in a broken promotion.
+
+PostgreSQL never leaves such a timeline while it runs, but it takes the newest one when it starts.
+"""
 
 
 class RepairView(NamedTuple):
@@ -50,6 +58,17 @@ class RepairView(NamedTuple):
     def copying(self) -> set[str]:
         """The members that are being copied. That holds no lock, since it may take hours."""
         return {name for name, one in self.members.items() if one.get("state") == COPYING}
+
+
+def has_lost_parameters(configuration: str, parameters: Mapping[str, object]) -> bool:
+    """Whether Patroni has written what its own session saw, instead of the cluster's `parameters`.
+
+    It does so after it has started beside a running standby (`load_current_server_parameters` in
+    patroni.postgresql.config). Settings that the session overrides are then missing. The sign of
+    it is that those of TCP are 0, as on every Unix socket.
+    """
+    zeros = re.findall(r"^(tcp_\w+) = '0'$", configuration, re.MULTILINE)
+    return any(re.search("[1-9]", str(parameters.get(name, 0))) for name in zeros)
 
 
 def unfinished_words(command: str) -> str:

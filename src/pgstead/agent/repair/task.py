@@ -1,5 +1,7 @@
 """Copies a damaged standby again, and makes room for a server that its own WAL has stopped.
 
+It also gets a server out of the states in which Patroni would leave it for ever.
+
 Settings: `machine` is the name that commands take, `patience` the seconds for which a server must
 be down first. `log` is a command that prints Patroni's log, and `backups` starts the backup
 program, if there is one.
@@ -8,6 +10,7 @@ program, if there is one.
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import signal
@@ -50,9 +53,11 @@ from pgstead.agent.rebuild.conditions import (
 )
 from pgstead.agent.rebuild.data_folder import control_file_damage, is_ahead
 from pgstead.agent.repair.decision import (
+    DEAD_TIMELINE,
     MOST_COPIES,
     RepairView,
     ahead_after_interruption,
+    has_lost_parameters,
     recent_copies,
     repair_delay,
     unfinished_words,
@@ -78,6 +83,9 @@ _ROOM_SECONDS = 600
 
 _REPOSITORY_SECONDS = 280
 """For each of two repositories to say whether it has a segment."""
+
+_RELOAD_SECONDS = 60.0
+"""Between two reloads of Patroni."""
 
 _RESTARTS_WITHIN = 10.0
 """Seconds within which systemd starts a server that has failed, with time to spare."""
@@ -105,6 +113,7 @@ class _Repairs:
         self.rooms: list[float] = []
         self.refusals: list[str] = []
         self.owes_switch = False
+        self.reloaded_at = -math.inf
 
     def look(self) -> None:
         """Repair a server that has been down for long enough. A stopped one is left alone."""
@@ -112,6 +121,8 @@ class _Repairs:
         state, now = self._state(), time.monotonic()
         if state == "serves":
             self._recovered()
+            with suppress(OSError, ValueError, KeyError):
+                self._restore_parameters()
         if state in ("serves", "absent", COPYING):
             self.since = now
             return
@@ -135,7 +146,11 @@ class _Repairs:
             return True
         if self._state() in PASSING_STATES:
             return False
-        damage = control_file_damage(self.member.programs, self.member.data) or self._logged()
+        damage = control_file_damage(self.member.programs, self.member.data)
+        logged = [] if damage else self._logged()
+        damage = damage or damage_in(logged)[:300]
+        if not damage and any(map(DEAD_TIMELINE.search, logged)):
+            return self._leave_dead_timeline()
         return self._rebuild(damage) if damage and self._is_proven(damage) else True
 
     def _is_proven(self, damage: str) -> bool:
@@ -163,6 +178,35 @@ class _Repairs:
             os.kill(pid, signal.SIGINT)
             why = "it had started while Patroni was rewriting its configuration"
             self.agent.event("done", f"the server of {self.member.name} is started again: {why}")
+
+    def _restore_parameters(self) -> None:
+        """A reload holds up Patroni for a second, so there is none while a command is at work."""
+        data = self.member.data
+        if self.member.api is None or time.monotonic() - self.reloaded_at < _RELOAD_SECONDS:
+            return
+        wanted = json.loads(read_text(f"{data}/patroni.dynamic.json") or "{}")["postgresql"]
+        if has_lost_parameters(read_text(f"{data}/postgresql.conf") or "", wanted["parameters"]):
+            with closing(self.agent.etcd()) as etcd:
+                view = _read_for_repair(etcd)[1]
+            if view.leader and not (view.busy or view.obstacle):
+                web_request(f"{self.member.api}/reload", self.member.tls, "POST", {})
+                self.reloaded_at = time.monotonic()
+                why = "it had lost some of PostgreSQL's parameters when it was restarted"
+                self.agent.event("done", f"Patroni of {self.member.name} is reloaded: {why}")
+
+    def _leave_dead_timeline(self) -> bool:
+        """If it has written WAL there, it does not start again, and counts as damaged."""
+        name, url = self.member.name, f"{self.member.api}/restart"
+        with closing(self.agent.etcd()) as etcd:
+            view = _read_for_repair(etcd)[1]
+        if view.busy or view.leader in ("", name):
+            return False
+        if not self._is_hindered(view.obstacle):
+            why = "it was asking for a timeline that an interrupted promotion had begun"
+            self.agent.event("done", f"the server of {name} is started again: {why}")
+            with suppress(OSError):  # Patroni answers only when the server is back
+                web_request(url, self.member.tls, "POST", {"role": "replica"}, timeout=60)
+        return True
 
     # -- a damaged standby
 
@@ -231,8 +275,8 @@ class _Repairs:
                     return
                 self.agent.pause(0.5)
 
-    def _logged(self) -> str:
-        """The damage that PostgreSQL has just logged. A machine's units have one prefix."""
+    def _logged(self) -> list[str]:
+        """The fatal errors that PostgreSQL has just logged. A machine's units have one prefix."""
         own = re.search(r"([^/\s]*)agent\.service", Path("/proc/self/cgroup").read_text("utf-8"))
         words = [one.replace("{units}", own[1] if own else "") for one in self.settings["log"]]
         done = run_program(time_limited(words, _ANSWER_SECONDS))
@@ -241,7 +285,7 @@ class _Repairs:
             raise OSError(f"{words[0]}: {said or f'exit code {done.returncode}'}")
         lines = filter(None, map(fatal_line, done.stdout.splitlines()))
         now = time.time()
-        return damage_in(text for at, _, text in lines if now - at.timestamp() < FRESH_DAMAGE)[:300]
+        return [text for at, _, text in lines if now - at.timestamp() < FRESH_DAMAGE]
 
     # -- a disk that is full of WAL
 
