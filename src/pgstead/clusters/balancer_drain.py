@@ -1,4 +1,4 @@
-"""Send a load balancer's clients to the others before its host is taken out of service.
+"""Send a load balancer's clients to the others before it stops.
 
 The hosts undo all of it by themselves when the time is over (`agent/load_balancer/drain.py`).
 """
@@ -7,22 +7,28 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from pgstead import agent
+from pgstead.clusters import drain
 from pgstead.clusters.virtual_ip import KEEPALIVED, address_of, holds
-from pgstead.errors import PlatformError
+from pgstead.engine.plan import MACHINE, Action, Change, Plan
+from pgstead.engine.resource import EVERY_SERVICE, Step
+from pgstead.errors import NotReady, PlatformError
 from pgstead.machine import Machine
 from pgstead.membership import LoadBalancer
 from pgstead.parallel import together
-from pgstead.platforms.base import Platform
+from pgstead.platforms.base import HasHosts, Platform
 from pgstead.waiting import wait
 
 _MOVE_SECONDS = 10.0
+
+_SERVING = (EVERY_SERVICE, "haproxy", "pgbouncer", KEEPALIVED)
+"""Clients lose their connections when one of these stops."""
 
 _SPARE_SECONDS = 60
 """How much longer than its wait a drain lasts: for the address to move, and the servers to stop."""
@@ -99,6 +105,29 @@ class BalancerDrain:
 
         together(undo, {self.name: self._machine, **self._others})
 
+    def around(self, step: Step) -> Step:
+        """Wrap a step so that, if it ends the clients' connections, they get time to leave first.
+
+        A load balancer that cannot be drained stops anyway.
+        """
+
+        def run() -> None:
+            seconds = drain.drain_seconds()
+            if not (seconds and self._count(self._machine).listening) or self.obstacle():
+                step.run()
+                return
+            try:
+                with suppress(PlatformError, NotReady):
+                    self.begin(seconds)
+                    drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}")
+                step.run()
+            finally:
+                self.end()
+
+        # On a shared host, a service's name has a prefix.
+        is_due = isinstance(self._platform, HasHosts) and (step.stops or "").endswith(_SERVING)
+        return replace(step, run=run) if is_due else step
+
     def _heirs(self) -> dict[str, Machine]:
         """Those that may take its virtual IP; none unless it holds one."""
         if not holds(self._platform, self._machine):
@@ -129,6 +158,29 @@ class BalancerDrain:
             reason = done.stderr.strip().rpartition("\n")[2]
             raise PlatformError(f"{machine.name}: {reason}")
         return dict(json.loads(done.stdout))
+
+
+def leaving_early(change: Change, plan: Plan, machines: Mapping[str, Machine]) -> Machine | None:
+    """The load balancer that a change takes from its address, if another one serves meanwhile.
+
+    It must stop before the others get their new files. Their keepalived would no longer send to
+    it, so that it would take the virtual IP too. And no switchover would pause its pooler.
+
+    The stack file no longer describes it, so it is taken to be like the one that stays.
+    """
+    known, name = change.recorded, change.address.removeprefix(f"{MACHINE}.")
+    if known is None or "service:haproxy" not in known.values:
+        return None
+    address = known.place.get("address", "")
+    moves = change.action is Action.REPLACE and address not in ("", machines[name].address)
+    balancers = [each for each in machines.values() if isinstance(each.membership, LoadBalancer)]
+    new = {each.address for each in plan.pending if each.action in (Action.CREATE, Action.REPLACE)}
+    staying = [m for m in balancers if m.guest.running and f"{MACHINE}.{m.name}" not in new]
+    is_one_cluster = len({_balancer(each).members for each in balancers}) == 1
+    if not ((moves or change.action is Action.DELETE) and staying and is_one_cluster):
+        return None
+    membership = replace(_balancer(staying[0]), name=name, address=address)
+    return replace(staying[0], name=name, address=address, membership=membership)
 
 
 def _balancer(machine: Machine) -> LoadBalancer:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 
 from pgstead.clusters import recorded_members
+from pgstead.clusters.balancer_drain import leaving_early
 from pgstead.clusters.groups import Groups, PatroniScope
 from pgstead.clusters.patroni import settings
 from pgstead.clusters.patroni.config import UNKEPT
@@ -90,7 +91,7 @@ class Running:
 
     Transactions get `transaction_seconds` to end. With `has_new_authority`, another certificate
     authority signs from now on. `fragile_poolers` are the machines whose PgBouncer has to stop
-    before another can start.
+    before another can start. A load balancer is drained for `drain_seconds`, if at all.
     """
 
     groups: Groups
@@ -99,6 +100,7 @@ class Running:
     transaction_seconds: float = 0.0
     has_new_authority: bool = False
     fragile_poolers: frozenset[str] = frozenset()
+    drain_seconds: float = 0.0
 
 
 def with_impacts(plan: Plan, running: Running) -> Plan:
@@ -109,7 +111,11 @@ def with_impacts(plan: Plan, running: Running) -> Plan:
         for change in plan.pending
         if (name := change.address.removeprefix(f"{MACHINE}.")) in machines
     }
-    others = ((one.address, impact) for one in plan.pending for impact in _of_change(one, running))
+    others = (
+        (change.address, impact)
+        for change in plan.pending
+        for impact in _of_change(change, plan, running)
+    )
     found: dict[str, list[Impact]] = {}
     for address, impact in _counted([*_of_stops(stops, running), *others]):
         found.setdefault(address, []).append(impact)
@@ -235,23 +241,32 @@ def _of_machine(machine: Machine, services: frozenset[str], running: Running) ->
     elif isinstance(member, EtcdMember) and (is_whole or "etcd" in services):
         yield from _without_quorum(member, running.groups)
     elif isinstance(member, LoadBalancer) and (is_whole or "haproxy" in services):
-        yield _impact(Kind.CONNECTIONS, name, _of_balancer(member, running.groups))
+        yield _impact(Kind.CONNECTIONS, name, _of_balancer(member, running))
     else:
         if "pgbouncer" in services:
             yield _impact(Kind.CONNECTIONS, name, "A PgBouncer that stops disconnects its clients.")
         if "keepalived" in services:
             text = "Connections to the virtual IP end when the keepalived of its holder stops."
-            yield _impact(Kind.CONNECTIONS, name, text)
+            yield _impact(Kind.CONNECTIONS, name, text + _drained(running))
 
 
-def _of_balancer(balancer: LoadBalancer, groups: Groups) -> str:
-    found = (machine.membership for machine in groups.machines.values())
+def _drained(running: Running) -> str:
+    if not running.drain_seconds:
+        return ""
+    return (
+        f" Before that, pools that renew their connections get {running.drain_seconds:g} s to move"
+        " to another load balancer (--drain); this needs nftables on the hosts."
+    )
+
+
+def _of_balancer(balancer: LoadBalancer, running: Running) -> str:
+    found = (machine.membership for machine in running.groups.machines.values())
     if sum(isinstance(one, LoadBalancer) and one.members == balancer.members for one in found) == 1:
         return f"Connections through {balancer.name} end, and new ones fail until it is back."
     way = "to the virtual IP, which moves within 2 s" if balancer.virtual_ip else "to another one"
     return (
         f"Connections through a load balancer end when it stops. Clients reconnect {way},"
-        " and again if that one stops later."
+        f" and again if that one stops later.{_drained(running)}"
     )
 
 
@@ -271,10 +286,12 @@ def _without_quorum(member: EtcdMember, groups: Groups) -> Iterator[Impact]:
 # -- what is no restart of a machine's service
 
 
-def _of_change(change: Change, running: Running) -> Iterator[Impact]:
+def _of_change(change: Change, plan: Plan, running: Running) -> Iterator[Impact]:
     name = change.address.partition(".")[2]
     if change.action is Action.DELETE and _had_clients(change, running.groups):
-        yield _impact(Kind.CONNECTIONS, name, f"Connections to {name} end, since it is removed.")
+        drained = _drained(running) if leaving_early(change, plan, running.groups.machines) else ""
+        text = f"Connections to {name} end, since it is removed.{drained}"
+        yield _impact(Kind.CONNECTIONS, name, text)
     if change.action is not Action.UPDATE or change.resource is None:
         return
     changed = {one.key for one in change.differences if one.before is not None}

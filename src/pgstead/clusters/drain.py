@@ -26,7 +26,7 @@ from pgstead.parallel import side_by_side
 from pgstead.waiting import wait
 
 SECONDS = 5.0
-"""For readers to leave, unless the user says otherwise."""
+"""For sessions to leave, unless the user says otherwise."""
 
 LEASE = 60
 """Seconds after its last renewal when a drain ends. Most handovers need no renewal, which would
@@ -36,6 +36,12 @@ _RETURN_SECONDS = 10.0
 """For HAProxy's checks to find a standby that Patroni already sees streaming."""
 
 _waits: list[float] = []
+
+
+def drain_seconds() -> float:
+    """How long sessions get to leave a standby or a load balancer."""
+    chosen = client_waits().drain
+    return SECONDS if chosen is None else chosen
 
 
 def seconds_waited() -> float:
@@ -104,8 +110,7 @@ class Readers:
 def drained(scope: PatroniScope, name: str) -> Iterator[None]:
     """That member gets no new readers meanwhile, and those that it has get time to leave first."""
     readers, ending = Readers(scope, name), threading.Event()
-    chosen = client_waits().drain
-    seconds = SECONDS if chosen is None else chosen
+    seconds = drain_seconds()
 
     def renew() -> None:
         while not ending.wait(LEASE / 3):

@@ -9,6 +9,7 @@ from functools import partial
 
 from pgstead.clusters import balancer, recorded_members, work
 from pgstead.clusters.backups import full_wal
+from pgstead.clusters.balancer_drain import BalancerDrain, leaving_early
 from pgstead.clusters.decisions import wait_until_decided
 from pgstead.clusters.etcd import member as etcd_member
 from pgstead.clusters.groups import DataFolder, Groups, Previous, group, never
@@ -21,10 +22,10 @@ from pgstead.clusters.pooler import renewal
 from pgstead.clusters.pooler.pause import Pause, Pooled
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.clusters.restart_order import POSTGRESQL, stopped_services
-from pgstead.engine.plan import RUNNING
+from pgstead.engine.plan import RUNNING, Change, Plan
 from pgstead.engine.resource import EVERY_SERVICE, Data, Observed, Recorded, Resource, Step, Steps
 from pgstead.machine import Machine, OnChange
-from pgstead.membership import EtcdMember, PatroniMember, StandaloneServer
+from pgstead.membership import EtcdMember, LoadBalancer, PatroniMember, StandaloneServer
 from pgstead.modules.pooler import pgbouncer
 from pgstead.platforms.base import Digest, Platform
 from pgstead.platforms.software import actions
@@ -48,9 +49,10 @@ class MachineProvider:
         *,
         recorded: Mapping[str, Recorded],
         previous: Previous = never,
+        stack: str = "",
     ) -> None:
         self.platform, self.digest, self.recorded = platform, digest, recorded
-        self.previous = previous
+        self.previous, self._stack = previous, stack
         self.groups: Groups = group(machines, previous, platform)
         self.etcd = etcd_member.EtcdMachines(platform, self.groups, recorded, previous)
         self.patroni = patroni_member.PatroniMachines(platform, self.groups, recorded, previous)
@@ -130,6 +132,15 @@ class MachineProvider:
         if place is not None and place.kind == "patroni":
             yield from self.patroni.after_leaving(place)
 
+    def retire(self, change: Change, plan: Plan) -> Steps:
+        """Implements `engine.apply.Retires`: drain and stop a load balancer that leaves."""
+        if change.recorded and (leaving := leaving_early(change, plan, self.groups.machines)):
+            removal = self.platform.delete(change.recorded, data=Data.KEEP)
+            yield from map(self._drain_of(leaving).around, (step for step in removal if step.stops))
+
+    def _drain_of(self, machine: Machine) -> BalancerDrain:
+        return BalancerDrain(self.platform, self._stack, machine, self.groups.machines.values())
+
     def _machine(self, address: str) -> Machine | None:
         return self.groups.machines.get(address.removeprefix(PREFIX))
 
@@ -153,6 +164,8 @@ class MachineProvider:
         elif machine is not None and isinstance(machine.membership, PatroniMember):
             yield from self._all_well(machine.name)
             yield from self.patroni.around(machine.membership, steps, keeps_leading=adopted)
+        elif machine is not None and isinstance(machine.membership, LoadBalancer) and not adopted:
+            yield from map(self._drain_of(machine).around, steps)
         else:
             yield from steps
             if machine is not None and isinstance(machine.membership, StandaloneServer):

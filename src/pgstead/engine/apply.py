@@ -77,6 +77,14 @@ class Prepares(Protocol):
         """The steps of `update` that leave the cluster's leader running."""
 
 
+@runtime_checkable
+class Retires(Protocol):
+    """A provider that takes a resource out of service long before it is deleted or replaced."""
+
+    def retire(self, change: Change, plan: Plan) -> Steps:
+        """The steps that come right after the plan's repairs; none for most changes."""
+
+
 @dataclass
 class Run:
     """A running apply: what does the work, records it and shows it.
@@ -161,10 +169,12 @@ def _phases(plan: Plan, run: Run) -> None:
     phases = dict(plan.phases())
     is_due = Phase.SETTINGS in phases or any(change.broken for change in plan.pending)
     with ThreadPoolExecutor(WORKERS, thread_name_prefix="apply") as pool:
+        _phase(Phase.REPAIR, phases.pop(Phase.REPAIR, ()), run, pool)
+        if is_due and phases:
+            _ahead(plan, run, pool)
+        for change in plan.pending:
+            _retire(change, plan, run)
         for phase, changes in phases.items():
-            if is_due and phase is not Phase.REPAIR:
-                _ahead(plan, run, pool)
-                is_due = False
             _phase(phase, changes, run, pool)
 
 
@@ -183,6 +193,18 @@ def _install(change: Change, run: Run) -> None:
         _before(change, run.journal)
     for step in run.providers[change.kind].update(change.resource, change.ahead):
         _step(change, step, run)
+
+
+def _retire(change: Change, plan: Plan, run: Run) -> None:
+    """Nothing is recorded: if the stack file is changed back, the resource is only stopped."""
+
+    def take_steps(change: Change, run: Run) -> None:
+        for step in steps:
+            _step(change, step, run)
+
+    provider = run.providers.get(change.kind)
+    if isinstance(provider, Retires) and (steps := list(provider.retire(change, plan))):
+        _change(change, run, take_steps)
 
 
 def _prepare(change: Change, run: Run) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from pgstead.clusters import client_impact
 from pgstead.clusters.client_impact import Cluster, Pooling, Running, Stops
 from pgstead.clusters.client_waits import client_waits
+from pgstead.clusters.drain import drain_seconds
 from pgstead.clusters.groups import Groups, PatroniScope, group, those_made
 from pgstead.clusters.patroni import sites
 from pgstead.clusters.patroni import view as patroni_view
@@ -27,6 +28,7 @@ from pgstead.modules.patroni_server.machine import HANDOVER
 from pgstead.modules.pooler import pgbouncer
 from pgstead.operations.session import Session
 from pgstead.parallel import together
+from pgstead.platforms.base import HasHosts
 from pgstead.platforms.guests.attributes import SOFTWARE
 from pgstead.spec.parameters.known import may_need_restart
 
@@ -118,6 +120,7 @@ def _asked(session: Session, plan: Plan, running: Running) -> Running:
         clusters=clusters,
         pooling={name: Pooling.of(found.values()) for name, found in poolers.items()},
         transaction_seconds=client_waits().transactions,
+        drain_seconds=drain_seconds() if isinstance(session.platform, HasHosts) else 0,
         fragile_poolers=frozenset(
             machine
             for found in poolers.values()

@@ -705,7 +705,12 @@ def _providers(session: Session) -> Mapping[str, Provider]:
     groups = group(machines, previous, platform)
     return {
         "machine": MachineProvider(
-            platform, machines, digest, recorded=recorded, previous=previous
+            platform,
+            machines,
+            digest,
+            recorded=recorded,
+            previous=previous,
+            stack=session.stack.name,
         ),
         "etcd": EtcdProvider(
             groups.etcd,

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import psycopg
 import pytest
+import yaml
 from psycopg.conninfo import make_conninfo
 
 from support.hosts.lab import Host, Lab
@@ -16,7 +17,7 @@ from support.ledger import writing
 from support.members import eventually
 from support.renewing import renewing
 from support.stack import Stack
-from support.stack_edits import require
+from support.stack_edits import edit, require
 from support.strict_clients import strict_clients
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(2400)]
@@ -149,6 +150,29 @@ def test_pools_that_renew_their_connections_get_no_error(lab: Lab, stack: Stack)
             stack.run("maintenance", file, host.name, "--reboot", "--yes", "--drain", "600")
     assert (clients.pooled_errors, by_list, reads, unpooled) == ([], [], [], [])
     assert not traces_of_a_drain(lab, stack)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.usefixtures("transaction_mode")
+def test_up_drains_a_load_balancer_that_it_restarts_or_removes(lab: Lab, stack: Stack) -> None:
+    """Its host has the virtual IP, and at the removal the leader moves as well."""
+    pooled, kinds = stack.dsn("--pooled"), ("pool", "newcomer")
+    entries = yaml.safe_load(stack.file.read_text())["platform"]["hosts"]
+    with strict_clients(pooled=pooled, kinds=kinds, prepared=False, renew=2) as clients:
+        host = holder_of(lab, stack)
+        host.run("sh", "-c", "echo Nice=1 | tee -a /etc/systemd/system/pgstead_*_haproxy.service")
+        assert "get 5 s to move" in " ".join(stack.run("plan").stdout.split())
+        assert "restart" in stack.run("up", "--yes", "--drain", "600").stderr
+        assert holder_of(lab, stack) != host
+        host = holder_of(lab, stack)
+        smaller = {"address": host.address, "runs": ["etcd", "postgres"]}
+        parameters = {"parameters": {"max_files_per_process": 900}}
+        edit(stack, platform={"hosts": {host.name: smaller}}, postgres=parameters)
+        stack.run("up", "--yes", "--drain", "600")
+        assert holder_of(lab, stack) != host
+    assert clients.pooled_errors == []
+    assert not traces_of_a_drain(lab, stack)
+    require(stack, platform={"hosts": entries})
 
 
 @pytest.mark.exhaustive

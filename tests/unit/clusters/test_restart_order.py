@@ -9,6 +9,7 @@ from typing import Any
 from unittest import mock
 
 from pgstead.clients.patroni import ClusterView
+from pgstead.clusters.balancer_drain import leaving_early
 from pgstead.clusters.groups import never
 from pgstead.clusters.patroni import config, settings
 from pgstead.clusters.patroni import view as patroni_view
@@ -52,8 +53,10 @@ class Servers:
         return self._note("delete", recorded.address)
 
 
-def applied(plan: Plan, leaders: Collection[str] = ("machine.postgres-1",)) -> list[str]:
-    servers = Servers()
+def applied(
+    plan: Plan, leaders: Collection[str] = ("machine.postgres-1",), servers: Servers | None = None
+) -> list[str]:
+    servers = servers or Servers()
     providers: Any = dict.fromkeys((change.kind for change in plan.changes), servers)
     apply(plan, Run(providers, mock.Mock(), mock.Mock(), leaders=lambda: leaders))
     return servers.done
@@ -68,6 +71,34 @@ def test_settings_reach_the_leader_with_the_restart_of_its_machine(tmp_path: Pat
         "restart postgres-1",
         "settle shop",
     ]
+
+
+class RetiringServers(Servers):
+    def __init__(self, made: Planned) -> None:
+        super().__init__()
+        self.machines = made.groups.machines
+
+    def retire(self, change: Change, plan: Plan) -> Steps:
+        if leaving_early(change, plan, self.machines):
+            yield from self._note("stop", change.address)
+
+
+def test_a_load_balancer_that_leaves_stops_before_all_else(tmp_path: Path) -> None:
+    before = cluster(4, {"members": 2}, max_connections=100)
+    made = planned(tmp_path, before, RAISED[1], leader="postgres-4")
+    done = applied(ordered(made), servers=RetiringServers(made))
+    assert (
+        [step for step in done if step.startswith("stop")] == ["stop load-balancer-2"] == done[:1]
+    )
+    assert done.index("delete load-balancer-2") > done.index("prepare shop")
+
+
+def test_a_load_balancer_serves_on_until_its_only_successor_exists(tmp_path: Path) -> None:
+    made = planned(tmp_path, cluster(3, {"members": 2}), cluster())
+    (removal,) = (change for change in made.plan.pending if change.action is Action.DELETE)
+    plan = Plan((removal, Change("machine.load-balancer-1", Action.CREATE)))
+    assert leaving_early(removal, made.plan, made.groups.machines)
+    assert leaving_early(removal, plan, made.groups.machines) is None
 
 
 def test_the_successor_is_restarted_before_it_takes_over(tmp_path: Path) -> None:

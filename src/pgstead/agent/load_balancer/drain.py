@@ -70,13 +70,16 @@ class Balancer:
             self._stop_timer()
 
     def _refuse(self) -> None:
-        """Clients then try the next host in their list. PgBouncer 1.18 cannot stop listening."""
+        """Clients then try the next host in their list. PgBouncer 1.18 cannot stop listening.
+
+        Root may connect, since pgstead tries the port of a service that it has restarted.
+        """
         new, refuse = f"{self._to(self.address)} {_OPENING}", "reject with tcp reset"
         self._table(
             "inet",
             f"chain input {{ type filter hook input priority -10; iif != lo {new} {refuse}; }}",
             "chain output { type filter hook output priority -10;"
-            f" meta skuid != {self._uid} {new} {refuse}; }}",
+            f" meta skuid != {{ 0, {self._uid} }} {new} {refuse}; }}",
         )
 
     def _keep(self) -> None:
