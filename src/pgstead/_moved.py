@@ -21,6 +21,7 @@ MODULES = {
     "cli.console_command": "cli.console",
     "cli.describe": "cli.stack_file",
     "cli.keep": "cli.state",
+    "cli.moments": "operations.moments",
     "clusters.access": "clusters.postgres.hba",
     "clusters.asking": "parallel",
     "clusters.bootstrapping": "clusters.patroni.bootstrap",

@@ -7,9 +7,10 @@ from dataclasses import replace
 from enum import StrEnum
 from urllib.parse import quote, urlencode
 
-from pgstead.connection import Connection, host_port
+from pgstead.connection import Connection, Target, host_port
+from pgstead.errors import SpecError
 
-__all__ = ["Driver", "advice", "connection_string", "variables"]
+__all__ = ["Driver", "advice", "connection_string", "target_for", "variables"]
 
 
 class Driver(StrEnum):
@@ -49,6 +50,20 @@ _SERVER_TYPES = {"primary": "primary", "prefer-standby": "preferSecondary"}
 """JDBC's `targetServerType` for libpq's `target_session_attrs`."""
 
 _MANUAL = "docs/connecting.md"
+
+
+def target_for(driver: Driver | None, *, read_only: bool, pooled: bool, reports: bool) -> Target:
+    """The endpoint that these options ask for. Raises `SpecError` if they do not go together."""
+    if pooled and driver is Driver.DUMP:
+        raise SpecError(
+            "--pooled is not for dumps: a restore's settings would reach the pooler's other clients"
+        )
+    if pooled and (read_only or reports):
+        other = "--reports" if reports else "--read-only"
+        raise SpecError(f"--pooled leads to the primary, so it cannot be {other}")
+    if pooled or reports:
+        return Target.POOLED if pooled else Target.REPORTS
+    return Target.REPLICA if read_only else Target.PRIMARY
 
 
 def connection_string(connection: Connection, driver: Driver, *, with_password: bool) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterable, Iterator
 
@@ -16,6 +17,8 @@ _VERIFIER = re.compile(r"(SCRAM-SHA-256\$)\d+:[\w+/=]+\$[\w+/=]+:[\w+/=]+")
 """Programs quote the statement that failed, also one with the verifier of a user's own role."""
 
 _PASSWORD = re.compile(r"""(?:password|pwd)\s*=\s*("[^"]*"|'[^']*'|\S+)""", re.IGNORECASE)
+
+_URL_VARIABLE = re.compile(r"_proxy$|^(pip|uv|os)_", re.IGNORECASE)
 
 _known: list[str] = []
 """The longest first, since a secret may hold another one."""
@@ -33,6 +36,11 @@ def remember_urls(texts: Iterable[str]) -> None:
     for text in texts:
         remember(url_secrets(text.strip()) if ":/" in text else ())
         remember(_PASSWORD.findall(text))
+
+
+def remember_environment() -> None:
+    """Remove the passwords of proxies and package indexes: apt and pip quote the one that fails."""
+    remember_urls(value for name, value in os.environ.items() if _URL_VARIABLE.search(name))
 
 
 def _forms(secret: str) -> Iterator[str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import gc
 import io
 import os
-import re
 import sys
 from collections.abc import Callable
 
@@ -17,8 +16,6 @@ PASSPHRASE_FILE = "--passphrase-file"  # noqa: S105 - as above
 
 _WITH_OWN_FILE = ("adopt", "backups", "restore", "export", "import")
 """Commands that have `PASSPHRASE_FILE` themselves."""
-
-_URL_VARIABLE = re.compile(r"_proxy$|^(pip|uv|os)_", re.IGNORECASE)
 
 YOUNG = 200_000
 """Allocations between two garbage collections: a command ends before many would pay off."""
@@ -32,15 +29,14 @@ def main() -> None:
     from pgstead.cli.failure import guarded  # noqa: PLC0415
     from pgstead.cli.signals import install, leave  # noqa: PLC0415
     from pgstead.computer import allow_open_files  # noqa: PLC0415
-    from pgstead.redaction import remember_urls  # noqa: PLC0415
+    from pgstead.redaction import remember_environment, remember_urls  # noqa: PLC0415
 
     install()
     allow_open_files()
     _escape_unprintable()
     words = _in_front(sys.argv[1:])
-    # Errors quote arguments, and apt and pip quote the proxy or the index that failed them.
-    inherited = (value for name, value in os.environ.items() if _URL_VARIABLE.search(name))
-    remember_urls([*words, *inherited])
+    remember_urls(words)  # errors quote arguments
+    remember_environment()
     code = guarded(
         lambda: _with_passphrase(lambda: app_for(words)(args=words, standalone_mode=False))
     )

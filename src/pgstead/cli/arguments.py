@@ -9,7 +9,6 @@ import shlex
 import shutil
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -124,15 +123,12 @@ Recreate = Annotated[
 
 
 def _seconds(text: str) -> float:
-    """A number of seconds, or a duration with a unit; a day at most."""
-    from pgstead.timings import table  # noqa: PLC0415 - start-up time
+    from pgstead.operations.moments import duration  # noqa: PLC0415 - start-up time
 
-    for read in (float, table.seconds):
-        with suppress(ValueError):
-            if 0 <= (seconds := read(text)) <= table.seconds("1d"):
-                return seconds
-            break
-    raise typer.BadParameter(f"{text!r} is not 0 to 86400 seconds, or a duration like 90s or 5m")
+    try:
+        return duration(text)
+    except SpecError as error:
+        raise typer.BadParameter(error.message) from None
 
 
 def _limit_waiting(
@@ -203,8 +199,8 @@ def at_most(words: list[str], expected: str) -> list[str | None]:
 
 
 def moment_of(text: str) -> float:
-    """Seconds since 1970 for a time (`cli.moments`); asks which is meant if it is ambiguous."""
-    from pgstead.cli.moments import readings  # noqa: PLC0415 - start-up time
+    """Seconds since 1970 for a time; asks which is meant if it is ambiguous."""
+    from pgstead.operations.moments import readings  # noqa: PLC0415 - start-up time
 
     found = readings(text, time.time())
     spellings = [one.isoformat(" ") for one in found]

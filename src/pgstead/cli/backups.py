@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -88,8 +89,7 @@ def backup(
         taken = operation.backup(file, server, full=full, **how) if takes else ()
         tried = operation.verify(file, server, **how) if verify else ()
     _tell(tried or taken, form)
-    checks = [None if one.not_checked else one.verified for one in tried]
-    return 0 if all(one and one.ok and not one.damaged for one in checks) else 1
+    return 0 if all(one.is_verified for one in tried) else 1
 
 
 def backups(
@@ -266,77 +266,30 @@ def restore(
     """
     from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415
-
-    if sum((to is not None, point is not None, latest)) > 1:
-        raise SpecError("give one of --to, --to-point and --latest")
-    if sum((preview, copy is not None, lost is not None)) > 1:
-        raise SpecError("give one of --preview, --as and --from")
-    given = to is not None or point is not None or latest
-    if label is not None and not given:
-        raise SpecError(
-            "--backup says where to begin; also say how far to go",
-            hint="add --to TIME, --to-point NAME or --latest",
-        )
-    wanted = Wanted(moment_of(to) if to is not None else None, point, server, overwrite, label)
-    wanted = replace(wanted, repository=repository)
-    with telling():
-        source = _Source(lost, clusters or [], passphrase_file)
-        chosen = _for_machines(file, wanted, source, given=given, beside=preview or bool(copy))
-        wanted = chosen or wanted
-        if chosen is None:
-            done = _bring_back(file, wanted, source, given=given, yes=yes)
-        elif copy is not None:
-            done = _copy(file, wanted, copy, given=given, yes=yes)
-        elif preview and not _look(file, wanted, given=given, yes=yes):
-            done = ()
-        else:
-            done = _in_place(file, wanted if given else None, yes=yes or preview)
-    _show_restored(done, form)
-    return 1 if any(one.invalid for one in done) else 0
-
-
-class _Source(NamedTuple):
-    """The options that say whose backups to restore."""
-
-    place: str | None
-    clusters: list[str]
-    passphrase_file: Path | None
-
-
-def _for_machines(
-    file: Path, wanted: Wanted, source: _Source, *, given: bool, beside: bool
-) -> Wanted | None:
-    """What is wanted of the stack's machines; None if they have to be made first."""
-    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
-
-    named = source.place is not None or bool(source.clusters)
-    if not restore_elsewhere.is_up(file):
-        return wanted if beside or not (given or named) else None
-    if not source.clusters:
-        return None if named else wanted
-    if len(source.clusters) > 1:
-        raise SpecError("a stack that is up restores one cluster at a time: give --cluster once")
-    if not given:
-        raise SpecError(
-            "a restore target is required", hint="--to TIME, --to-point NAME or --latest"
-        )
-    place, (cluster,), passphrase_file = source
-    return restore_elsewhere.of_cluster(file, wanted, cluster, place, passphrase_file)
-
-
-def _in_place(file: Path, wanted: Wanted | None, *, yes: bool) -> tuple[Restored, ...]:
-    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backups.restore import restore as run  # noqa: PLC0415
-
-    if wanted is None and restore_elsewhere.is_filling(file):
-        return restore_elsewhere.finish(file, _talk())
+    from pgstead.operations.backups.restore_request import RestoreRequest  # noqa: PLC0415
 
     def accept(planned: Restoring) -> bool:
         _show_plan(planned, keeps=bool(planned.keep))
-        return confirm("Continue?", yes=yes)
+        return confirm("Continue?", yes=yes or preview)
 
-    done = run(file, wanted, accept=accept, say=say, tell=stopping)
-    return (done,) if done else ()
+    if sum((preview, copy is not None, lost is not None)) > 1:
+        raise SpecError("give one of --preview, --as and --from")
+    moment = moment_of(to) if to is not None else None
+    wanted = Wanted(moment, point, server, overwrite, label, repository=repository)
+    request = RestoreRequest(file, wanted, latest, lost, clusters or (), passphrase_file)
+    given = request.has_target
+    with telling():
+        chosen = request.for_machines(beside=preview or bool(copy))
+        if chosen is None:
+            done = request.bring_back(partial(_accept_lost, yes=yes), _talk())
+        elif copy is not None:
+            done = _copy(file, chosen, copy, given=given, yes=yes)
+        elif preview and not _look(file, chosen, given=given, yes=yes):
+            done = ()
+        else:
+            done = request.in_place(chosen, accept, _talk())
+    _show_restored(done, form)
+    return 1 if any(one.invalid for one in done) else 0
 
 
 def _show_plan(planned: Restoring, *, keeps: bool) -> None:
@@ -438,33 +391,17 @@ def _copy(file: Path, wanted: Wanted, name: str, *, given: bool, yes: bool) -> t
     return done
 
 
-def _bring_back(
-    file: Path, wanted: Wanted, source: _Source, *, given: bool, yes: bool
-) -> tuple[Restored, ...]:
-    from pgstead.operations.backups import restore_elsewhere  # noqa: PLC0415 - start-up time
-
-    def accept(stored: Mapping[str, Any]) -> bool:
-        machines = [one["address"] for one in stored["resources"] if one["kind"] == "machine"]
-        since = stored["applies"][-1]["ended"] if stored["applies"] else "an unknown time"
-        if not machines:
-            return confirm(f"Create the machines of {stored['stack']}, and restore?", yes=yes)
-        err().print(
-            f"The state of {stored['stack']} as of {since} has {counted(len(machines), 'machine')}."
-            " Each is recreated with its keys and passwords, and gets its data from the backups.",
-            markup=False,
-        )
-        return confirm("Continue?", yes=yes)
-
-    return restore_elsewhere.bring_back(
-        file,
-        source.place,
-        wanted,
-        accept,
-        _talk(),
-        given=given,
-        passphrase_file=source.passphrase_file,
-        chosen=source.clusters,
+def _accept_lost(stored: Mapping[str, Any], *, yes: bool) -> bool:
+    machines = [one["address"] for one in stored["resources"] if one["kind"] == "machine"]
+    since = stored["applies"][-1]["ended"] if stored["applies"] else "an unknown time"
+    if not machines:
+        return confirm(f"Create the machines of {stored['stack']}, and restore?", yes=yes)
+    err().print(
+        f"The state of {stored['stack']} as of {since} has {counted(len(machines), 'machine')}."
+        " Each is recreated with its keys and passwords, and gets its data from the backups.",
+        markup=False,
     )
+    return confirm("Continue?", yes=yes)
 
 
 def _talk() -> Talk:
@@ -493,16 +430,11 @@ def _show_restored(done: Sequence[Restored], form: Format) -> None:
 
 
 def _show_lacking(done: Restored) -> None:
-    from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415
-    from pgstead.agent.patroni.lost_slots import BY_RESTORE  # noqa: PLC0415 - start-up time
+    from pgstead.operations.backups.restore_request import invalid_databases, warnings  # noqa: PLC0415
 
-    empty = [f"unlogged tables are empty: {some(done.unlogged, 20)}"] if done.unlogged else []
-    warn([*done.notes, *empty, *(lost_words(name, BY_RESTORE) for name in done.lost_slots)])
-    for name in done.invalid:
-        say(
-            f"error: database {name} is invalid, since a DROP DATABASE had begun before"
-            f" {done.goal}\nhint: restore to an earlier moment to get it back, or drop it"
-        )
+    warn(warnings(done))
+    for error in invalid_databases(done):
+        say(f"error: {error.message}\nhint: {error.hint}")
 
 
 def restore_point(

@@ -12,7 +12,7 @@ from rich.text import Text
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, split_file
 from pgstead.cli.terminal import Format, err, out, print_json, warn
 from pgstead.connection import Target
-from pgstead.drivers import Driver
+from pgstead.drivers import Driver, target_for
 
 ROLE = Annotated[
     str,
@@ -69,21 +69,11 @@ def _chosen(
     role: str, *, read_only: bool, pooled: bool, reports: bool, driver: Driver | None = None
 ) -> tuple[Target, str | None]:
     """The endpoint, and the role if one is named."""
-    if pooled and driver is Driver.DUMP:
-        words = "cannot be --for dump: a restore's settings would reach the pooler's other clients"
-        raise typer.BadParameter(words, param_hint="--pooled")
-    if (read_only or reports) and pooled:
-        words = (
-            f"leads to the primary, so that it cannot be --{'reports' if reports else 'read-only'}"
-        )
-        raise typer.BadParameter(words, param_hint="--pooled")
-    endpoint = next((one for one in (Target.PRIMARY, Target.REPLICA) if one.value == role), None)
-    name = None if endpoint else role
-    if pooled:
-        return Target.POOLED, name
-    if reports:
-        return Target.REPORTS, name
-    return Target.REPLICA if read_only else endpoint or Target.PRIMARY, name
+    is_endpoint = role in (Target.PRIMARY, Target.REPLICA)
+    target = target_for(driver, read_only=read_only, pooled=pooled, reports=reports)
+    if is_endpoint and target is Target.PRIMARY:
+        target = Target(role)
+    return target, None if is_endpoint else role
 
 
 def _check_client(address: str | None, *, direct: bool = True) -> None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import math
 import os
-import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -80,7 +78,7 @@ def drill(
     was lost or duplicated, the cluster did not recover, or an --assert fails.
     """
     from pgstead.cli import drill_view, signals  # noqa: PLC0415 - start-up time
-    from pgstead.operations.drill import Wanted, faults  # noqa: PLC0415
+    from pgstead.operations.drill import Wanted, faults, seed_for  # noqa: PLC0415
     from pgstead.operations.drill import drill as run  # noqa: PLC0415
 
     if listing:
@@ -95,14 +93,15 @@ def drill(
         drill_view.listed(found, form)
         return 0
     file = find_file(file)
-    _check(fault, every=every, random=random, report=report)
-    _check_random(rounds, seed, minutes, random=random)
+    seed = seed_for(fault or (), rounds, seed, minutes, every=every, random=random)
+    if report and not os.access(report.parent, os.W_OK):
+        raise SpecError(
+            f"cannot write the report {report}: cannot write to the folder {report.parent}"
+        )
     wanted = Wanted(
-        tuple(fault or ()), rounds, tuple(demands or ()), patience, really=really, direct=direct
+        tuple(fault or ()), rounds, tuple(demands or ()), patience, really, seed, direct=direct
     )
-    if random:
-        seed = secrets.randbelow(1_000_000) if seed is None else seed
-        wanted = replace(wanted, seed=seed, minutes=minutes or wanted.minutes)
+    wanted = replace(wanted, minutes=minutes or wanted.minutes)
 
     def accept(stack: str, names: Sequence[str], left_out: Mapping[str, str]) -> bool:
         warn([f"skipping {name}: {why}" for name, why in left_out.items()])
@@ -119,28 +118,6 @@ def drill(
         err().print("Nothing was broken.")
         return 0
     return _told(done, report, form)
-
-
-def _check(fault: list[str] | None, *, every: bool, random: bool, report: Path | None) -> None:
-    """Raise `SpecError` for wrong options, before anything is broken."""
-    if bool(fault) + every + random != 1:
-        raise SpecError(
-            "say what to break: one of --fault NAME, --all and --random",
-            hint="`pgstead drill --list` shows the faults",
-        )
-    if report and not os.access(report.parent, os.W_OK):
-        raise SpecError(
-            f"cannot write the report {report}: cannot write to the folder {report.parent}"
-        )
-
-
-def _check_random(rounds: int, seed: int | None, minutes: float | None, *, random: bool) -> None:
-    if not random and (seed, minutes) != (None, None):
-        raise SpecError("--seed and --minutes are only for --random")
-    if random and rounds != 1:
-        raise SpecError("--random takes no --rounds", hint="say how long it runs with --minutes")
-    if minutes is not None and not 0 < minutes < math.inf:
-        raise SpecError(f"--minutes must be a number above 0, not {minutes:g}")
 
 
 def _told(done: Drilled, report: Path | None, form: Format) -> int:

@@ -34,38 +34,23 @@ def plan(
     This includes drift: whatever was changed without pgstead.
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.status_view import show_versions  # noqa: PLC0415
-    from pgstead.operations.agents import obstacles  # noqa: PLC0415
-    from pgstead.operations.plan import footprint, host_losses, make, requests, save  # noqa: PLC0415
+    from pgstead.operations.plan import make, save  # noqa: PLC0415
+    from pgstead.operations.plan_report import report  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
     from pgstead.operations.sites.other_site import with_other_site  # noqa: PLC0415
-    from pgstead.operations.status import older_versions  # noqa: PLC0415
-    from pgstead.operations.tuning import offers, tunings  # noqa: PLC0415
 
     with open_session(file) as session:
         made = with_other_site(session, make(session, recreate=recreate or ()))
         warn(session.warnings)
         if plan_file:
             save(session, made, plan_file, recreate=recreate or ())
-        uses = footprint(session)
-        sent = requests(session)
-        versions = older_versions(session)
-        slow = obstacles(session)
-        losses = host_losses(session)
-        tuned, untuned = tunings(session), list(offers(session))
+        found = report(session, made)
     if form is Format.JSON:
-        more = {"versions": list(versions), "fast_failover": list(slow)}
-        sizing = {"tuning": [plan_view.tuning_as_json(one) for one in tuned]}
-        print_json({**plan_view.as_json(made, sent, uses, losses), **more, **sizing})
+        print_json(plan_view.report_as_json(found))
     else:
         if settings:
-            plan_view.show_settings(tuned, out())
-        plan_view.show(made, out(), uses, losses)
-        show_versions(versions, out())
-        for sentence in slow:
-            out().print(sentence, style="yellow", markup=False, highlight=False)
-        for sentence in untuned:
-            out().print(sentence, markup=False, highlight=False)
+            plan_view.show_settings(found.tunings, out())
+        plan_view.show_report(found, out())
     if made.refused:
         return 1
     return PENDING if detailed_exitcode and (made.pending or made.unknown or made.left_out) else 0

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 from rich.text import Text
 
+from pgstead.cli.status_view import show_versions
 from pgstead.clusters.losses import Loss, Writes
 from pgstead.engine import plan_words
 from pgstead.engine.plan import Action, Change, Difference, Impact, Plan
 from pgstead.engine.resource import Unknown
 from pgstead.modules.tuning.servers import Tuned
 from pgstead.operations.results import Footprint
+
+if TYPE_CHECKING:
+    from pgstead.operations.plan_report import PlanReport
 
 SIGNS = {
     Action.CREATE: ("+", "green"),
@@ -33,6 +37,25 @@ WRITES = {
     Writes.WAIT: "commits wait",
     Writes.STOP: "writes stop",
 }
+
+
+def show_report(report: PlanReport, console: Console) -> None:
+    """Print the plan, then the advice on versions, fast failover and sized settings."""
+    show(report.plan, console, report.uses, report.losses)
+    show_versions(report.older_versions, console)
+    for sentence in report.fast_failover_obstacles:
+        console.print(Text(sentence, style="yellow"))
+    for sentence in report.tuning_offers:
+        console.print(Text(sentence))
+
+
+def report_as_json(report: PlanReport) -> dict[str, Any]:
+    return {
+        **as_json(report.plan, report.requests, report.uses, report.losses),
+        "versions": list(report.older_versions),
+        "fast_failover": list(report.fast_failover_obstacles),
+        "tuning": [tuning_as_json(one) for one in report.tunings],
+    }
 
 
 def show(

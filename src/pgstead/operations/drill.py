@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -117,6 +119,30 @@ def faults(file: Path | None = None) -> tuple[Listed, ...]:
             return tuple(Listed(each.name, each.title, error.message) for each in known)
         found = tuple(Listed(f.name, f.title, f.refused(seen)) for f in known)
         return (*found, Listed(sites.NAME, sites.TITLE, None)) if has_site(session) else found
+
+
+def seed_for(
+    names: Sequence[str],
+    rounds: int,
+    seed: int | None,
+    minutes: float | None,
+    *,
+    every: bool,
+    random: bool,
+) -> int | None:
+    """The seed of a random drill, else None. Raises `SpecError` if the options do not fit."""
+    if bool(names) + every + random != 1:
+        raise SpecError(
+            "say what to break: one of --fault NAME, --all and --random",
+            hint="`pgstead drill --list` shows the faults",
+        )
+    if not random and (seed, minutes) != (None, None):
+        raise SpecError("--seed and --minutes are only for --random")
+    if random and rounds != 1:
+        raise SpecError("--random takes no --rounds", hint="say how long it runs with --minutes")
+    if minutes is not None and not 0 < minutes < math.inf:
+        raise SpecError(f"--minutes must be a number above 0, not {minutes:g}")
+    return secrets.randbelow(1_000_000) if random and seed is None else seed
 
 
 def drill(

@@ -122,6 +122,12 @@ class Backups:
     emptied: bool = False
 
     @property
+    def is_verified(self) -> bool:
+        """Whether the last check restored a backup, and found nothing damaged."""
+        last = None if self.not_checked else self.verified
+        return last is not None and last.ok and not last.damaged
+
+    @property
     def title(self) -> str:
         """The target, and the repository if there are two."""
         return backups_title(self.target, self.repository)

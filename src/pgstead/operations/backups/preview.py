@@ -48,7 +48,16 @@ def preview(
     *,
     say: Callable[[str], None],
 ) -> T:
-    """Open the data as it was; `look` gets what would be restored, and a URI to connect to.
+    """Call `look` with what `previewed` gives, while the copy is open."""
+    with previewed(file, wanted, say=say) as (planned, uri):
+        return look(planned, uri)
+
+
+@contextmanager
+def previewed(
+    file: Path, wanted: Wanted, *, say: Callable[[str], None]
+) -> Iterator[tuple[Restoring, str]]:
+    """Open the data as it was; gives what would be restored, and a URI to connect to.
 
     Raises `NotReady` if that moment is not reached, or there is no room for another copy.
     """
@@ -77,7 +86,7 @@ def preview(
             _from_source(session, planned) as reads,
             _opened(session, planned, reads, address, say),
         ):
-            return look(planned, connection.uri())
+            yield planned, connection.uri()
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Reads a time as pgstead, psql and people write it.
+"""Reads a time or a duration as pgstead, psql and people write it.
 
 dateutil and dateparser pick one meaning of an ambiguous time; a restore has to know them all.
 """
@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo, available_timezones
 
 from pgstead.errors import SpecError
+from pgstead.timings import table
 
 EXAMPLES = (
     "write e.g. '2026-12-18 14:03:07', '2026-12-18 14:03 Europe/Berlin', 'yesterday 14:00' or"
@@ -53,6 +54,16 @@ class _Text:
             if self.take(rf"(?<![a-z])-?(?:{beginnings})\b[.-]?"):
                 return index
         return None
+
+
+def duration(text: str) -> float:
+    """The seconds of a number, or of a duration with a unit; a day at most. Raises `SpecError`."""
+    for read in (float, table.seconds):
+        with suppress(ValueError):
+            if 0 <= (seconds := read(text)) <= table.seconds("1d"):
+                return seconds
+            break
+    raise SpecError(f"{text!r} is not 0 to 86400 seconds, or a duration like 90s or 5m")
 
 
 def readings(text: str, now: float) -> list[datetime]:

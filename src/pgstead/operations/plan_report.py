@@ -1,0 +1,43 @@
+"""A plan with everything else that `pgstead plan` reports."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from pgstead.clusters.losses import Loss
+from pgstead.engine.plan import Plan
+from pgstead.modules.tuning.servers import Tuned
+from pgstead.operations.agents import obstacles
+from pgstead.operations.plan import footprint, host_losses, requests
+from pgstead.operations.results import Footprint
+from pgstead.operations.session import Session
+from pgstead.operations.status import older_versions
+from pgstead.operations.tuning import offers, tunings
+
+
+@dataclass(frozen=True, slots=True)
+class PlanReport:
+    """`requests` counts the calls of a cloud's API. The last three fields hold sentences."""
+
+    plan: Plan
+    uses: Footprint | None
+    requests: int | None
+    losses: Sequence[Loss]
+    tunings: Sequence[Tuned]
+    older_versions: Sequence[str]
+    fast_failover_obstacles: Sequence[str]
+    tuning_offers: Sequence[str]
+
+
+def report(session: Session, plan: Plan) -> PlanReport:
+    return PlanReport(
+        plan,
+        footprint(session),
+        requests(session),
+        host_losses(session),
+        tunings(session),
+        older_versions(session),
+        obstacles(session),
+        tuple(offers(session)),
+    )
