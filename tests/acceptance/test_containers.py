@@ -23,7 +23,7 @@ import libvirt
 from pgstead.clusters.groups import api, group
 from pgstead.drills.cluster import DrilledCluster, look
 from pgstead.drills.faults import ALL
-from pgstead.operations import sentinel_events
+from pgstead.operations.status import sentinel_events
 from pgstead.platforms.guests.running_machine import RESULT
 from pgstead.waiting import wait
 from support import containers

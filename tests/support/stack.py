@@ -19,7 +19,7 @@ import psutil
 import yaml
 
 from pgstead.cli import main
-from pgstead.operations import status as status_module
+from pgstead.operations.status import waits
 from support import warm
 from support.processes import living, those
 
@@ -219,7 +219,7 @@ def roles(status: Any) -> dict[str, str]:
 
 def _glance() -> None:
     """The command line, whose `status` asks only for the members: that is a third of its work."""
-    with patch.object(status_module, "status", partial(status_module.status, conditions=False)):
+    with patch.object(waits, "status", partial(waits.status, conditions=False)):
         main()
 
 

@@ -37,8 +37,8 @@ def sentinel(
     one for you. You can run several: only one of them acts.
     """
     from pgstead.operations import sentinel as operation  # noqa: PLC0415 - start-up time
-    from pgstead.operations import sentinel_events  # noqa: PLC0415
     from pgstead.operations.session import open_session  # noqa: PLC0415
+    from pgstead.operations.status import sentinel_events  # noqa: PLC0415
 
     if events and unit:
         raise SpecError("--events and --unit cannot be used together")

@@ -16,7 +16,7 @@ from pgstead.cli import status_view
 from pgstead.cli.terminal import Format, out
 from pgstead.clients.http import keeping_connections
 from pgstead.errors import PgsteadError
-from pgstead.operations.poller import Look, Watcher
+from pgstead.operations.status.poller import Look, Watcher
 from pgstead.redaction import redact
 
 PATIENCE = 5.0

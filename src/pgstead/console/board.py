@@ -22,11 +22,12 @@ from pgstead.drivers import Driver, connection_string
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import ClientError, NotReady, PgsteadError, Refused
 from pgstead.membership import PatroniMember
-from pgstead.operations import agents, drill_reports, plan, sentinel_events
+from pgstead.operations import agents, drill_reports, plan
 from pgstead.operations.connect.endpoints import reachable
 from pgstead.operations.platforms import folder_of
-from pgstead.operations.poller import Look, Slowly, Watcher
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.status import sentinel_events
+from pgstead.operations.status.poller import Look, Slowly, Watcher
 from pgstead.sentinel.decision import HELD, NO_QUORUM, PAUSED
 from pgstead.sentinel.events import Kind
 

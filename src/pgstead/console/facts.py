@@ -14,7 +14,7 @@ from pgstead.engine.plan import Plan
 from pgstead.errors import PgsteadError
 from pgstead.operations.drill_reports import Kept
 from pgstead.operations.plan import SavedPlan
-from pgstead.operations.poller import Look
+from pgstead.operations.status.poller import Look
 
 
 @dataclass(frozen=True, slots=True)

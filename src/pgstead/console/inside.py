@@ -16,8 +16,8 @@ from pgstead.clusters.inspection.tables import Tables
 from pgstead.console.curves import PAUSE, Figure
 from pgstead.errors import PgsteadError
 from pgstead.operations import inspection
-from pgstead.operations.poller import Slowly
 from pgstead.operations.session import Session
+from pgstead.operations.status.poller import Slowly
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from itertools import groupby
 
 from pgstead.engine.state.lock import Holder
 from pgstead.errors import StateError
-from pgstead.operations.poller import Look
 from pgstead.operations.results import STANDBY_LEADER, Status
+from pgstead.operations.status.poller import Look
 
 POINTS = 1000
 """With more points, one for each second, neighbours are joined: no curve shows that many."""

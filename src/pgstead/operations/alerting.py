@@ -48,7 +48,8 @@ from pgstead.modules.patroni_server.machine import HOOK_SETTINGS
 from pgstead.operations.alerts import notes_of, recipient
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import open_session
-from pgstead.operations.status import WHOLE, alike, checked, look
+from pgstead.operations.status import look
+from pgstead.operations.status.problems import WHOLE, alike, checked
 from pgstead.redaction import redact
 from pgstead.sentinel.store import Store
 from pgstead.sentinel.target import targets

@@ -36,14 +36,14 @@ from pgstead.drills.workload import DIRECT, DIRECT_TIMEOUT, Endpoints, start
 from pgstead.drivers import Driver, connection_string
 from pgstead.engine.background import BackgroundWork
 from pgstead.errors import NotReady, PgsteadError, Refused, SpecError
-from pgstead.operations import drill_reports, sentinel_events
+from pgstead.operations import drill_reports
 from pgstead.operations.connect.endpoints import connections
 from pgstead.operations.interruption import Tell, nobody
 from pgstead.operations.session import DRILL, Session, open_session
 from pgstead.operations.sites.pair import Pair, has_site, open_pair
 from pgstead.operations.sites.promote import Promotion
 from pgstead.operations.sites.refusals import refuse_following
-from pgstead.operations.status import status
+from pgstead.operations.status import sentinel_events, status
 from pgstead.sentinel.events import Kind
 from pgstead.waiting import wait
 

@@ -14,8 +14,8 @@ from pgstead.computer import require_linux
 from pgstead.engine.state.lock import holder_of, is_free, lock
 from pgstead.errors import Interrupted, PlatformError, SpecError, StateError
 from pgstead.operations.interruption import Tell, nobody, stoppable
-from pgstead.operations.sentinel_events import log_file
 from pgstead.operations.session import DRILL, Session
+from pgstead.operations.status.sentinel_events import log_file
 from pgstead.platforms.base import ReportsPower, SwitchesHosts
 from pgstead.render import render
 from pgstead.sentinel import service

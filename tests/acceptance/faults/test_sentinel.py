@@ -12,8 +12,8 @@ import pytest
 
 from pgstead.clients.etcd import EtcdClient, EtcdError, encoded
 from pgstead.engine.state.lock import lock
-from pgstead.operations import sentinel_events
 from pgstead.operations.session import Session
+from pgstead.operations.status import sentinel_events
 from pgstead.waiting import wait
 from support.ledger import writing
 from support.members import members, session_of

@@ -26,8 +26,8 @@ from pgstead.errors import StateError
 from pgstead.machine import OnChange
 from pgstead.operations.drill_reports import Kept
 from pgstead.operations.plan import SavedPlan
-from pgstead.operations.poller import Look
 from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.status.poller import Look
 
 NOW = datetime.now(UTC)
 HOSTILE = "<script>alert(1)</script><img src=x onerror=alert(2)>\"' onclick='x"

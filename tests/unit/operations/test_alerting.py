@@ -15,9 +15,10 @@ from pgstead.clusters.groups import group
 from pgstead.errors import ClientError, PlatformError
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient
-from pgstead.operations import alerting, alerts, status
+from pgstead.operations import alerting, alerts
 from pgstead.operations.alerting import ALONE, ActiveSentinel, Agents, Conditions, View
 from pgstead.operations.results import MemberStatus
+from pgstead.operations.status.survey import Seen
 from pgstead.sentinel.observation import Dcs
 from pgstead.sentinel.store import Store
 from pgstead.spec import loads
@@ -69,7 +70,7 @@ def view() -> View:
 def test_a_cluster_that_is_silent_has_no_leader(
     view: View, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seen = status.Seen((), None, ("db: does not answer",))
+    seen = Seen((), None, ("db: does not answer",))
     monkeypatch.setattr(alerting, "look", lambda *_, **__: seen)
     assert [about(one) for one in alerting.of_members(view)] == ["db: does not answer", "leader"]
 
@@ -79,7 +80,7 @@ def test_a_disk_is_told_of_before_it_is_full(view: View, monkeypatch: pytest.Mon
     member = MemberStatus("db", "leader", "running", "127.9.0.1:5432")
     found: list[list[str]] = []
     for disk in (filling, full):
-        seen = status.Seen((replace(member, condition=Condition((disk,))),), None, ())
+        seen = Seen((replace(member, condition=Condition((disk,))),), None, ())
         monkeypatch.setattr(alerting, "look", lambda *_, seen=seen: seen)
         found.append([about(one) for one in alerting.of_conditions(view, Filling())])
     assert found == [["db disk /srv filling"], ["db disk /srv", "db disk /srv filling"]]

@@ -23,8 +23,9 @@ from pgstead.engine.state import keepers
 from pgstead.errors import NoAnswer, PgsteadError
 from pgstead.machine import Machine
 from pgstead.operations import agents, session, status
-from pgstead.operations.poller import Watcher
 from pgstead.operations.results import MemberStatus, Status
+from pgstead.operations.status import survey, waits
+from pgstead.operations.status.poller import Watcher
 from pgstead.operations.up import up
 from pgstead.parallel import together
 from pgstead.platforms.memory import MemoryPlatform
@@ -67,9 +68,9 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     stack_file = tmp_path / "stack.yaml"
     stack_file.write_text(STACK)
     up(stack_file, ASKING)
-    monkeypatch.setattr(status, "_view", lambda _: None)
-    monkeypatch.setattr(status, "_etcd_roles", lambda _: {})
-    monkeypatch.setattr(status, "_asked", healthy)
+    monkeypatch.setattr(survey, "_patroni_view", lambda _: None)
+    monkeypatch.setattr(survey, "_etcd_roles", lambda _: {})
+    monkeypatch.setattr(survey, "member_status", healthy)
     return stack_file
 
 
@@ -180,8 +181,8 @@ def test_status_names_all_that_hangs_at_once_and_keeps_the_rest(
             return MemberStatus(machine.name, "etcd", "unhealthy", "", healthy=False)
         return healthy(machine)
 
-    monkeypatch.setattr(status, "_asked", asked)
-    monkeypatch.setattr(status, "_backups", hang)
+    monkeypatch.setattr(survey, "member_status", asked)
+    monkeypatch.setattr(survey, "_backups", hang)
     monkeypatch.setattr(agents, "look", hang)
     monkeypatch.setattr(MemoryPlatform, "power", hang)
     monkeypatch.setattr(condition, "ask", lambda *_: {"postgres-2": Question(hang)})
@@ -207,8 +208,8 @@ def test_waiting_gives_a_slow_stack_more_time_at_each_look(monkeypatch: pytest.M
         allowed.append(deadline.left())
         return Status("slow", "memory", (), () if allowed[2:] else ("late",))
 
-    monkeypatch.setattr(status, "status", slow)
-    monkeypatch.setattr(status, "BETWEEN_LOOKS", 0.0)
+    monkeypatch.setattr(waits, "status", slow)
+    monkeypatch.setattr(waits, "BETWEEN_LOOKS", 0.0)
     monkeypatch.setattr(deadline, "now", lambda: sum(allowed))  # each look takes all of its time
     assert status.status_once_whole(None, 3600).whole  # type: ignore[arg-type]
     assert allowed == [factor * deadline.SECONDS for factor in (1, 2, 4)]

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from pgstead.operations import poller
-from pgstead.operations.poller import Slowly, Watcher
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.status import poller
+from pgstead.operations.status.poller import Slowly, Watcher
 from pgstead.operations.up import up
 from pgstead.waiting import wait
 from support.asking import ASKING

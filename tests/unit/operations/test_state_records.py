@@ -22,6 +22,7 @@ from pgstead.operations.journal import KINDS, NAMES, Unreadable, Work
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.state import transfer
+from pgstead.operations.status import survey
 from pgstead.operations.up import up
 from pgstead.operations.upgrades import fallback, major, packages
 from support.asking import ASKING
@@ -226,10 +227,12 @@ def test_the_command_that_would_end_the_work_is_refused_too(
 def test_status_and_plan_work_and_name_each_record(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status, "_view", lambda _machines: None)
-    monkeypatch.setattr(status, "_etcd_roles", lambda _machines: {})
+    monkeypatch.setattr(survey, "_patroni_view", lambda _machines: None)
+    monkeypatch.setattr(survey, "_etcd_roles", lambda _machines: {})
     monkeypatch.setattr(
-        status, "_asked", lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+        survey,
+        "member_status",
+        lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1"),
     )
     names = (*KINDS, "reshard")
     for name in names:

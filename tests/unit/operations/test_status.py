@@ -16,6 +16,9 @@ from pgstead.machine import Machine
 from pgstead.operations import status as module
 from pgstead.operations.results import MemberStatus, Status
 from pgstead.operations.session import Session, open_session
+from pgstead.operations.status import survey, waits
+from pgstead.operations.status.members import NO_WRITES, SILENT, _patroni
+from pgstead.operations.status.problems import writes_are_waiting
 from pgstead.operations.up import up
 from pgstead.platforms.base import Power
 from pgstead.platforms.memory import MemoryPlatform
@@ -40,7 +43,7 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Status:
 
     def asked(machine: Machine, *_: object) -> MemberStatus:
         well = not machine.name.startswith("postgres")
-        state = "healthy" if well else module.SILENT
+        state = "healthy" if well else SILENT
         return MemberStatus(machine.name, "any", state, "10.0.0.1", healthy=well)
 
     def power(self: MemoryPlatform, machine: str) -> Power:
@@ -49,9 +52,9 @@ def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Status:
             raise PlatformError(DOWN)
         return Power(on=False)
 
-    monkeypatch.setattr(module, "_view", lambda machines: None)
-    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
-    monkeypatch.setattr(module, "_asked", asked)
+    monkeypatch.setattr(survey, "_patroni_view", lambda machines: None)
+    monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(survey, "member_status", asked)
     monkeypatch.setattr(MemoryPlatform, "power", power)
     with open_session(file) as session:
         return module.status(session)
@@ -81,10 +84,12 @@ def test_a_full_disk_is_a_problem_once_and_has_figures(
     file.write_text(STACK)
     up(file, ASKING)
     full = Condition((Disk("/data", 2**30, 4096, 5, 2**29),), Memory(2**30, 2**29))
-    monkeypatch.setattr(module, "_view", lambda machines: None)
-    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(survey, "_patroni_view", lambda machines: None)
+    monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})
     monkeypatch.setattr(
-        module, "_asked", lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+        survey,
+        "member_status",
+        lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1"),
     )
     monkeypatch.setattr(
         condition,
@@ -125,8 +130,8 @@ def test_a_stack_is_waited_for(
         asked.append(session)
         return next(coming)
 
-    monkeypatch.setattr(module, "status", status)
-    monkeypatch.setattr(module, "BETWEEN_LOOKS", 0.0)
+    monkeypatch.setattr(waits, "status", status)
+    monkeypatch.setattr(waits, "BETWEEN_LOOKS", 0.0)
     session = cast("Session", object())
     assert module.status_once_whole(session, seconds).problems == end
     assert asked == [session] * looks
@@ -139,10 +144,12 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
     file = tmp_path / "stack.yaml"
     file.write_text(STACK)
     up(file, ASKING)
-    monkeypatch.setattr(module, "_view", lambda machines: None)
-    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(survey, "_patroni_view", lambda machines: None)
+    monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})
     monkeypatch.setattr(
-        module, "_asked", lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1")
+        survey,
+        "member_status",
+        lambda machine, *_: MemberStatus(machine.name, "any", "well", "10.0.0.1"),
     )
     with open_session(file) as session:
         assert module.status(session).whole
@@ -159,9 +166,9 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
 @pytest.mark.parametrize(
     ("client", "sync_state", "standby", "wait"),
     [
-        ("pg_basebackup", "quorum", module.SILENT, False),
-        ("pg_basebackup", "async", module.SILENT, True),
-        ("postgres-2", "sync", module.SILENT, True),
+        ("pg_basebackup", "quorum", SILENT, False),
+        ("pg_basebackup", "async", SILENT, True),
+        ("postgres-2", "sync", SILENT, True),
         ("postgres-2", "sync", "in archive recovery", False),
         ("postgres-2", "async", "in archive recovery", True),
     ],
@@ -178,13 +185,16 @@ def test_without_a_streaming_standby_writes_wait_unless_another_confirms_them(
     file = tmp_path / "stack.yaml"
     file.write_text(STACK.replace("members: 2", "members: 3, synchronous: {strict: true}"))
     sender = {"application_name": client, "state": "streaming", "sync_state": sync_state}
-    monkeypatch.setattr(module, "status_of", lambda _: NodeStatus.parse({"replication": [sender]}))
+    monkeypatch.setattr(
+        "pgstead.operations.status.problems.status_of",
+        lambda _: NodeStatus.parse({"replication": [sender]}),
+    )
     view = ClusterView.parse(
         {"members": [{"name": "postgres-1", "role": "leader", "state": "running"}]}
     )
     members = [MemberStatus("postgres-2", "replica", standby, "", healthy=False)]
     with open_session(file) as session:
-        assert module._writes_wait(session.machines, view, members) is wait
+        assert writes_are_waiting(session.machines, view, members) is wait
 
 
 def test_a_machine_that_is_only_in_the_file_is_told_as_such(told: Status, tmp_path: Path) -> None:
@@ -198,7 +208,7 @@ def test_a_machine_that_is_only_in_the_file_is_told_as_such(told: Status, tmp_pa
     )
 
 
-@pytest.mark.parametrize(("is_primary", "state"), [(True, "running"), (False, module.NO_WRITES)])
+@pytest.mark.parametrize(("is_primary", "state"), [(True, "running"), (False, NO_WRITES)])
 def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, *, is_primary: bool
 ) -> None:
@@ -211,7 +221,7 @@ def test_the_holder_of_the_lock_is_healthy_only_while_it_accepts_writes(
     monkeypatch.setattr(PatroniClient, "leads", lambda _: is_primary)
     with open_session(file) as session:
         machine = session.machine("postgres-1")
-        seen = module._patroni(machine, machine.membership, ClusterView.parse(listed))
+        seen = _patroni(machine, machine.membership, ClusterView.parse(listed))
     assert (seen.state, seen.healthy) == (state, is_primary)
 
 
@@ -228,12 +238,12 @@ def test_the_members_that_a_cluster_waits_for_are_named_until_it_has_a_leader(
 
     def asked(machine: Machine, *_: object) -> MemberStatus:
         waits = machine.name == "postgres-1" and not is_promoted
-        state = module.NO_WRITES if waits else "running"
+        state = NO_WRITES if waits else "running"
         return MemberStatus(machine.name, "any", state, "", healthy=not waits)
 
-    monkeypatch.setattr(module, "_view", lambda machines: ClusterView.parse(listed))
-    monkeypatch.setattr(module, "_etcd_roles", lambda machines: {})
-    monkeypatch.setattr(module, "_asked", asked)
+    monkeypatch.setattr(survey, "_patroni_view", lambda machines: ClusterView.parse(listed))
+    monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})
+    monkeypatch.setattr(survey, "member_status", asked)
     earlier = Status("told", "memory", (), awaited=("postgres-2",))
     with open_session(file) as session:
         now = module.status(session, conditions=False, earlier=earlier)

@@ -21,7 +21,7 @@ from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session, open_session, state_is_silent
-from pgstead.operations.status import status
+from pgstead.operations.status.report import status
 
 T = TypeVar("T")
 

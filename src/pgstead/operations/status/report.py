@@ -1,0 +1,463 @@
+"""The whole status of a stack: its members, and what the state, agents and servers add."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from pgstead import deadline
+from pgstead.agent.alerts.checks import (
+    shown_name,
+)
+from pgstead.agent.alerts.news import LEADERLESS
+from pgstead.agent.alerts.problems import CHECKS, Notice
+from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.clusters import virtual_ip
+from pgstead.clusters.condition import Problem, about
+from pgstead.clusters.groups import Groups, group, those_made, was_made
+from pgstead.clusters.patroni.succession import read_awaited
+from pgstead.clusters.postgres import problems as postgres_problems
+from pgstead.clusters.postgres import provider as postgres
+from pgstead.clusters.postgres import site_links
+from pgstead.clusters.postgres.checks import Readers
+from pgstead.clusters.servers import StackSummary, StackView
+from pgstead.clusters.upgrades import versions
+from pgstead.deadline import Question
+from pgstead.machine import Machine
+from pgstead.membership import (
+    LoadBalancer,
+    StandaloneServer,
+)
+from pgstead.operations import agents
+from pgstead.operations.journal import Unreadable
+from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
+from pgstead.operations.session import Session, state_is_silent
+from pgstead.operations.status import sentinel_events
+from pgstead.operations.status.members import (
+    AWAY,
+    HOST_IS_LATE,
+    MAINTENANCE,
+    STOPPED,
+)
+from pgstead.operations.status.problems import (
+    WHOLE,
+    checked,
+    unanswered_problems,
+    unchecked_problem,
+    writes_are_waiting,
+)
+from pgstead.operations.status.survey import Seen, ask_patroni, survey
+from pgstead.platforms.base import HasHosts, Platform
+
+T = TypeVar("T")
+_OUTDATED_SECONDS = 5.0
+SHOWN_EVENTS = 5
+"""How many of the sentinel's latest events are shown, and how many of the agents'."""
+
+
+def status(session: Session, *, conditions: bool = True, earlier: Status | None = None) -> Status:
+    """Every machine's role and health; with `conditions` also its disk, log, settings and checks.
+
+    Without them it only says whether the stack works now, which it may do even with a full disk,
+    and takes the rest from an `earlier` status. It answers by the caller's deadline, or within
+    `deadline.SECONDS`. Raises `StateError` if the stack never came up, and `NoAnswer` if its state
+    does not answer.
+    """
+    session.use_running()
+    groups = group(session.machines, session.materials.server_passwords)
+    look_once = partial(_status, session, groups, earlier, conditions=conditions)
+    return deadline.in_time(look_once, partial(state_is_silent, session.file))
+
+
+def _status(
+    session: Session, groups: Groups, earlier: Status | None, *, conditions: bool
+) -> Status:
+    """All questions start at once, so that one that hangs takes no time from the others."""
+    known = {member.machine: member for member in earlier.members} if earlier else {}
+    readers, previous, began = Readers(), session.materials.server_passwords, time.monotonic()
+    real = conditions and session.platform.has_servers
+    parts: dict[str, Question[Any]] = {}
+
+    def ask(what: str, question: Callable[[], T]) -> Question[T]:
+        parts[what] = Question(question)
+        return parts[what]
+
+    patroni = ask_patroni(session.machines)
+    own = ask("the state", lambda: tuple(_state_problems(session)))
+    events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
+    server_facts = cut_off = agent_reports = importing = sites = upgrade = settings = alerts = (
+        installed
+    ) = None
+    if real:
+        server_facts = ask("the servers' checks", partial(readers.read, groups, previous))
+        cut_off = ask("the sentinel", partial(sentinel_events.without_etcd, session))
+        importing = ask("the import", partial(_import_progress, session))
+        sites = ask(
+            "the link to the other site",
+            lambda: site_links.look(groups, patroni.answer_or(None), session.file),
+        )
+        settings = ask("roles and settings", partial(_settings_problems, session, groups))
+    if conditions:
+        agent_reports = ask("the agents", partial(agents.look, session))
+        upgrade = ask("the way back from the upgrade", partial(_upgrade_progress, session, groups))
+        alerts = ask("the alerts", partial(_alerts, session))
+        installed = Question(partial(_ask_versions, session))
+    succession = Question(partial(read_awaited, groups)) if real else None
+    holders = virtual_ip.Holders(session.platform, session.machines if real else ())
+    seen = survey(
+        _as_created(session), groups, patroni, known, conditions=conditions, causes=conditions
+    )
+    seen = _with_hosts(_with_uncreated(_with_maintenance(seen, session.resting), session), session)
+    writes_wait = Question(
+        partial(writes_are_waiting, session.machines, seen.patroni, seen.members)
+    )
+    running = [member.machine for member in seen.members if member.healthy]
+    of_settings = () if conditions else _why_nobody_leads(session, groups, seen)
+    findings: list[Problem] = []
+    if server_facts:
+        answers = readers.again(server_facts.answer_or({}), groups, previous, running)
+        findings = checked(seen.members, answers, session.file)
+    if settings:
+        of_settings, late = settings.answer_or(((), ()))
+        findings += _late_servers(
+            [name for name in late if name in running], findings, session.file
+        )
+    if cut_off:
+        findings += _cut_off_sentinels(cut_off.answer_or({}), seen.members, session.file)
+    sending, unsent = alerts.answer_or(("", ())) if alerts else ("", ())
+    links, of_sites = sites.answer_or(((), ())) if sites else ((), ())
+    imports = importing.answer_or(()) if importing else ()
+    stuck = (line for line in imports if isinstance(line, Problem))
+    virtual_ips, misplaced = _virtual_ips(holders, seen, session.file)
+    lasting = (
+        *of_sites,
+        *_failing(findings, of_settings),
+        *seen.expiring,
+        *of_settings,
+        *seen.overdue,
+        *unsent,
+    )
+    lasting += (*misplaced, *stuck, *seen.unanswered, *unanswered_problems(parts))
+    programs, unchecked = versions.answers(installed.answer_or({}) if installed else {}, running)
+    awaited = _awaited(seen, succession, earlier)
+    report = Status(
+        session.stack.name,
+        session.platform.kind,
+        _with_site_lag(seen.members, links),
+        (*own.answer_or(()), *seen.problems, *waiting_problems(awaited, session.file), *lasting),
+        events.answer_or(()),
+        seen.backups,
+        sending,
+        versions.sentences(programs),
+        lasting,
+        writes_wait.answer_or(late=False),
+        upgrade.answer_or(()) if upgrade else (),
+        _postgresql_versions(programs),
+        notices=(*(finding for finding in findings if isinstance(finding, Notice)), *unchecked),
+        sites=links,
+        imports=tuple(line for line in imports if not isinstance(line, Problem)),
+        awaited=awaited,
+        virtual_ips=virtual_ips,
+    )
+    if agent_reports and agent_reports.is_answered():
+        report = _with_agents(session, report, agent_reports.answer(), began)
+    return report if earlier is None else _with_earlier(report, earlier)
+
+
+class _CreatedStack(NamedTuple):
+    """Implements `StackView`."""
+
+    file: Path
+    stack: StackSummary
+    platform: Platform
+    machines: tuple[Machine, ...]
+
+
+def _as_created(session: Session) -> StackView:
+    """The stack without connection poolers that are only in its file so far."""
+    recorded = cache(session.state.recorded)  # once, and not at all without a pooler
+
+    def made(machine: Machine) -> Machine:
+        member = machine.membership
+        if not isinstance(member, LoadBalancer | StandaloneServer) or member.pooler_port is None:
+            return machine
+        known = recorded().get(f"machine.{machine.name}")
+        values = known.values if known else {}
+        services = {key for key, value in values.items() if key.startswith("service:") and value}
+        if services and "service:pgbouncer" not in services:
+            return replace(machine, membership=replace(member, pooler_port=None))
+        return machine
+
+    return _CreatedStack(
+        session.file, session.stack, session.platform, tuple(map(made, session.machines))
+    )
+
+
+def _with_maintenance(seen: Seen, machines: Mapping[str, str]) -> Seen:
+    """Mark the machines in maintenance, and drop their problems: their host has one instead."""
+    off = {
+        member.machine
+        for member in seen.members
+        if member.machine in machines and not member.healthy
+    }
+    members = tuple(
+        replace(member, state=MAINTENANCE, lag=None, reason="", services_down=())
+        if member.machine in off
+        else member
+        for member in seen.members
+    )
+    others = tuple(problem for problem in seen.problems if about(problem) not in off)
+    return replace(seen, members=members, problems=others)
+
+
+def _with_uncreated(seen: Seen, session: Session) -> Seen:
+    """Report machines that `up` has yet to create as that, not as stopped."""
+    if not any(member.state == STOPPED for member in seen.members):
+        return seen
+    recorded = session.state.recorded()
+    new = {member.machine for member in seen.members if f"machine.{member.machine}" not in recorded}
+    words = f"not created yet; `pgstead up {session.file}` does that"
+    problems = (
+        Problem(f"{about(problem)}: {words}", about(problem)) if about(problem) in new else problem
+        for problem in seen.problems
+    )
+    return replace(seen, problems=tuple(problems))
+
+
+def _with_hosts(seen: Seen, session: Session) -> Seen:
+    """Add each machine's host, unless all run on the stack's only hypervisor."""
+    if session.platform.kind == "local":
+        return seen
+    places = (record.place for record in session.state.recorded().values())
+    hosts = {place.get("machine"): str(place["host"]) for place in places if "host" in place}
+    if len(set(hosts.values())) == 1 and not isinstance(session.platform, HasHosts):
+        return seen
+    members = (replace(member, host=hosts.get(member.machine, "")) for member in seen.members)
+    return replace(seen, members=tuple(members))
+
+
+def _with_site_lag(
+    members: Iterable[MemberStatus], links: Iterable[site_links.SiteLink]
+) -> tuple[MemberStatus, ...]:
+    lag = next((link.lag for link in links if link.follows), None)
+    return tuple(
+        replace(member, lag=lag) if member.role == STANDBY_LEADER else member for member in members
+    )
+
+
+def _with_agents(session: Session, now: Status, reports: agents.Seen, began: float) -> Status:
+    """After a slow check the agents are asked again: they may see by now what delayed it."""
+    if now.whole and time.monotonic() - began > _OUTDATED_SECONDS:
+        reports = Question(partial(agents.look, session)).answer_or(reports)
+    return agents.added(session, now, reports, SHOWN_EVENTS)
+
+
+def _with_earlier(now: Status, earlier: Status) -> Status:
+    """Add the settings, backups, versions and agents of an earlier, complete status."""
+    known = {member.machine: member.agent for member in earlier.members if member.healthy}
+    links = tuple(link for link in earlier.sites if link.follows == now.follows)
+    return replace(
+        now,
+        members=tuple(
+            replace(member, agent=known.get(member.machine)) if member.healthy else member
+            for member in _with_site_lag(now.members, links)
+        ),
+        sites=links,
+        agent_events=earlier.agent_events,
+        fast_failover=() if now.leaderless and not earlier.leaderless else earlier.fast_failover,
+        problems=(*dict.fromkeys((*now.problems, *earlier.lasting)),),
+        backups=earlier.backups,
+        alerts=earlier.alerts,
+        versions=earlier.versions,
+        lasting=earlier.lasting,
+        upgrade=earlier.upgrade,
+        postgresql=earlier.postgresql,
+        notices=earlier.notices,
+        imports=earlier.imports,
+        virtual_ips=earlier.virtual_ips,
+    )
+
+
+def _virtual_ips(
+    holders: virtual_ip.Holders, seen: Seen, file: Path
+) -> tuple[tuple[virtual_ip.VirtualIp, ...], tuple[str, ...]]:
+    """The holders of each virtual IP, and their problems. A stopped stack has neither."""
+    if WHOLE in map(about, seen.problems):
+        return (), ()
+    addresses = holders.answer(
+        {member.machine: member.host for member in seen.members if member.host},
+        off=[member.machine for member in seen.members if member.state in AWAY],
+        late=[member.machine for member in seen.members if member.reason == HOST_IS_LATE],
+    )
+    healthy = [member.machine for member in seen.members if member.healthy]
+    return addresses, (*virtual_ip.problems(addresses), *holders.keepalived_problems(healthy, file))
+
+
+def _failing(found: Iterable[Problem], wrong: Iterable[str]) -> list[Problem]:
+    """The problems among the findings, without those that the settings' check reports too."""
+    told = set(map(about, wrong))  # a role of the stack file, whose password `up` repairs
+    return [
+        finding
+        for finding in found
+        if not isinstance(finding, Notice) and about(finding).split(" ", 2)[-1] not in told
+    ]
+
+
+def _late_servers(machines: Iterable[str], found: Iterable[Problem], file: Path) -> list[Problem]:
+    """Problems of running servers that hang in a query, unless their checks failed too."""
+    told = set(map(about, found))
+    return [
+        Problem(
+            f"{name}: PostgreSQL runs, but did not answer a query in time; see"
+            f" `pgstead logs {file} {name}`",
+            f"{name} {CHECKS}",
+        )
+        for name in machines
+        if f"{name} {CHECKS}" not in told
+    ]
+
+
+def _awaited(
+    seen: Seen, succession: Question[tuple[str, ...]] | None, earlier: Status | None
+) -> tuple[str, ...]:
+    """The members that a cluster without a leader waits for."""
+    if LEADERLESS not in map(about, seen.problems):
+        return ()
+    return succession.answer_or(()) if succession else earlier.awaited if earlier else ()
+
+
+def _cut_off_sentinels(
+    reasons: Mapping[str, str], members: Collection[MemberStatus], file: Path
+) -> Iterable[Problem]:
+    """Sentinels that cannot use etcd although all members are healthy, etcd's among them."""
+    for name, reason in reasons.items() if all(member.healthy for member in members) else ():
+        words = f"{name} runs, but cannot use etcd, so it would replace no leader: {reason}"
+        yield Problem(f"{words}; see `pgstead plan {file}`", f"{name} etcd")
+
+
+def _state_problems(session: Session) -> Iterable[str]:
+    """Problems that only the state knows."""
+    for host, noted in session.state.maintenance().items():
+        yield (
+            f"host {host} is in maintenance since {noted['since']}; when it is done, run"
+            f" `pgstead maintenance {session.file} {host} --end`"
+        )
+    yield from session.of_another
+    if session.left_broken:
+        yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
+    for refused in session.unfinished.values():
+        if isinstance(refused, Unreadable) or session.is_idle:
+            yield f"{refused.message}; {refused.hint}"
+    if session.filling.exists() and session.is_idle:
+        words = f"{session.stack.name} does not have all of its data from the backups yet"
+        yield f"{words}; `pgstead restore {session.file}` brings it"
+
+
+def _settings_problems(session: Session, groups: Groups) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Roles that are shut out, refused settings, and lost slots.
+
+    It also gives the machines whose server did not answer in time.
+    """
+    previous = session.materials.server_passwords
+    problems: list[str] = []
+    late: list[str] = []
+    asked = {
+        address: Question(partial(postgres_problems.look, target, previous))
+        for address, target in postgres.targets(groups).items()
+    }
+    for address, question in asked.items():
+        seen = question.answer()
+        problems += (*_shut_out(session, address, seen.shut_out), *seen.others)
+        late += seen.late
+        if seen.lacks_settings:
+            problems.append(
+                unchecked_problem(f"the settings and slots of {address.partition('.')[2]}")
+            )
+    return (*problems, *session.lost_slots), tuple(late)
+
+
+def _why_nobody_leads(session: Session, groups: Groups, seen: Seen) -> tuple[str, ...]:
+    if seen.patroni is None or seen.patroni.leader is not None:
+        return ()
+    return Question(lambda: tuple(_refused_logins(session, groups))).answer_or(())
+
+
+def _refused_logins(session: Session, groups: Groups) -> Iterable[str]:
+    """The superuser's logins that are refused. Patroni then cannot elect a leader."""
+    for address, target in postgres.targets(groups).items():
+        if denied := postgres.shut_out(target, session.materials.server_passwords):
+            yield from _shut_out(session, address, {target.access.superuser.name: denied.message})
+
+
+def _shut_out(session: Session, address: str, reasons: Mapping[str, str]) -> Iterable[str]:
+    """Problems of roles that cannot log in, except on servers that are still being created."""
+    if reasons and was_made(session.state.recorded().get(address)):
+        for role, why in reasons.items():
+            words = f"role {role}: {why}; `pgstead up {session.file}` repairs this"
+            yield Problem(words, f"password of {shown_name(role)}")
+
+
+def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:
+    """A sentence about the last alert, and the problems that keep alerts from being sent."""
+    if session.stack.alerts is None or not session.platform.has_servers:
+        return "", ()
+    from pgstead.operations import alerts  # noqa: PLC0415 - only for stacks that have some
+
+    return alerts.condition(session)
+
+
+def _import_progress(session: Session) -> tuple[str, ...]:
+    if not session.importing.exists():
+        return ()
+    from pgstead.operations.imports.progress import progress  # noqa: PLC0415 - start-up time
+
+    with suppress(Unreadable):  # `_state_problems` names it
+        return progress(session)
+    return ()
+
+
+def _upgrade_progress(session: Session, groups: Groups) -> tuple[str, ...]:
+    """Whether a major upgrade is running, and whether a rollback is possible."""
+    if session.upgrading.exists() and not session.is_idle:
+        return (
+            "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",
+        )
+    if not session.platform.has_servers or not any(
+        machine.fallback for machine in session.machines
+    ):
+        return ()
+    from pgstead.clusters.upgrades import fallback  # noqa: PLC0415 - only for stacks that want one
+
+    rollbacks = (
+        fallback.look(session.platform, scope.members) for scope in groups.patroni.values()
+    )
+    return tuple(str(rollback) for rollback in rollbacks if rollback)
+
+
+def older_versions(session: Session) -> tuple[str, ...]:
+    """Servers that do not run the newest version that their machine knows of, in sentences.
+
+    Machines that did not answer in time are named as well.
+    """
+    asked = _ask_versions(session)
+    awaited = asked.keys() - session.resting.keys()
+    late = [name for name in awaited if not asked[name].is_answered()]
+    programs, unchecked = versions.answers(asked, late)
+    return (*versions.sentences(programs), *unchecked)
+
+
+def _ask_versions(session: Session) -> versions.Asked:
+    made = those_made((machine.name for machine in session.machines), session.state.recorded())
+    machines = [machine for machine in session.machines if machine.name in made]
+    return versions.ask(session.platform, machines, session.facts.versions)
+
+
+def _postgresql_versions(programs: Mapping[str, Iterable[versions.Program]]) -> tuple[str, ...]:
+    everywhere = (program for of_machine in programs.values() for program in of_machine)
+    runs = {program.runs for program in everywhere if program.name == versions.POSTGRESQL}
+    return tuple(sorted(filter(None, runs)))

@@ -1,0 +1,107 @@
+"""Waiting until a stack is healthy."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+
+from pgstead import deadline
+from pgstead.agent.alerts.succession import waiting_problems
+from pgstead.clusters import condition, services, work
+from pgstead.clusters.condition import about
+from pgstead.clusters.groups import group
+from pgstead.clusters.patroni.succession import read_awaited
+from pgstead.membership import (
+    PatroniMember,
+)
+from pgstead.operations.results import Status
+from pgstead.operations.session import Session
+from pgstead.operations.status.members import (
+    AWAY,
+)
+from pgstead.operations.status.report import status
+from pgstead.waiting import latest, wait
+
+SERVING = 90.0
+"""Seconds without progress in which running machines must become healthy members."""
+
+BETWEEN_LOOKS = 0.5
+"""Seconds between two checks while waiting for a stack. Each check asks every member."""
+
+
+def status_once_whole(session: Session, seconds: float) -> Status:
+    """The status once the stack is healthy, or after so many seconds.
+
+    A check that took most of its time doubles the time of the next, since the stack may be slow.
+    Raises `StateError` if the stack never came up.
+    """
+    allowed, end = deadline.SECONDS, time.monotonic() + seconds + deadline.SECONDS
+
+    def look_once() -> Status:
+        nonlocal allowed
+        with deadline.within(min(allowed, end - time.monotonic())):
+            seen = status(session)
+            if deadline.left() < allowed / 2:
+                allowed *= 2
+        return seen
+
+    return latest(
+        look_once,
+        lambda seen: seen.whole,
+        deadline=seconds,
+        interval=(BETWEEN_LOOKS, BETWEEN_LOOKS),
+        what="the stack to be healthy" if seconds else "all machines to answer",
+    )
+
+
+def await_serving(session: Session, names: Collection[str]) -> None:
+    """Wait until the stack is healthy; if other machines are not, until these ones are.
+
+    If others are stopped, do not wait, since these may depend on them. Raises `NotReady`.
+    """
+    seen: list[Status] = []
+
+    def serve() -> bool:
+        seen[:] = [status(session, conditions=False)]
+        others = [member for member in seen[0].members if member.machine not in names]
+        if all(member.healthy for member in others):
+            return seen[0].whole
+        named = (member for member in seen[0].members if member.machine in names)
+        return any(member.state in AWAY for member in others) or all(
+            member.healthy for member in named
+        )
+
+    wait(
+        serve,
+        deadline=SERVING,
+        what="the stack to be healthy",
+        error=lambda: _causes(session, seen),
+        progress=work.of_groups(group(session.machines, platform=session.platform)),
+    )
+
+
+def _causes(session: Session, seen: Collection[Status]) -> str:
+    """The problems, with the services that are down or else PostgreSQL's last log messages."""
+    unhealthy = [
+        session.machine(member.machine)
+        for report in seen
+        for member in report.members
+        if not member.healthy
+    ]
+    causes = services.down_in(session.platform, unhealthy)
+    problems = [
+        f"{problem} ({services.in_words(causes[name])})"
+        if (name := about(problem)) in causes
+        else problem
+        for report in seen
+        for problem in report.problems
+    ]
+    members = (
+        machine.name for machine in unhealthy if isinstance(machine.membership, PatroniMember)
+    )
+    down = [name for name in members if name not in causes]
+    if any(report.leaderless for report in seen):
+        groups = group(session.machines, session.materials.server_passwords)
+        problems += waiting_problems(read_awaited(groups), session.file)
+    logged = condition.last_words(session.platform, down)
+    return "; ".join(filter(None, (*problems, logged)))
