@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 
 PRIMARY_PORT = 5432
 
+FILLING = "filling.json"
+WHOLE = frozenset({"drill", "restore", "etcd restore"})
+ANYWHERE = frozenset({"state export", "state moved", "state new"})
+
 MANAGED = {name: f"is {one.owner}'s: {one.why}" for name, one in FIXED.items()}
 """The PostgreSQL parameters that a cluster refuses, each with the reason."""
 
@@ -50,7 +54,7 @@ def new_platform(session: Session) -> Platform:
 
 
 def standing_still(session: Session, command: str) -> AbstractContextManager[None]:
-    return session.sentinels_held(command)
+    return session.holds.sentinels(command)
 
 
 def sentinel_machines(session: Session) -> tuple[Machine, ...]:

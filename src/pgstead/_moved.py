@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from operator import attrgetter
 from types import ModuleType
 
 MODULES = {
@@ -254,7 +255,7 @@ NAMES = {
         " STALLED=_STALLED_BACKUP",
     },
     "modules.backups.pgbackrest": {"_compat": "reading"},
-    "operations.addresses": {"operations.session": "settle=_settle_addresses"},
+    "operations.addresses": {"operations.session.addresses": "settle"},
     "operations.backup": {
         "clusters.backups.catalog": "MANY LATE LONGEST Verified Backups targets everything servers"
         " look glance condition",
@@ -285,7 +286,13 @@ NAMES = {
         "operations.status.sentinel_events": "events",
         "operations.session": "SPARED=DRILL",
     },
-    "operations.session": {"clusters.servers": "Wanted=StackSummary StackView"},
+    "operations.session": {
+        "_compat": "ANYWHERE WHOLE FILLING",
+        "clusters.servers": "Wanted=StackSummary StackView",
+        "operations.journal": "BROKEN=DAMAGE_FILE",
+        "operations.session.commands": "DESTROY STATE=STATE_PREFIX",
+        "operations.session.ownership": "WHOSE=COPY_HINT",
+    },
     "operations.status": {
         "operations.status.members": "PRIMARY SILENT SHUT_OUT STOPPED MAINTENANCE NO_WRITES"
         " NO_SPACE NO_DISK Clusters",
@@ -316,6 +323,7 @@ NAMES = {
 """Names that left a module, which may be gone: old module, new module, `name` or `old=new`."""
 
 MEMBERS = {
+    "operations.journal": {"Journal": "__call__=entry"},  # `Session.journal` was a method
     "platforms.base": {"Platform": "lower=resources_of"},
     "platforms.hosts.platform": {"HostsPlatform": "lower=resources_of"},
     "platforms.libvirt.platform": {"LibvirtPlatform": "lower=resources_of"},
@@ -325,6 +333,41 @@ MEMBERS = {
     "timings.table": {"Timing": "why=meaning"},
 }
 """Methods and fields that were renamed: module, class, `old=new`."""
+
+DELEGATES: dict[str, dict[str, dict[str, object]]] = {
+    "operations.session": {
+        "Session": {
+            "restoring": property(attrgetter("journal.restoring")),
+            "filling": property(attrgetter("journal.filling")),
+            "restoring_etcd": property(attrgetter("journal.restoring_etcd")),
+            "upgrading": property(attrgetter("journal.upgrading")),
+            "importing": property(attrgetter("journal.importing")),
+            "unfinished": property(attrgetter("journal.unfinished")),
+            "spared": property(attrgetter("journal.spared")),
+            "lost_slots": property(attrgetter("journal.lost_slots")),
+            "shared_damage": property(attrgetter("journal.shared_damage")),
+            "broken": property(attrgetter("journal.damage_file")),
+            "left_broken": property(lambda self: self.journal.has_damage and self.is_idle),
+            "must_be_finished": lambda self, command: self.journal.must_be_finished(command),
+            "spare": lambda self, noted: self.journal.spare(noted),
+            "sentinel_hold": property(attrgetter("holds.sentinel_lock")),
+            "sentinels_held": lambda self, command: self.holds.sentinels(command),
+            "agents_held": lambda self, command: self.holds.agents(command),
+            "hold_agents": lambda self, command: self.holds.hold_agents(command),
+            "original": property(attrgetter("ownership.original")),
+            "of_another": property(attrgetter("ownership.copy_warnings")),
+            "unadopted": property(attrgetter("ownership.lost_state_warnings")),
+            "must_be_at_home": lambda self: self.ownership.must_be_original(),
+            "must_have_state": lambda self: self.ownership.must_have_state(),
+            "settle": lambda self: self.ownership.remember_home(),
+            "ask_hosts_anew": lambda self: self.invalidate("platform"),
+            "read_materials_anew": lambda self: self.invalidate("materials"),
+            "begin_anew": lambda self: self.invalidate("addresses"),
+            "build_anew": lambda self: self.invalidate("machines"),
+        }
+    }
+}
+"""Members that left a class for one of its parts: module, class, old name, replacement."""
 
 ORDERS: dict[str, dict[str, tuple[int, Callable[..., bool], str]]] = {
     "machine": {"Machine": (9, lambda value: isinstance(value, tuple | list), "refused")},
@@ -358,7 +401,7 @@ release's values from there on, and that release's names for them.
 
 _ROOT = "pgstead."
 _PARENTS = {old.rpartition(".")[0] for old in (*MODULES, *NAMES)}
-_EXTENDED = {*_PARENTS, *NAMES, *MEMBERS, *ORDERS}
+_EXTENDED = {*_PARENTS, *NAMES, *MEMBERS, *DELEGATES, *ORDERS}
 
 
 def install() -> None:
@@ -424,6 +467,9 @@ class _ExtendingLoader(SourceFileLoader):
             cls = getattr(module, class_name)
             for old, new in _pairs(members):
                 setattr(cls, old, getattr(cls, new))
+        for class_name, delegates in DELEGATES.get(name, {}).items():
+            for old, replacement in delegates.items():
+                setattr(getattr(module, class_name), old, replacement)
         for class_name, order in ORDERS.get(name, {}).items():
             cls = getattr(module, class_name)
             cls.__init__ = _in_either_order(cls.__init__, *order)

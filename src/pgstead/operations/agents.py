@@ -19,7 +19,7 @@ from pgstead.agent.services.states import FAILED, next_step
 from pgstead.clusters import agents, services
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
 from pgstead.clusters.condition import Problem
-from pgstead.clusters.groups import Groups, group, was_made
+from pgstead.clusters.groups import was_made
 from pgstead.deadline import Question
 from pgstead.engine.plan import MACHINE, RUNNING, Action, Plan
 from pgstead.engine.resource import Present, Recorded
@@ -66,9 +66,9 @@ class Seen:
 def look(session: Session) -> Seen:
     """Ask etcd; for a standalone server, its machine."""
     recorded = session.state.recorded()
-    if not session.platform.has_servers or not recorded:
+    if not recorded:
         return Seen()
-    groups = _groups(session)
+    groups = session.live_groups
     found: dict[str, AgentStatus] = {}
     events: list[AgentEvent] = []
     for scope in groups.patroni.values():
@@ -98,10 +98,6 @@ def _standalone(session: Session, known: Recorded) -> AgentStatus:
     if state == STOPPED:
         return AgentStatus(False)
     return agents.status_from(platform.reach(name).read(f"{NOTES}/presence") or '{"tasks": {}}')
-
-
-def _groups(session: Session) -> Groups:
-    return group(session.machines, session.materials.server_passwords)
 
 
 def _once_running(session: Session, names: Collection[str], seconds: float) -> Seen:
@@ -188,7 +184,7 @@ def _readiness(session: Session, seen: Seen, status: Status) -> Iterator[str]:
     clusters = session.blueprint.timings if _may_fail_over(session) else ()
     for cluster in clusters:
         name = f"{cluster.scope}: " if len(clusters) > 1 else ""
-        members = _groups(session).patroni[cluster.scope].members
+        members = session.groups.patroni[cluster.scope].members
         if why := FOLLOWS if status.follows else obstacle(cluster.settings):
             yield f"{name}no fast failover: {why}"
         elif not any(one in seen.agents for one in members):
@@ -223,7 +219,7 @@ def offered(session: Session, plan: Plan) -> Plan:
     updated = {one.address for one in plan.pending if one.action is Action.UPDATE}
     told: dict[str, str] = {}
     for cluster in session.blueprint.timings if recorded else ():
-        names = list(_groups(session).patroni[cluster.scope].members)
+        names = list(session.groups.patroni[cluster.scope].members)
         made = [name for name in names if was_made(recorded.get(f"{MACHINE}.{name}"))]
         if not made or any(has_agent(session.state.recorded(), name) for name in names):
             continue
@@ -246,7 +242,7 @@ def _new_guards(session: Session, plan: Plan) -> dict[str, str]:
     told = {}
     for cluster in session.blueprint.timings if gaining else ():
         replication = cluster.settings.replication
-        members = (f"{MACHINE}.{name}" for name in _groups(session).patroni[cluster.scope].members)
+        members = (f"{MACHINE}.{name}" for name in session.groups.patroni[cluster.scope].members)
         first = next((address for address in members if address in gaining), None)
         if first and replication and replication.synchronous and replication.strict:
             told[first] = GUARD_OFFER
@@ -310,7 +306,7 @@ def without_fast_failover(session: Session, cluster: ClusterTimings) -> str:
     if not _may_fail_over(session):
         why = "the platform local has a sentinel instead"
     elif not why and session.is_idle:
-        seen, members = look(session), _groups(session).patroni[cluster.scope].members
+        seen, members = look(session), session.groups.patroni[cluster.scope].members
         able = {name for name, one in seen.agents.items() if FAILOVER in one.tasks}
         why, when = _unready(seen, (name for name in members if name in able)), " now"
     if not why:

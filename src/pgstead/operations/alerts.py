@@ -18,7 +18,7 @@ from pgstead.alerts.sender import send
 from pgstead.alerts.senders import TEST_SECONDS, ClusterSender, Sender, senders
 from pgstead.clusters import agents
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.groups import PatroniScope, group
+from pgstead.clusters.groups import PatroniScope
 from pgstead.errors import ClientError, NotReady, PgsteadError, SpecError
 from pgstead.modules.agent.alerts import recipient_of
 from pgstead.operations.session import open_session
@@ -104,7 +104,7 @@ def _where(session: Session, machine: str) -> str:
 
 
 def _senders(session: Session) -> list[Sender]:
-    return senders(session.platform, group(session.machines, session.materials.server_passwords))
+    return senders(session.platform, session.groups)
 
 
 def _is_set_up(session: Session, sender: Sender) -> bool:

@@ -11,7 +11,7 @@ from pgstead.clusters import client_impact
 from pgstead.clusters.client_impact import Cluster, Pooling, Running, Stops
 from pgstead.clusters.client_waits import client_waits
 from pgstead.clusters.drain import drain_seconds
-from pgstead.clusters.groups import Groups, PatroniScope, group, those_made
+from pgstead.clusters.groups import Groups, PatroniScope, those_made
 from pgstead.clusters.patroni import sites
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.config import needing_restart
@@ -38,7 +38,7 @@ def with_restarts(session: Session, plan: Plan) -> Plan:
 
     These are for parameters of extensions, those that are removed, and those of ALTER SYSTEM.
     """
-    scopes = _groups(session).patroni.values() if session.platform.has_servers else ()
+    scopes = session.live_groups.patroni.values()
     owners = {address: one for one in scopes for address in (one.address, one.postgres_address)}
     changes = (
         _with_restarts(change, owners[change.address]) if change.address in owners else change
@@ -75,7 +75,7 @@ def _is_in_effect(difference: Difference, scope: PatroniScope) -> bool:
 
 def arranged(session: Session, plan: Plan) -> Plan:
     """The plan in the order that interrupts clients least, with what they notice of each change."""
-    running = Running(_groups(session), has_new_authority=session.materials.signs_anew())
+    running = Running(session.groups, has_new_authority=session.materials.signs_anew())
     if any(map(_may_restart, plan.pending)):
         running = _asked(session, plan, running)
     plan = in_order(plan, [(one.scope, one.restarts) for one in running.clusters])
@@ -84,7 +84,7 @@ def arranged(session: Session, plan: Plan) -> Plan:
 
 def of_upgrade(session: Session, stops: Stops) -> tuple[Impact, ...]:
     """What clients notice when these services get new programs; PgBouncer may not have to stop."""
-    running = _asked(session, Plan(()), Running(_groups(session)))
+    running = _asked(session, Plan(()), Running(session.groups))
     stops = {
         name: services if name in running.fragile_poolers else services - {pgbouncer.SERVICE}
         for name, services in stops.items()
@@ -144,10 +144,6 @@ def _why_slow(session: Session, scope: PatroniScope, leader: str) -> str:
     if SOFTWARE in known.values:
         return "pgstead cannot reach the leader's machine"
     return "the leader still has the files of an earlier pgstead"
-
-
-def _groups(session: Session) -> Groups:
-    return group(session.machines, session.materials.server_passwords)
 
 
 def _views(session: Session, groups: Groups) -> Iterator[tuple[PatroniScope, View]]:

@@ -55,7 +55,8 @@ def destroy(
             _check_backups(session)
         data = Data.DELETE if delete_data else Data.KEEP
         recorded = session.state.recorded()
-        asking.warn((*session.unadopted, *other_site.before_destroying(session)))
+        lost_state = session.ownership.lost_state_warnings
+        asking.warn((*lost_state, *other_site.before_destroying(session)))
         asking.warn(_of_import(session))
         providers = _providers(session)
         made = _side_by_side(make_plan((), recorded, observe(recorded, providers)))
@@ -92,7 +93,7 @@ def destroy(
 
 
 def _of_import(session: Session) -> tuple[str, ...]:
-    if (record := session.importing.load()) is None:
+    if (record := session.journal.importing.load()) is None:
         return ()
     first = (
         "an import is not finished: `pgstead import --back` first leaves its source open, with all"
@@ -111,7 +112,7 @@ def _hold_agents(session: Session) -> None:
         # A session of its own: the materials that the file's machines need must not be saved.
         other = replace(session)
         other.platform = session.platform
-        session.closing.enter_context(other.agents_held("destroy"))
+        session.closing.enter_context(other.holds.agents("destroy"))
 
 
 def _archive_last_writes(session: Session, made: Plan) -> tuple[str, ...]:

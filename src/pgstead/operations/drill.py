@@ -322,7 +322,7 @@ def _setup(
     """
     session.must_exist()
     refuse_following(session, "it takes none of the writes that a drill measures")
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = session.groups
     agents = DrilledAgents(groups, scope_of(groups))
     stop = Stop()
 
@@ -374,7 +374,7 @@ def _setup(
         trouble,
         tell,
         stop,
-        lambda: session.sentinels_held(DRILL),  # not the agents: that would delay their failover
+        lambda: session.holds.sentinels(DRILL),  # not the agents: that would delay their failover
         lambda since: sorted((*_done(session, since), *agents.events(since))),
         patience,
         start_for,
@@ -401,7 +401,7 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
 
     def promote(one: Pair) -> None:
         work = Promotion(one)
-        with both[0].agents_held(DRILL), both[1].agents_held(DRILL):
+        with both[0].holds.agents(DRILL), both[1].holds.agents(DRILL):
             work.plan()
             for step in work.steps():
                 for session in both:
@@ -410,7 +410,7 @@ def _swapping(pair: Pair, wanted: Wanted, tell: Callable[[str], None]) -> tuple[
 
     @contextmanager
     def held() -> Iterator[None]:
-        with both[0].sentinels_held(DRILL), both[1].sentinels_held(DRILL):
+        with both[0].holds.sentinels(DRILL), both[1].holds.sentinels(DRILL):
             yield
 
     if why := trouble():
@@ -451,16 +451,17 @@ def _done(session: Session, since: datetime) -> list[tuple[datetime, str]]:
 
 def _cluster(session: Session) -> DrilledCluster:
     """Look at the cluster. Raises `NotReady` or `ClientError` if that is not possible."""
-    groups = group(session.machines, session.materials.server_passwords, session.platform)
-    found = look(session.platform, groups, session.broken)
-    return replace(found, share_notes=session.shared_damage.write) if session.sharing else found
+    groups = session.groups_with_reach
+    found = look(session.platform, groups, session.journal.damage_file)
+    share_notes = session.journal.shared_damage.write
+    return replace(found, share_notes=share_notes) if session.sharing else found
 
 
 def _endpoints(session: Session) -> Endpoints:
     found = connections(session)
     primary = found[Target.PRIMARY]
     replica = found.get(Target.REPLICA)
-    scope = scope_of(group(session.machines))
+    scope = scope_of(session.groups)
     members = {
         name: Endpoint([(member.address, member.port)]) for name, member in scope.members.items()
     }

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pgstead.clusters.etcd.defrag import Holder, free_space, observe
-from pgstead.clusters.groups import EtcdCluster, group
+from pgstead.clusters.groups import EtcdCluster
 from pgstead.errors import SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
@@ -44,7 +44,7 @@ def defrag(
     with open_session(file, command="etcd defrag") as session:
         session.must_exist()
         clusters = _clusters(session)
-        session.hold_agents("etcd defrag")
+        session.holds.hold_agents("etcd defrag")
         return stoppable(
             lambda: tuple(_one(session, cluster, say) for cluster in clusters),
             message="interrupted: some members may not be defragmented yet, or still have an alarm",
@@ -54,7 +54,7 @@ def defrag(
 
 
 def _clusters(session: Session) -> Sequence[EtcdCluster]:
-    found = tuple(group(session.machines, session.materials.server_passwords).etcd.values())
+    found = tuple(session.groups.etcd.values())
     if not found:
         raise SpecError(f"the stack {session.stack.name} has no etcd")
     return found

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pgstead.clusters.etcd.membership import quorum
 from pgstead.clusters.etcd.view import look
-from pgstead.clusters.groups import EtcdCluster, group
+from pgstead.clusters.groups import EtcdCluster
 from pgstead.engine.resource import Data, Observed, Step, Steps, Unknown
 from pgstead.errors import Refused
 from pgstead.modules.etcd_server.machine import CONFIGURATION
@@ -53,7 +53,7 @@ def recover(
     """
     with open_session(file, command=_COMMAND) as session:
         session.use_running()
-        clusters = group(session.machines, session.materials.server_passwords).etcd
+        clusters = session.groups.etcd
         planned = plan_recovery(clusters, session.observe())
         require_no_quorum(clusters[planned.cluster], planned.survivor)
         if not accept(planned):

@@ -15,7 +15,7 @@ from pgstead.agent.failover.proof import without_lone_stray
 from pgstead.agent.failover.succession import furthest_candidate
 from pgstead.agent.patroni.discarded_wal import KEPT_DAYS
 from pgstead.clusters.agents import etcd_of
-from pgstead.clusters.groups import api, group
+from pgstead.clusters.groups import api
 from pgstead.clusters.patroni.succession import Succession, give_leader_key, read_succession
 from pgstead.errors import ClientError, NotReady, Refused, SpecError
 from pgstead.operations.alerts import note_accepted_loss
@@ -71,7 +71,7 @@ def failover(
     """
     with open_session(file, command="failover") as session:
         session.use_running()
-        groups = group(session.machines, session.materials.server_passwords)
+        groups = session.groups
         members = patroni_members(session)
         named = next((member for member in members if member.name == to), members[0])
         scope = groups.patroni[named.scope]
@@ -90,7 +90,7 @@ def failover(
             raise Refused(f"promoting {plan.candidate} may lose acknowledged commits", hint=hint)
         if not accept(plan):
             return None
-        session.hold_agents("failover")
+        session.holds.hold_agents("failover")
         began = time.monotonic()
         candidate = next(member for member in members if member.name == plan.candidate)
 

@@ -103,7 +103,7 @@ def run_steps(
             journal.step_ended(number)
         return (resource,)
 
-    session.hold_agents(command)
+    session.holds.hold_agents(command)
     stoppable(
         lambda: run_recorded(session, command, work, summary), message=message, hint=hint, tell=tell
     )

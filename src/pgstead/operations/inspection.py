@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import partial
 
 from pgstead import deadline
-from pgstead.clusters.groups import group
 from pgstead.clusters.inspection import activity as _activity
 from pgstead.clusters.inspection import queries as _queries
 from pgstead.clusters.inspection import tables as _tables
@@ -227,10 +226,10 @@ def _servers(session: Session, machine: str | None) -> list[Server]:
     previous = session.materials.server_passwords
     found = [
         Server(name, target, previous)
-        for target in targets(group(session.machines, previous)).values()
+        for target in targets(session.live_groups).values()
         for name in target.servers
     ]
-    if not found or not session.platform.has_servers:
+    if not found:
         raise NotReady(f"the stack {session.stack.name} runs no PostgreSQL server")
     named = [one for one in found if machine in (None, one.machine)]
     if not named:

@@ -17,11 +17,18 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from pydantic_core import to_jsonable_python
 
+from pgstead.agent.patroni.lost_slots import BY_RESTORE
+from pgstead.clusters.postgres import spared
+from pgstead.clusters.postgres.spared import Spared
 from pgstead.engine.state.records import decode
 from pgstead.errors import Refused
 
 if TYPE_CHECKING:
+    from pgstead.drills.faults.repair import Repairs
     from pgstead.engine.state.store import State
+    from pgstead.operations.backups import etcd_restore, restore_plan
+    from pgstead.operations.imports import record as import_record
+    from pgstead.operations.upgrades import members
 
 T = TypeVar("T")
 
@@ -31,6 +38,9 @@ NAMES = ("restore", "filling", "etcd-restore", "upgrade", "restore-points")
 FORMAT = 1
 """Of all records. It rises when a field gets another meaning."""
 
+DAMAGE_FILE = "broken.json"
+
+_NEVER_BLOCKED = "destroy"
 _HEADER = ".header"
 _NO_HEADER = {"format": 1, "release": "0.3.0 or earlier"}
 
@@ -189,6 +199,106 @@ class Work(Entry, Generic[T]):
         header = None if content is None else {"format": FORMAT, "release": _release()}
         self.state.note_all({self.name: content, self.name + _HEADER: header})
         self._file.unlink(missing_ok=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Journal:
+    """All entries of one stack. Messages name the `stack` and its `file`."""
+
+    state: State
+    folder: Path
+    stack: str
+    file: Path
+
+    def entry(self, name: str) -> Entry:
+        """An entry that is none of the `KINDS`, and so blocks no command."""
+        return Entry(self.state, self.folder, name)
+
+    def _work(self, name: str) -> Work[Any]:
+        return Work(self.state, self.folder, name)
+
+    @property
+    def restoring(self) -> Work[restore_plan.Restoring]:
+        """The plan of a restore, until it is done."""
+        return self._work("restore")
+
+    @property
+    def filling(self) -> Work[restore_plan.Restores]:
+        """The data that still has to be restored into new machines."""
+        return self._work("filling")
+
+    @property
+    def restoring_etcd(self) -> Work[etcd_restore.Restoring]:
+        """The goal of a restore of etcd, until it is done."""
+        return self._work("etcd-restore")
+
+    @property
+    def upgrading(self) -> Work[members.Upgrading]:
+        """The progress of a major upgrade, until it is done."""
+        return self._work("upgrade")
+
+    @property
+    def importing(self) -> Work[import_record.Record]:
+        """An import, until it is finished or undone (`operations.imports`)."""
+        return self._work("import")
+
+    @property
+    def unfinished(self) -> Mapping[str, Refused]:
+        """Why other commands have to wait, by the command that finishes what was interrupted.
+
+        A record that cannot be read is there by its name if no command finishes it.
+        """
+        errors: dict[str, Refused] = dict(unreadable(self.state, self.folder))
+        interrupted = {
+            kind.ended_by[0]: errors.pop(name, kind.refusal(self.stack, self.file))
+            for name, kind in KINDS.items()
+            if kind.ended_by and self._work(name).exists()
+        }
+        return interrupted | errors
+
+    def must_be_finished(self, command: str) -> None:
+        """Raise `Refused` while unfinished work blocks the command, or a record is unreadable."""
+        for _, error in unreadable(self.state, self.folder):
+            raise error
+        for name, kind in KINDS.items():
+            waits = command not in kind.ended_by if kind.ended_by else command in kind.blocks
+            if waits and command != _NEVER_BLOCKED and self._work(name).exists():
+                raise kind.refusal(self.stack, self.file)
+
+    @property
+    def spared(self) -> Mapping[str, Spared]:
+        """By server, the objects that a restore brought back and the stack file must not remove."""
+        with suppress(Unreadable):  # `unfinished` names it, and no command changes the stack then
+            return self._work(spared.ENTRY).load() or {}
+        return {}
+
+    def spare(self, noted: Mapping[str, Spared]) -> None:
+        """Record what is `spared` from now on."""
+        left = {name: kept for name, kept in noted.items() if kept != Spared()}
+        self._work(spared.ENTRY).write(left or None)
+
+    @property
+    def lost_slots(self) -> tuple[str, ...]:
+        """A sentence for each replication slot that a standalone server lost in a restore."""
+        from pgstead.agent.alerts.problems import lost_words  # noqa: PLC0415 - start-up time
+
+        names = (name for kept in self.spared.values() for name in kept.slots)
+        return tuple(lost_words(name, BY_RESTORE) for name in names)
+
+    @property
+    def damage_file(self) -> Path:
+        """The file in which a drill notes what it breaks, until it is repaired."""
+        return self.folder / DAMAGE_FILE
+
+    @property
+    def shared_damage(self) -> Work[Repairs]:
+        """A copy of `damage_file` for other computers, if the state is kept with the cluster."""
+        return self._work("damage")
+
+    @property
+    def has_damage(self) -> bool:
+        """Whether a drill has broken something and not repaired it. The drill may still run."""
+        return self.damage_file.exists() or self.shared_damage.exists()
 
 
 def unreadable(state: State, folder: Path) -> Iterator[tuple[str, Unreadable]]:

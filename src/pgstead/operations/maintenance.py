@@ -25,7 +25,7 @@ from pgstead.clusters.drain import await_leaving, drained, seconds_waited
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.etcd.view import glance, peer_url
-from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, group, layers
+from pgstead.clusters.groups import EtcdCluster, Groups, PatroniScope, layers
 from pgstead.clusters.patroni import rolling_restart, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
@@ -101,7 +101,7 @@ def begin(
                 f"pgstead runs on {host} itself, and would end with it",
                 hint=f"run `pgstead maintenance {file} {host}`, reboot, then run it with --end",
             )
-        groups = group(session.machines, session.materials.server_passwords, session.platform)
+        groups = session.groups_with_reach
         _check(groups, machines)
         planned = _planned(session, groups, host, machines)
         if not accept(planned):

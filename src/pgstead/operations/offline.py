@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, cast
 from pgstead.errors import Unreachable
 from pgstead.modules.base import Facts
 from pgstead.operations.session import Session
+from pgstead.operations.session.ownership import Ownership
 from pgstead.spec import interpolate
 from pgstead.spec.hosts import HostsPlatform as HostsSettings
 from pgstead.spec.models import is_address
@@ -91,8 +92,8 @@ class _Offline(Session):
         del ask, member
 
     @cached_property
-    def _unrecorded(self) -> str:
-        return ""
+    def ownership(self) -> Ownership:
+        return Ownership(self, offline=True)
 
     def _survey(self, _names: Sequence[str]) -> Survey:
         """The hosts' DNS names resolve to placeholders that agree with the file's addresses."""

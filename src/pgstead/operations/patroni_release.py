@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from pgstead.clusters.groups import PatroniScope, group, status_of, those_made
+from pgstead.clusters.groups import PatroniScope, status_of, those_made
 from pgstead.clusters.upgrades import versions
 from pgstead.membership import PatroniMember
 from pgstead.modules.parts.software import numbers
@@ -28,7 +28,7 @@ def remember_patroni(session: Session) -> None:
         return
     session.settle_addresses()
     materials = session.materials
-    for scope in group(session.machines).patroni.values():
+    for scope in session.groups.patroni.values():
         if not any(_has_venv(session, name) for name in scope.members):
             continue
         version_key, folder_key = (
@@ -47,7 +47,7 @@ def remember_patroni(session: Session) -> None:
         for key, value in ((version_key, version), (folder_key, folder)):
             if value is not None and value != materials.recall(key):
                 materials.remember(key, value)
-                session.build_anew()
+                session.invalidate("machines")
 
 
 def _has_venv(session: Session, machine: str) -> bool:

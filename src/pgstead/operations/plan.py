@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from pgstead.clusters.groups import group
 from pgstead.clusters.losses import Loss, losses
 from pgstead.clusters.upgrades import fallback
 from pgstead.engine.compare import leave_out, make_plan
@@ -57,7 +56,7 @@ def make(session: Session, *, recreate: Collection[str] = ()) -> Plan:
     """
     from pgstead.operations import client_impact  # noqa: PLC0415 - start-up time
 
-    session.must_have_state()
+    session.ownership.must_have_state()
     discovery.read_other(session)
     tuning.measure(session)
     discovery.inherit(session)
@@ -118,7 +117,7 @@ def concerns_backups(session: Session) -> bool:
 
 def _check_replication(session: Session) -> None:
     """Warn if the members of a cluster are on machines between which replication is unsafe."""
-    for scope in group(session.machines).patroni.values():
+    for scope in session.groups.patroni.values():
         addresses = [session.machine(name).address for name in scope.members]
         if len(addresses) > 1 and (words := session.facts.replication_warning(addresses)):
             session.warn(words)
@@ -127,7 +126,7 @@ def _check_replication(session: Session) -> None:
 def _check_certificates(session: Session, plan: Plan) -> None:
     """Raise `SpecError` if the members of a new cluster could not ask each other in an election."""
     created = {change.address for change in plan.pending if change.action is Action.CREATE}
-    for scope in group(session.machines).patroni.values() if created else ():
+    for scope in session.groups.patroni.values() if created else ():
         is_new = all(f"{MACHINE}.{name}" in created for name in scope.members)
         for name in scope.members if is_new else ():
             strict = session.facts.verifies_strictly()
@@ -184,16 +183,14 @@ def _check_renewed(session: Session, plan: Plan, recreate: Collection[str]) -> N
     """Raise `Refused` if data could be lost because a cluster starts from nothing."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
-    if session.platform.has_servers:
-        plan_checks.check_renewed(group(session.machines), plan, recreate)
+    plan_checks.check_renewed(session.live_groups, plan, recreate)
 
 
 def _check_joining(session: Session, plan: Plan) -> None:
     """Raise `Refused` if members should join an etcd that cannot accept any now."""
     from pgstead.clusters import plan_checks  # noqa: PLC0415 - seldom
 
-    if session.platform.has_servers:
-        plan_checks.check_joining(group(session.machines, session.materials.server_passwords), plan)
+    plan_checks.check_joining(session.live_groups, plan)
 
 
 def footprint(session: Session) -> Footprint | None:

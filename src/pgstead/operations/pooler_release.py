@@ -73,7 +73,7 @@ def _unfit(session: Session, machine: Machine) -> str:
         problem = error.message
     if problem is not None:
         warning = f"{machine.name}: could not check its PgBouncer: {problem}"
-        session.tried[warning] = warning
+        session.warn(warning)
         return ""
     match done.stdout.split():
         case ["installed", release]:

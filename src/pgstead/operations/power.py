@@ -36,8 +36,8 @@ def stop(
         names = _named(session, machine)
         if not accept(names):
             return ()
-        session.hold_agents("stop")
-        groups = group(session.machines, session.materials.server_passwords, session.platform)
+        session.holds.hold_agents("stop")
+        groups = session.groups_with_reach
         for scope in groups.patroni.values():
             if session.platform.has_servers and scope.members.keys() & names:
                 with suppress(ClientError, NotReady):  # at its start, Patroni drops unknown slots
@@ -71,7 +71,7 @@ def start(file: Path, machine: str | None, *, tell: Tell = nobody) -> tuple[str,
         resting = session.resting
         names = tuple(name for name in _named(session, machine) if name not in resting)
         missing = missing_disks(session, names)
-        session.hold_agents("start")
+        session.holds.hold_agents("start")
         if missing:
             others = tuple(name for name in names if name not in missing)
             order = _layers(session, others)

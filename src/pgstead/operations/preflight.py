@@ -14,7 +14,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 from zoneinfo import available_timezones
 
-from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import provider as postgres
 from pgstead.computer import is_linux
 from pgstead.engine.plan import EXTENSIONS, MACHINE, PACKAGE, SETUP, Action, Change, Plan
@@ -285,7 +284,7 @@ def check_roles(session: Session, plan: Plan) -> None:
     A server that is still to be made may come with data, and so with roles: that is a warning.
     """
     changing = {change.address: change.action for change in plan.pending}
-    for address, target in postgres.targets(group(session.machines)).items():
+    for address, target in postgres.targets(session.groups).items():
         named = list(_undeclared(target.access))
         if not named or address not in changing:
             continue
@@ -305,7 +304,8 @@ def check_roles(session: Session, plan: Plan) -> None:
                 "\n".join(lines), hint="Nothing was changed. Correct it, or add it to `roles`."
             )
         if changing[address] is Action.CREATE:
-            session.tried.update({line: line for line in lines})
+            for line in lines:
+                session.warn(line)
 
 
 def _undeclared(access: PostgresAccess) -> Iterator[tuple[TreePath, str]]:
@@ -371,7 +371,7 @@ def _lacking(session: Session, server: ServerSettings) -> list[str]:
         ]
     except PlatformError as error:
         words = f"{server.machine}: could not check its extensions: {error.message}"
-        session.tried[words] = words
+        session.warn(words)
         return []
 
 

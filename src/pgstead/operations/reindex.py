@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import collations
 from pgstead.clusters.postgres.provider import targets
 from pgstead.errors import NotReady
@@ -28,7 +27,7 @@ def reindex(
         session.must_exist()
         refuse_following(session, "its indexes are those of that site")
         previous = session.materials.server_passwords
-        servers = targets(group(session.machines, previous)).values()
+        servers = targets(session.groups).values()
         found = [each for one in servers for each in collations.outdated(one, previous)]
         count = sum(len(each.indexes) for each in found)
         if any(each.collations for each in found) and not accept(count):

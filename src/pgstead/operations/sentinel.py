@@ -75,7 +75,7 @@ def watch(session: Session, *, tell: Tell = nobody) -> None:
     def work() -> None:
         if not me:
             pause(threading.TIMEOUT_MAX)
-        hold = StateHold(session.state, FileHold(session.sentinel_hold))
+        hold = StateHold(session.state, FileHold(session.holds.sentinel_lock))
         platform = ReconnectingPlatform(session.new_platform)
         patience = {"power_seconds": HOST_SECONDS} if _sees_hosts(session) else {}
         watch(found[0], platform, hold, Log(log_file(session)), me, **patience)

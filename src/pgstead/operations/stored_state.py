@@ -42,7 +42,7 @@ def store(session: Session) -> tuple[str, ...]:
         return ()
     # Without a PostgreSQL there is no machine to store it; or its data is still to come.
     chosen = servers(session)
-    if not chosen or session.filling.exists():
+    if not chosen or session.journal.filling.exists():
         return ()
     is_new = read_file(session.client_folder / STORED) is None
     repositories, warnings = repositories_of(session), []
@@ -62,7 +62,7 @@ def store(session: Session) -> tuple[str, ...]:
 
 def about_sharing(session: Session) -> tuple[str, ...]:
     """After `up`: say once what to keep, or end the sharing if the stack file says so."""
-    sharing, told = session.sharing, session.journal("told-passphrase")
+    sharing, told = session.sharing, session.journal.entry("told-passphrase")
     if sharing is not None and session.stack.state.shared is False:
         told.clear()
         sharing.withdraw(for_good=True)

@@ -56,7 +56,7 @@ def switchover(
         warning = f" (it {NEEDS_REINDEX})" if differing.issuperset(candidates) else ""
         if not accept(leader.name, words + warning):
             return None
-        session.hold_agents("switchover")
+        session.holds.hold_agents("switchover")
         named = "" if to is None and _may_choose(view) else candidates[0]
         done = stoppable(
             lambda: _switch(scope, leader.name, named),

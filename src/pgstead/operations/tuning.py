@@ -43,7 +43,7 @@ def measure(session: Session) -> None:
     session.is_measured = True  # what was shown in a plan holds for the whole command
     for owner, shares in _changed_shares(session).items():
         keep_shares(session.materials, owner, shares)
-        session.build_anew()
+        session.invalidate("machines")
 
 
 def after_resizing(session: Session, applied: Plan) -> tuple[str, ...]:
@@ -71,7 +71,7 @@ def _changed_shares(session: Session) -> dict[str, dict[str, Share]]:
         for name in one.machines:
             if name not in now and isinstance(why := asked.get(name), str):
                 words = f"PostgreSQL's settings are not sized to {name}: {why}"
-                session.tried[words] = words
+                session.warn(words)
     return changed
 
 

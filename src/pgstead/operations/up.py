@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pgstead.agent.rebuild.conditions import REBUILD_COMMAND
 from pgstead.clusters.etcd.users import AUTHENTICATION
-from pgstead.clusters.groups import PatroniScope, api, group
+from pgstead.clusters.groups import PatroniScope, api
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.pooler.provider import await_logins
 from pgstead.clusters.recorded_members import with_token
@@ -101,7 +101,7 @@ def up(
         done = replace(
             done, changed=(*done.changed, *at_other_site), left_to_do=(*done.left_to_do, *untold)
         )
-        if session.spared:
+        if session.journal.spared:
             from pgstead.operations.backups.restore_outcome import review  # noqa: PLC0415 - seldom
 
             review(session)
@@ -148,7 +148,7 @@ def _claim_addresses(session: Session) -> bool:
     for name, address in others.items():
         session.materials.address(name, address)
     session.materials.save()
-    session.begin_anew()
+    session.invalidate("addresses")
     for machine in session.machines:
         if machine.address != others.get(machine.name, machine.address):
             raise Refused(
@@ -164,12 +164,14 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     session.materials.save()
     if session.sharing is not None:
         session.sharing.begin()
-        applied_files.note(session.journal(applied_files.ENTRY), session.stack, session.materials)
+        applied_files.note(
+            session.journal.entry(applied_files.ENTRY), session.stack, session.materials
+        )
     if not made.pending and not made.unknown:
         refresh(made, session.state.record)
         _settled(session, made)
         return _result(session, made, ())
-    session.hold_agents("up")
+    session.holds.hold_agents("up")
     before = session.platform.kept()
     session.materials.mark_tried(passwords(session.machines))
     for cluster in made.renewed:
@@ -185,8 +187,7 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
             for scope in _with_new_etcd(session, applied):
                 patroni_steps.log_in_again(session.platform, scope)
             await_serving(session, _in_sight(session, made))
-        if session.platform.has_servers:
-            await_logins(group(session.machines), session.materials.server_passwords)
+        await_logins(session.live_groups, session.materials.server_passwords)
         ready = time.monotonic() - began
         written = first.wait() if first else None
         agents.await_reports(session, made)
@@ -203,7 +204,7 @@ def _with_internal_authority(
     """
     former = _patroni_members(session)
     while session.materials.goes_on() and _reached_all(made):
-        session.read_materials_anew()
+        session.invalidate("materials")
         _await_patroni(_patroni_members(session), accepts=True)
         made = planning.make(session)
         more = _carried_out(session, made, asking, began)
@@ -225,8 +226,8 @@ def _with_internal_authority(
 
 
 def _patroni_members(session: Session) -> list[PatroniMember]:
-    found = (one.membership for one in session.machines if session.platform.has_servers)
-    return [one for one in found if isinstance(one, PatroniMember)]
+    scopes = session.live_groups.patroni.values()
+    return [member for scope in scopes for member in scope.members.values()]
 
 
 def _await_patroni(members: Sequence[PatroniMember], *, accepts: bool) -> None:
@@ -269,7 +270,7 @@ def _new_etcd(made: Plan) -> set[str]:
 
 def _with_new_etcd(session: Session, applied: Sequence[Plan]) -> list[PatroniScope]:
     """That a stopped etcd is empty shows only in the plan after its start."""
-    groups, new = group(session.machines), {name for made in applied for name in _new_etcd(made)}
+    groups, new = session.groups, {name for made in applied for name in _new_etcd(made)}
     clusters = {name for name, one in groups.etcd.items() if one.address in new}
     return [one for one in groups.patroni.values() if one.first.etcd_cluster in clusters]
 

@@ -37,6 +37,9 @@ RENAMED_POSITIONAL = {"pgstead.drills.fault.Fault.refused", "pgstead.drills.faul
 NOT_KEPT = {"pgstead.timings.catalogue.Setting"}
 """Constructors that cannot be kept: 0.2.0 gave fields of the same names another meaning."""
 
+CALLABLE_VALUES = {"pgstead.operations.session.Session.journal"}
+"""Former methods: each is a property whose value takes the old call (test_library_calls.py)."""
+
 
 def entries(release: Path) -> Iterator[tuple[str, str, str, str]]:
     """The module, name, member and parameters of each entry; the last two may be empty."""
@@ -94,7 +97,7 @@ def test_every_name_exists_and_takes_the_same_calls(
             if member and not parameters and member in library.members(thing):
                 continue  # a field without a default is no attribute of its class
             thing = getattr(thing, member) if member else thing
-            if parameters and path not in NOT_KEPT:
+            if parameters and path not in NOT_KEPT | CALLABLE_VALUES:
                 old, new = signature_of(parameters), inspect.Signature(library.parameters(thing))
                 if path in RENAMED_POSITIONAL:
                     new.bind(*positional(old))

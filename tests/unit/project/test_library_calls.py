@@ -5,6 +5,7 @@ import pkgutil
 import re
 from contextlib import ExitStack, nullcontext
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -12,7 +13,7 @@ from pgstead.operations.asking import Asking
 from pgstead.sentinel.holding import FileHold
 from pydantic import TypeAdapter, ValidationError
 
-from pgstead import spec
+from pgstead import _moved, spec
 from pgstead.errors import Refused, SpecError, StateError
 from pgstead.operations import addresses, drafting, drill_ground, platforms, sentinel
 from pgstead.operations.logs import logs
@@ -130,6 +131,50 @@ def test_a_stack_and_a_session_take_the_order_of_either_release(file: Path) -> N
     for stand_ins in (None, mock.Mock()):
         start = (file, stack, None, None, (), None)
         assert Session(*start, stand_ins) == Session(*start, {}, stand_ins)
+
+
+def test_the_members_that_left_the_session_still_work(file: Path) -> None:
+    with open_session(file, command="up") as opened:
+        session: Any = opened
+        for name, member in _moved.DELEGATES["operations.session"]["Session"].items():
+            if isinstance(member, property):
+                getattr(session, name)
+        for name in ("must_be_at_home", "must_have_state", "settle"):
+            assert getattr(session, name)() is None
+        session.hold_agents("up")
+        session.spare({})
+        with session.agents_held("up"), session.sentinels_held("up"):
+            assert session.sentinel_hold == opened.client_folder / "sentinel.hold"
+
+        session.journal("note").write([1])
+        assert opened.journal.entry("note").read() == [1]
+        opened.client_folder.mkdir(exist_ok=True)
+        session.broken.write_text("[]")
+        assert opened.journal.has_damage
+        assert not session.left_broken  # this command has the lock
+        opened.journal.entry("upgrade").write({"unknown": 1})
+        assert session.upgrading.exists()
+        assert list(session.unfinished) == ["upgrade"]
+        with pytest.raises(Refused, match="a major upgrade"):
+            session.must_be_finished("up")
+
+
+@pytest.mark.parametrize(
+    ("method", "dropped"),
+    [
+        ("ask_hosts_anew", {"platform"}),
+        ("build_anew", {"blueprint", "machines", "desired"}),
+        ("begin_anew", {"blueprint", "machines", "desired"}),
+        ("read_materials_anew", {"materials", "blueprint", "machines", "desired"}),
+    ],
+)
+def test_a_session_drops_the_same_parts(file: Path, method: str, dropped: set[str]) -> None:
+    parts = ("desired", "machines", "blueprint", "materials", "platform")
+    with open_session(file, command="up") as session:
+        before = {name: getattr(session, name) for name in parts}
+        getattr(session, method)()
+        assert session.is_built == ("blueprint" not in dropped)
+        assert {name for name in parts if getattr(session, name) is not before[name]} == dropped
 
 
 def test_the_helpers_of_the_first_release_for_stack_files() -> None:

@@ -25,7 +25,7 @@ from pgstead.clusters.backups.etcd_snapshots import (
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root, peer_url, roles, serving
-from pgstead.clusters.groups import EtcdCluster, group
+from pgstead.clusters.groups import EtcdCluster
 from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
 from pgstead.modules.etcd_server.backup import SERVICE, named_for
@@ -118,7 +118,7 @@ def restore(
         session.must_exist()
         refuse_missing(missing_disks(session))
         began = time.monotonic()
-        planned = session.restoring_etcd.load()
+        planned = session.journal.restoring_etcd.load()
         if planned is None:
             if wanted is None:
                 raise SpecError("a restore target is required", hint="--to TIME or --latest")
@@ -181,7 +181,7 @@ def _cluster(session: Session, name: str | None) -> EtcdCluster:
     if found:
         names = ", ".join(one.name for one in found)
         raise SpecError("the stack has several etcd clusters", hint=f"name one: --server {names}")
-    groups = group(session.machines)
+    groups = session.groups
     for scope in groups.patroni.values():
         if scope.first.etcd_cluster and name in (None, scope.first.etcd_cluster):
             raise _of_patroni(scope.first.etcd_cluster, scope.name)
@@ -207,7 +207,7 @@ def _must_not_serve_patroni(session: Session, cluster: EtcdCluster) -> None:
     """Raise `Refused` if the stack's Patroni keeps its keys there, or another one has a leader."""
     with suppress(ClientError):  # it may be down, which is a reason to restore it
         client = as_root(cluster, session.materials.server_passwords)
-        for scope in group(session.machines).patroni.values():
+        for scope in session.groups.patroni.values():
             if client.range(scope.prefix):
                 raise _of_patroni(cluster.name, scope.name)
         for prefix, leads in _patronis(client).items():
@@ -256,11 +256,13 @@ def _changes_since(session: Session, cluster: EtcdCluster, chosen: Snapshot) -> 
 
 def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterator[Step]:
     if not planned.prepared:
-        yield Step("note what is about to be done", partial(session.restoring_etcd.write, planned))
+        yield Step(
+            "note what is about to be done", partial(session.journal.restoring_etcd.write, planned)
+        )
         title = f"unpack the snapshot of {shown(planned.taken)} on every member"
         yield Step(title, partial(_prepare, session, cluster, planned))
         ready = replace(planned, prepared=True)
-        yield Step("note that it is there", partial(session.restoring_etcd.write, ready))
+        yield Step("note that it is there", partial(session.journal.restoring_etcd.write, ready))
     yield Step(
         f"restart etcd cluster {cluster.name} with it", partial(_swap, session, cluster, planned)
     )
@@ -271,7 +273,7 @@ def _steps(session: Session, cluster: EtcdCluster, planned: Restoring) -> Iterat
     yield Step(title, partial(_forget_leaders, session, cluster))
     yield Step("clear alarms of that time", partial(_clear_alarms, session, cluster))
     yield Step("check what etcd says", partial(_check, session, cluster, planned))
-    yield Step("note that it is done", session.restoring_etcd.clear)
+    yield Step("note that it is done", session.journal.restoring_etcd.clear)
 
 
 def _on(machines: Collection[str], work: Callable[[str], object]) -> None:
@@ -316,7 +318,7 @@ def _prepare(session: Session, cluster: EtcdCluster, planned: Restoring) -> None
 def _back(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:
     words = ("back", planned.stamp, f"{KEPT}{planned.stamp}")
     _on(cluster.members, lambda machine: call(session, machine, *words, seconds=LONGEST))
-    session.restoring_etcd.clear()
+    session.journal.restoring_etcd.clear()
 
 
 def _swap(session: Session, cluster: EtcdCluster, planned: Restoring) -> None:

@@ -397,7 +397,7 @@ def beside_new_clusters(session: Session) -> tuple[str, ...]:
     }
     if not new:
         return ()
-    if session.filling.exists():
+    if session.journal.filling.exists():
         places.note_systems(session, new.values(), empty=True)
         return ()
     try:

@@ -84,7 +84,7 @@ def _release(session: Session, machine: Machine) -> str | None:
         said = session.platform.reach(machine.name).run(words, timeout=SECONDS).stdout
     except PlatformError as error:
         warning = f"{machine.name}: could not check its pgBackRest: {error.message}"
-        session.tried[warning] = warning
+        session.warn(warning)
         return None
     kind, _, value = said.strip().partition(" ")
     return versions.OF_RELEASE.get(value) if kind == "system" else value or None

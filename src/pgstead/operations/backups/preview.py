@@ -62,7 +62,7 @@ def previewed(
     Raises `NotReady` if that moment is not reached, or there is no room for another copy.
     """
     with open_session(file) as session:
-        session.must_be_at_home()
+        session.ownership.must_be_original()
         session.must_exist()
         planned = make_plan(session, replace(wanted, overwrite=True))
         target = only_target(session, planned.target)

@@ -195,7 +195,7 @@ def _confirmed(session: Session, plan: Plan, name: str, place: Place) -> Iterato
         hint = f"the servers run, but without {without}; correct that, and run `pgstead up` again"
         error = _unwritable(place, problems, hint)
         is_outage = once_could and not good and _UNSHARED not in error.message
-        if not is_outage and not session.filling.exists():
+        if not is_outage and not session.journal.filling.exists():
             raise error
         yield error.message
 

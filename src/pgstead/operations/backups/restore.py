@@ -28,7 +28,7 @@ from pgstead.clusters.backups import calls
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.backups.timelines import shown
 from pgstead.clusters.etcd.view import as_root
-from pgstead.clusters.groups import PatroniScope, api, group, status_of
+from pgstead.clusters.groups import PatroniScope, api, status_of
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.outside_etcd import as_patroni
 from pgstead.clusters.patroni.rebuild_steps import wait_copied
@@ -159,7 +159,7 @@ def carry_out(
 ) -> Restored:
     """Do what is planned, or what is left of it. Seconds are counted from `began`."""
     target = only_target(session, planned.target)
-    run = _Run(session, target, planned, stopped=session.restoring.exists())
+    run = _Run(session, target, planned, stopped=session.journal.restoring.exists())
     try:
         run_steps(
             session,
@@ -175,7 +175,7 @@ def carry_out(
         if run.stopped:
             raise
         _take_back(run)
-        session.restoring.clear()
+        session.journal.restoring.clear()
         raise Interrupted(
             f"interrupted: nothing was stopped, and {target.name} is as it was",
             hint="run the same command again to restore it",
@@ -187,19 +187,19 @@ def carry_out(
 
 def unfinished(session: Session) -> Restoring | None:
     """What an interrupted restore was about to do."""
-    return session.restoring.load()
+    return session.journal.restoring.load()
 
 
 def note(session: Session, planned: Restoring) -> None:
     """Note what is about to be done, for the next run to finish."""
-    session.restoring.write(planned)
+    session.journal.restoring.write(planned)
 
 
 def _steps(run: _Run) -> Iterator[Step]:
     session, target, planned = run.session, run.target, run.planned
     first = planned.machine
     if not planned.recovered:
-        if not session.filling.exists():
+        if not session.journal.filling.exists():
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
         yield Step("note what is about to be done", partial(note, session, planned))
@@ -219,7 +219,7 @@ def _steps(run: _Run) -> Iterator[Step]:
     yield Step(title, partial(settle, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
     yield Step("remove what is no longer needed", cleaning)
-    yield Step("note that it is done", session.restoring.clear)
+    yield Step("note that it is done", session.journal.restoring.clear)
 
 
 def _steps_of_data(run: _Run) -> Iterator[Step]:
@@ -444,7 +444,7 @@ def _password(role: Role) -> str:
 
 def postgres_of(session: Session, target: Servers) -> postgres.Target:
     """Its servers, and the roles that they should have."""
-    groups = group(session.machines, session.materials.server_passwords, session.platform)
+    groups = session.groups_with_reach
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 
@@ -472,7 +472,7 @@ def _undone(run: _Run) -> Iterator[None]:
                 state = "it was started with its former data, and has no leader yet"
             for machine in run.others:
                 start_servers(session, machine, target.service)
-        session.restoring.clear()
+        session.journal.restoring.clear()
         raise NotReady(
             f"{target.name} was not restored; {state}: {error.message}",
             hint=error.hint or "`pgstead backups` shows what can be restored",
@@ -501,7 +501,7 @@ def _forget(session: Session, target: Servers, planned: Restoring) -> None:
 def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:
     """The etcd that keeps who leads, as root; None if it is not the stack's."""
     previous = session.materials.server_passwords
-    cluster = group(session.machines, previous).etcd.get(scope.first.etcd_cluster or "")
+    cluster = session.groups.etcd.get(scope.first.etcd_cluster or "")
     return None if cluster is None else as_root(cluster, previous)
 
 

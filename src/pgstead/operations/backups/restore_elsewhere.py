@@ -82,7 +82,7 @@ def copy(
         with open_session(new, command=RESTORE) as session:
             if session.state.recorded():  # a colleague's, whose state has come from its machines
                 raise SpecError(f"there is a stack called {name} already: see {new}")
-            session.filling.write(plans)
+            session.journal.filling.write(plans)
     return finish(new, talk)
 
 
@@ -161,7 +161,8 @@ def _repository_of(session: Session, place: places.Place) -> str | None:
 def is_up(file: Path) -> bool:
     """Whether the stack has machines, other than those that still wait for their data."""
     with open_session(file) as session:
-        waits = session.filling.load() is not None and session.restoring.load() is None
+        journal = session.journal
+        waits = journal.filling.load() is not None and journal.restoring.load() is None
         return bool(session.state.recorded()) and not waits
 
 
@@ -191,8 +192,8 @@ def bring_back(
                 if repositories_of(session, wanted.repository) == (wanted.repository,):
                     only = places.all_wanted(session)[str(wanted.repository)]
                     goal |= {"place": places.position_of(session, only), "continues": False}
-                plans = session.filling.load() or ()
-                session.filling.write([replace(planned, **goal) for planned in plans])
+                plans = session.journal.filling.load() or ()
+                session.journal.filling.write([replace(planned, **goal) for planned in plans])
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
@@ -223,7 +224,7 @@ def bring_back(
             for name, one in picked.items()
         )
         session.materials.save()
-        session.filling.write(lost)
+        session.journal.filling.write(lost)
     return finish(file, talk)
 
 
@@ -235,7 +236,7 @@ def _prefer_versions(session: Session, picked: Mapping[str, Found]) -> None:
         if target.name in picked and (major := picked[target.name].cluster.version):
             session.materials.forget(materials_key(owner))
             session.materials.remember(backups_key(owner), major)
-    session.begin_anew()
+    session.invalidate("addresses")
 
 
 def _check_has_backups(session: Session) -> None:
@@ -258,7 +259,7 @@ def _check_leads(session: Session) -> None:
 def _check_empty(session: Session, found: Sequence[Found]) -> None:
     """Raise `Refused` if the stack has data, running or kept."""
     name, file = session.stack.name, session.file
-    if session.filling.exists():
+    if session.journal.filling.exists():
         return
     if session.state.recorded():
         there = f"; there are backups of:{inventory.listed(found)}" if found else ""
@@ -392,7 +393,7 @@ def is_filling(file: Path) -> bool:
     if not file.exists():
         return False
     with open_session(file) as session:
-        return session.filling.load() is not None
+        return session.journal.filling.load() is not None
 
 
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
@@ -400,28 +401,28 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
     began = time.monotonic()
     done: list[Restored] = []
     with open_session(file) as session:
-        needs_machines = session.filling.load() and not session.restoring.exists()
+        needs_machines = session.journal.filling.load() and not session.journal.restoring.exists()
     if needs_machines:
         up(file, talk.asking)
     while True:
         with open_session(file, command=RESTORE) as session:
-            planned, plans = unfinished(session), session.filling.load() or ()
+            planned, plans = unfinished(session), session.journal.filling.load() or ()
             if planned is None and not plans:
                 break
             if planned is None:
                 planned = _planned(session, plans[0])
                 note(session, planned)  # from here on, an ordinary restore finishes it
-                session.filling.write(plans[1:])
+                session.journal.filling.write(plans[1:])
             else:
                 plans = (replace(planned, backup=planned.backup if planned.origin else ""), *plans)
             try:
                 done.append(carry_out(session, planned, say=talk.say, tell=talk.tell, began=began))
             except NotReady:
-                if not session.restoring.exists():  # the new machines are as empty as before
-                    session.filling.write(plans)
+                if not session.journal.restoring.exists():  # the new machines are still empty
+                    session.journal.filling.write(plans)
                 raise
     with open_session(file, command=RESTORE) as session:
-        session.filling.clear()
+        session.journal.filling.clear()
         talk.asking.warn(store(session))
         # A copy beside the original has a repository of its own, and nothing in it.
         for etcd in clusters(session):

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters.groups import group
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import grants, spared
@@ -102,7 +101,7 @@ def settle(session: Session, target: Servers, planned: Restoring, notes: list[st
         if target.scope is None and planned.origin is None:
             lost = {*planned.slots, *(one.name for one in declared)}
             kept = replace(kept, slots=tuple(sorted(lost)))
-        session.spare({**session.spared, target.name: kept})
+        session.journal.spare({**session.journal.spared, target.name: kept})
         notes += kept.warnings()
         try:
             converge(server, kept.applied(access))
@@ -144,7 +143,7 @@ def outcome(session: Session, target: Servers, planned: Restoring, notes: list[s
     if unlogged is None:
         unlogged = tuple(_unlogged(session, target, primary, empty=True))
     if target.scope is None:
-        lost = session.spared.get(target.name, Spared()).slots
+        lost = session.journal.spared.get(target.name, Spared()).slots
     else:
         lost = tuple(lost_slots.noted(patroni_view.config(target.scope) or {}))
     return Outcome(tuple(sorted(lost)), unlogged, tuple(invalid), (*planned.notes, *notes))
@@ -154,7 +153,7 @@ def review(session: Session) -> None:
     """After `up`: forget what the stack file no longer removes, and slots that were seen to."""
     accesses = spared.accesses(session.blueprint.machines)
     left = {}
-    for name, one in session.spared.items():
+    for name, one in session.journal.spared.items():
         if name in accesses:
             done = {slot.name for slot in accesses[name].slots if slot.drop}
             if one.slots:
@@ -162,11 +161,11 @@ def review(session: Session) -> None:
                     done |= {slot.name for slot in server.logical_slots()}
             lost = tuple(slot for slot in one.slots if slot not in done)
             left[name] = replace(one.still_removed(accesses[name]), slots=lost)
-    session.spare(left)
+    session.journal.spare(left)
 
 
 def _servers(session: Session, target: Servers) -> postgres.Target:
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = session.groups
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 

@@ -327,7 +327,7 @@ class _Search:
 
     def _flush(self) -> bool:
         """Have the last writes archived; whether a server did that."""
-        return not self.session.filling.exists() and _flushed(
+        return not self.session.journal.filling.exists() and _flushed(
             self.session, self.target, self.wanted, self.source
         )
 

@@ -228,11 +228,11 @@ def restore_point(file: Path, point: str, name: str | None) -> tuple[str, float]
         with connect(login_to(target)) as server:
             server.rows("SELECT pg_catalog.pg_create_restore_point(%s)", point)
         known[f"{target.name}/{point}"] = at
-        session.journal("restore-points").write(known)
+        session.journal.entry("restore-points").write(known)
         return target.name, at
 
 
 def points(session: Session) -> dict[str, float]:
     """When restore points were made with pgstead, by target and name."""
-    found = session.journal("restore-points").read()
+    found = session.journal.entry("restore-points").read()
     return dict(found) if isinstance(found, dict) else {}

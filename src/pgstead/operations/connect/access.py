@@ -8,7 +8,6 @@ from pathlib import Path
 
 from pgstead import deadline
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters.groups import group
 from pgstead.clusters.postgres import hba
 from pgstead.clusters.postgres.provider import connected, find_primary, targets
 from pgstead.connection import Connection
@@ -53,7 +52,7 @@ def decide(file: Path, role: str, address: str, database: str | None) -> Decisio
     with open_session(file) as session:
         session.must_exist()
         previous = session.materials.server_passwords
-        found = list(targets(group(session.machines, previous)).values())
+        found = list(targets(session.groups).values())
         if len(found) != 1:
             raise SpecError("this works only for a stack with one PostgreSQL")
         (target,) = found
@@ -95,7 +94,7 @@ def refusals(session: Session, connection: Connection, client: str | None) -> tu
     if not session.platform.has_servers:
         return ()
     previous = session.materials.server_passwords
-    (target,) = targets(group(session.machines, previous)).values()
+    (target,) = targets(session.groups).values()
     hosts = {host for host, _ in connection.endpoint.hosts}
 
     def ask(machine: str) -> Decision | str:

@@ -51,7 +51,7 @@ def for_role(
     the files exists.
     """
     with open_session(file) as session:
-        session.must_be_at_home()
+        session.ownership.must_be_original()
         session.use_running()
         connection = connections(session, role=role, database=database)[Target.PRIMARY]
         trusted = connection.ca.read_text(encoding="utf-8")
@@ -67,7 +67,7 @@ def for_operator(file: Path, folder: Path, *, days: int = DAYS, overwrite: bool 
     Raises as `for_role` does, and `SpecError` for a stack without Patroni.
     """
     with open_session(file) as session:
-        session.must_be_at_home()
+        session.ownership.must_be_original()
         session.use_running()
         members = [one.membership for one in session.machines]
         patroni = next((one for one in members if isinstance(one, PatroniMember)), None)

@@ -299,7 +299,7 @@ def chosen(
         raise SpecError(
             "a direct connection passes no pooler", hint="leave out either --direct or --pooled"
         )
-    session.must_be_at_home()
+    session.ownership.must_be_original()
     session.use_running()
     found = connections(session, admin=admin, role=role, database=database, direct=direct)
     if target is Target.REPORTS and target not in found:

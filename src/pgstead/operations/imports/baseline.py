@@ -60,7 +60,9 @@ class Baseline:
 def read(session: Session) -> dict[str, Baseline]:
     """By the name of the source's database."""
     try:
-        found: dict[str, Baseline] = decode(dict[str, Baseline], session.journal(ENTRY).read())
+        found: dict[str, Baseline] = decode(
+            dict[str, Baseline], session.journal.entry(ENTRY).read()
+        )
     except ValueError:
         return {}
     return found
@@ -68,4 +70,4 @@ def read(session: Session) -> dict[str, Baseline]:
 
 def write(session: Session, baselines: Mapping[str, Baseline]) -> None:
     """Replace them."""
-    session.journal(ENTRY).write(to_jsonable_python(baselines) or None)
+    session.journal.entry(ENTRY).write(to_jsonable_python(baselines) or None)

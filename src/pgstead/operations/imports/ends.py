@@ -24,7 +24,6 @@ from pgstead import agent, redaction
 from pgstead.agent.postgres.pgoptions import pgoptions
 from pgstead.clients.postgres import CONNECT_SECONDS, Login, verified
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.groups import group
 from pgstead.clusters.imports.sides import (
     NAME,
     READING,
@@ -139,7 +138,7 @@ class Ends:
     @cached_property
     def servers(self) -> Target:
         """The stack's PostgreSQL."""
-        found = list(targets(group(self.session.machines)).values())
+        found = list(targets(self.session.groups).values())
         if len(found) != 1:
             raise SpecError("an import needs a stack with one PostgreSQL")
         return found[0]

@@ -71,12 +71,12 @@ class Record:
     @classmethod
     def read(cls, session: Session) -> Record | None:
         """That of the stack's import; None if there is none."""
-        return session.importing.load()
+        return session.journal.importing.load()
 
     def write(self, session: Session, stage: Stage | None = None) -> None:
         """Store it, before the step that it describes."""
         self.stage = stage or self.stage
-        session.importing.write(self)
+        session.journal.importing.write(self)
 
     def left_in_source(self) -> list[str]:
         """How to undo by hand what following needs, while that is still there."""

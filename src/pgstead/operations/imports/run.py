@@ -142,7 +142,7 @@ class Run:
 
     def _end(self, stage: str, seconds: float | None = None) -> Imported:
         session = self.ends.session
-        session.importing.clear()
+        session.journal.importing.clear()
         baseline.write(session, {})
         session.materials.forget(IMPORT_SOURCE)
         session.materials.forget(IMPORT_ROLES)

@@ -17,7 +17,7 @@ from typing import Any
 from pydantic import SecretStr
 
 from pgstead import certificates, redaction, spec
-from pgstead.clusters.groups import PatroniScope, group, status_of, was_made
+from pgstead.clusters.groups import PatroniScope, status_of, was_made
 from pgstead.clusters.patroni import settings, slots
 from pgstead.clusters.patroni.sites import follows
 from pgstead.clusters.source import server as source_server
@@ -100,9 +100,7 @@ def open_other(session: Session, command: str | None = None) -> Iterator[Session
 
 def scope_of(session: Session) -> PatroniScope:
     """The Patroni cluster of a stack with `cluster`."""
-    return group(session.machines, session.materials.server_passwords, session.platform).patroni[
-        session.stack.name
-    ]
+    return session.groups_with_reach.patroni[session.stack.name]
 
 
 def is_new(session: Session) -> bool:
@@ -176,7 +174,7 @@ def read_other(session: Session) -> None:
     if is_copy and found is not None:
         pairing = _as_copy(session, pairing, found)
     keep_pairing(session.materials, replace(pairing, other=found, is_declared=follow is not None))
-    session.build_anew()
+    session.invalidate("machines")
 
 
 def _check_path(session: Session) -> None:
@@ -452,7 +450,7 @@ def inherit(session: Session) -> None:
         replaced = {key: one for key, one in pairing.replaced.items() if key not in differing}
         inherited = {**pairing.inherited, **differing}
         keep_pairing(session.materials, replace(pairing, inherited=inherited, replaced=replaced))
-        session.build_anew()
+        session.invalidate("machines")
 
 
 def _is_overruled(session: Session, key: str, other: OtherSite, pairing: Pairing) -> bool:

@@ -196,7 +196,7 @@ def _note(other: Session, session: Session, wanted: OtherSite | None, *, is_appl
     file = discovery.way_to(session.file, other.file) if wanted else None
     noted = replace(pairing_of(other.materials), other=wanted, file=file, is_applied=is_applied)
     keep_pairing(other.materials, noted)
-    other.build_anew()
+    other.invalidate("machines")
 
 
 def _in_words(made: Plan) -> Iterator[str]:
@@ -257,7 +257,7 @@ def _drop_slot(other: Session, session: Session) -> None:
     if other.platform.has_servers:
         with suppress(ClientError):
             patch_config(discovery.scope_of(other), {"slots": {SITE_SLOT: None}})
-    other.read_materials_anew()  # without what its waiting changes have made
+    other.invalidate("materials")  # without what its waiting changes have made
     _note(other, session, None, is_applied=True)
     other.materials.save()
 

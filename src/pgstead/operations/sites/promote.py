@@ -101,7 +101,7 @@ def promote(
         if planned.way is not Way.NOTHING and not accept(planned):
             return None
         if pair.other_session is not None and work.theirs and work.theirs.follows is not None:
-            pair.other_session.hold_agents(COMMAND)
+            pair.other_session.holds.hold_agents(COMMAND)
         run_steps(
             session,
             COMMAND,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pgstead.clusters.groups import group
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres import site_links
 from pgstead.clusters.servers import every_server, follows
@@ -30,9 +29,7 @@ def refuse_followed(session: Session, change: str, otherwise: str = "") -> None:
 
     One that is gone does not count: it must not hold up a repair.
     """
-    if not session.platform.has_servers:
-        return
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = session.live_groups
     for scope in (one for one in groups.patroni.values() if one.first.other_site):
         asked = patroni_view.ask(scope)
         links, _ = site_links.look(groups, asked[0] if asked else None, session.file)

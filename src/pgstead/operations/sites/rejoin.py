@@ -9,7 +9,6 @@ from functools import partial
 from pgstead.agent.common.units import format_size
 from pgstead.agent.daemon.keys import LAST_LEADER_KEY
 from pgstead.clusters import agents, promotion
-from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.rebuild_steps import Data
 from pgstead.clusters.pooler.pause import reconnect
 from pgstead.clusters.promotion import PatroniSite, Seen
@@ -83,7 +82,7 @@ def wait_following(pair: Pair, seconds: float | None = None) -> None:
 def _new_copy(session: Session, site: PatroniSite) -> Steps:
     """It is told to follow before its data goes: an empty cluster that leads would run initdb."""
     scope = site.scope
-    etcd = agents.etcd_of(group(session.machines, session.materials.server_passwords), scope)
+    etcd = agents.etcd_of(session.groups, scope)
 
     def follow() -> None:
         key = f"{scope.prefix}config"

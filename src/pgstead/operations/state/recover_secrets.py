@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from pgstead.certificates import read, signed_by
-from pgstead.clusters.groups import group
 from pgstead.clusters.postgres.provider import targets
 from pgstead.clusters.resources import passwords
 from pgstead.engine.plan import MACHINE
@@ -80,9 +79,7 @@ def renewable(session: Session) -> frozenset[str]:
 
     Of the one for metrics, the load balancers have only a digest.
     """
-    superusers = {
-        one.access.superuser.password for one in targets(group(session.machines)).values()
-    }
+    superusers = {one.access.superuser.password for one in targets(session.groups).values()}
     settable = set(passwords(session.machines).values()) - superusers
     made = session.materials.unsaved().items()
     found = frozenset(name for name, row in made if row.get("password") in settable)

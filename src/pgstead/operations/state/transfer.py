@@ -60,7 +60,7 @@ def moved(file: Path) -> None:
     """Confirm that the stack's folder was moved here."""
     with open_session(file, command="state moved") as session:
         session.must_exist()
-        session.settle()
+        session.ownership.remember_home()
 
 
 def begin_anew(file: Path) -> Path | None:
@@ -69,7 +69,7 @@ def begin_anew(file: Path) -> Path | None:
     Raises `StateError` if the state is not a copy, since its machines would be forgotten.
     """
     with open_session(file, command="state new") as session:
-        if session.original is None:
+        if session.ownership.original is None:
             session.must_exist()
             raise StateError(
                 f"the state of {session.stack.name} belongs here: it is not a copy",
@@ -77,7 +77,7 @@ def begin_anew(file: Path) -> Path | None:
             )
         kept = session.state.keep_aside("copied")
         session.state.begin_anew()
-        session.settle()
+        session.ownership.remember_home()
         if session.client_folder.is_dir():
             shutil.rmtree(session.client_folder)
         return kept

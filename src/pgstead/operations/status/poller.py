@@ -139,7 +139,7 @@ class _Opened:
 
     def _look(self) -> Status | None:
         if self.known and not self.known.whole:
-            self.session.ask_hosts_anew()
+            self.session.invalidate("platform")
         try:
             return status(self.session)
         except Exception:  # noqa: BLE001 - the next quick look tells of it

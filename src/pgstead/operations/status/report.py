@@ -19,7 +19,7 @@ from pgstead.agent.alerts.problems import CHECKS, Notice
 from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.clusters import virtual_ip
 from pgstead.clusters.condition import Problem, about
-from pgstead.clusters.groups import Groups, group, those_made, was_made
+from pgstead.clusters.groups import Groups, those_made, was_made
 from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.clusters.postgres import problems as postgres_problems
 from pgstead.clusters.postgres import provider as postgres
@@ -69,7 +69,7 @@ def status(session: Session, *, conditions: bool = True, earlier: Status | None 
     does not answer.
     """
     session.use_running()
-    groups = group(session.machines, session.materials.server_passwords)
+    groups = session.groups
     look_once = partial(_status, session, groups, earlier, conditions=conditions)
     return deadline.in_time(look_once, partial(state_is_silent, session.file))
 
@@ -347,13 +347,13 @@ def _state_problems(session: Session) -> Iterable[str]:
             f"host {host} is in maintenance since {noted['since']}; when it is done, run"
             f" `pgstead maintenance {session.file} {host} --end`"
         )
-    yield from session.of_another
-    if session.left_broken:
+    yield from session.ownership.copy_warnings
+    if session.journal.has_damage and session.is_idle:
         yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
-    for refused in session.unfinished.values():
+    for refused in session.journal.unfinished.values():
         if isinstance(refused, Unreadable) or session.is_idle:
             yield f"{refused.message}; {refused.hint}"
-    if session.filling.exists() and session.is_idle:
+    if session.journal.filling.exists() and session.is_idle:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
         yield f"{words}; `pgstead restore {session.file}` brings it"
 
@@ -378,7 +378,7 @@ def _settings_problems(session: Session, groups: Groups) -> tuple[tuple[str, ...
             problems.append(
                 unchecked_problem(f"the settings and slots of {address.partition('.')[2]}")
             )
-    return (*problems, *session.lost_slots), tuple(late)
+    return (*problems, *session.journal.lost_slots), tuple(late)
 
 
 def _why_nobody_leads(session: Session, groups: Groups, seen: Seen) -> tuple[str, ...]:
@@ -412,7 +412,7 @@ def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:
 
 
 def _import_progress(session: Session) -> tuple[str, ...]:
-    if not session.importing.exists():
+    if not session.journal.importing.exists():
         return ()
     from pgstead.operations.imports.progress import progress  # noqa: PLC0415 - start-up time
 
@@ -423,7 +423,7 @@ def _import_progress(session: Session) -> tuple[str, ...]:
 
 def _upgrade_progress(session: Session, groups: Groups) -> tuple[str, ...]:
     """Whether a major upgrade is running, and whether a rollback is possible."""
-    if session.upgrading.exists() and not session.is_idle:
+    if session.journal.upgrading.exists() and not session.is_idle:
         return (
             "`pgstead upgrade` is running: queries may be slow until it has gathered statistics",
         )

@@ -101,7 +101,7 @@ def _causes(session: Session, seen: Collection[Status]) -> str:
     )
     down = [name for name in members if name not in causes]
     if any(report.leaderless for report in seen):
-        groups = group(session.machines, session.materials.server_passwords)
+        groups = session.groups
         problems += waiting_problems(read_awaited(groups), session.file)
     logged = condition.last_words(session.platform, down)
     return "; ".join(filter(None, (*problems, logged)))

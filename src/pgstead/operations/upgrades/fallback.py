@@ -275,7 +275,7 @@ class _Return(Upgrade):
     def serve_again(self) -> None:
         """Have the new version serve, as before the return began."""
         self.say(f"have PostgreSQL {self.note.new} serve again")
-        self.session.hold_agents(UPGRADE)
+        self.session.holds.hold_agents(UPGRADE)
         everyone = {one: one for one in self.everyone}
         if self.note.stopping:
             self.poolers.begin(0)

@@ -173,7 +173,7 @@ def too_late(session: Session, left: Upgrading) -> Refused:
 
 def unfinished(session: Session) -> Upgrading | None:
     """The note that an interrupted upgrade left."""
-    return session.upgrading.load()
+    return session.journal.upgrading.load()
 
 
 def _wanted(session: Session) -> Iterator[Upgrading]:
@@ -301,7 +301,7 @@ class Upgrade(Checks):
     def _write(self, **changes: Any) -> None:
         """Note where the upgrade is."""
         self.note = replace(self.note, **changes)
-        self.session.upgrading.write(self.note)
+        self.session.journal.upgrading.write(self.note)
 
     def _etcd(self) -> EtcdClient:
         client = etcd_of(self.session, self.scope)
@@ -621,8 +621,8 @@ class Upgrade(Checks):
     def _done(self) -> None:
         if not self.note.returning:
             note_upgrade(self.session, self.note.system, self.note.converted)
-        self.session.upgrading.clear()
-        self.session.begin_anew()
+        self.session.journal.upgrading.clear()
+        self.session.invalidate("addresses")
         made = planning.make(self.session)
         if not made.refused:
             refresh(made, self.session.state.record)
@@ -643,7 +643,7 @@ class Upgrade(Checks):
     def _bring_back(self) -> None:
         note, target = self.note, self.target
         self.say(f"bring PostgreSQL {note.old} back")
-        self.session.hold_agents(UPGRADE)
+        self.session.holds.hold_agents(UPGRADE)
         if not note.stopping:
             if target.scope is not None:
                 self._resume()
@@ -711,7 +711,7 @@ class Upgrade(Checks):
         self.poolers.end()
         await_serving(self.session, self.everyone)
         self.clean()
-        self.session.upgrading.clear()
+        self.session.journal.upgrading.clear()
 
 
 def _of_version(machine: Resource) -> dict[str, OnChange]:

@@ -140,7 +140,7 @@ class Members:
         """The machines as they are with that version."""
         session = self.session
         session.materials.remember(materials_key(self.note.owner), major)
-        session.begin_anew()
+        session.invalidate("addresses")
         vars(self).pop("target", None)
         return {one.address.removeprefix("machine."): one for one in session.desired}
 

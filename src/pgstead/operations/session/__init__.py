@@ -1,0 +1,590 @@
+"""A session: everything that an operation needs to work on one stack.
+
+Read `Session` from top to bottom to see how a stack file becomes machines, and machines a plan.
+`open_session` then shows what happens before every command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+from pgstead import deadline, redaction, spec
+from pgstead.clients.etcd import EtcdClient
+from pgstead.clusters.postgres import spared
+from pgstead.engine.resource import Present, Unknown
+from pgstead.engine.secrets.materials import RECOVERY, StoredMaterials
+from pgstead.engine.secrets.vault import Vault
+from pgstead.engine.state.lock import check_held, is_free, lock
+from pgstead.engine.state.store import State
+from pgstead.errors import (
+    ClientError,
+    MissingSoftware,
+    NoAnswer,
+    NotReady,
+    PgsteadError,
+    PlatformError,
+    Refused,
+    SpecError,
+    StateError,
+)
+from pgstead.modules.base import Backups, Context, Facts
+from pgstead.operations import platforms
+from pgstead.operations.journal import Journal, take_over
+from pgstead.operations.session import addresses
+from pgstead.operations.session.commands import (
+    DRILL,
+    ETCD_RESTORE,
+    RESTORE,
+    UPGRADE,
+    Rules,
+    rules_of,
+)
+from pgstead.operations.session.holds import Holds
+from pgstead.operations.session.ownership import Ownership
+from pgstead.operations.session.providers import observe, real_providers
+from pgstead.operations.session.warnings import stack_warnings
+from pgstead.operations.state.location import Machines, open_stack_state
+from pgstead.platforms.base import HasHosts, SharesAddresses
+from pgstead.sentinel import service
+from pgstead.waiting import under_way
+
+if TYPE_CHECKING:
+    from pgstead.clusters.groups import Groups
+    from pgstead.engine.addresses import Allocate
+    from pgstead.engine.resource import Observed, Provider, Recorded, Resource
+    from pgstead.engine.secrets.keys import KeyPlace
+    from pgstead.engine.state.lock import Lock
+    from pgstead.engine.state.sharing import Sharing
+    from pgstead.machine import Machine
+    from pgstead.membership import EtcdMember
+    from pgstead.modules.build import Blueprint
+    from pgstead.operations.placeholders import StandIns
+    from pgstead.platforms.base import Platform
+    from pgstead.platforms.local import LocalPlatform
+
+__all__ = [
+    "DRILL",
+    "ETCD_RESTORE",
+    "RESTORE",
+    "UPGRADE",
+    "Session",
+    "archives",
+    "in_maintenance",
+    "observe",
+    "open_session",
+    "running_session",
+    "state_is_silent",
+]
+
+_FROM_MACHINES = ("blueprint", "machines", "desired")
+_CACHED = {
+    "platform": ("platform",),
+    "materials": ("materials", *_FROM_MACHINES),
+    "addresses": _FROM_MACHINES,
+    "machines": _FROM_MACHINES,
+}
+"""The cached properties that `Session.invalidate` drops for each of its arguments."""
+
+
+@dataclass
+class Session:
+    """One stack. Each part is worked out when it is first needed."""
+
+    file: Path
+    stack: spec.Stack
+    state: State
+    held: Lock | None = None
+    brought_back: tuple[str, ...] = ()
+    """What a killed drill had left broken, and this session repaired, in words."""
+    keys: KeyPlace | None = None
+    """Where the encryption key is; by default in the stack's own place."""
+    tried: dict[str, str] = field(default_factory=dict)
+    """Settings that `operations.preflight` has tried out, each with a warning if it could not."""
+    stand_ins: StandIns | None = None
+    """Placeholders for addresses that only a host or a cloud knows, for `render`."""
+    lacking: MissingSoftware | None = None
+    """Why the file cannot be applied, where the command does not apply it (`use_running`)."""
+    sharing: Sharing | None = None
+    """What keeps the state with the cluster, if it is kept there."""
+    is_measured: bool = field(default=False, init=False)
+    """Whether the machines were asked for their sizes (`operations.tuning`)."""
+    has_read_site: bool = field(default=False, init=False)
+    """Whether the record of the other site is as new as it gets (`operations.sites`)."""
+    is_built: bool = field(default=False, init=False, repr=False, compare=False)
+    """Whether `blueprint` is cached, so that the machines' addresses are in use."""
+    _added_warnings: list[str] = field(default_factory=list, init=False)
+    _are_addresses_settled: bool = field(default=False, init=False)
+    _former_first_boots: set[str] = field(default_factory=set, init=False)
+
+    def __post_init__(self) -> None:
+        if isinstance(self.stack, spec.Stack):
+            self.stack = platforms.with_members_placed(self.stack, self.state)
+
+    @cached_property
+    def platform(self) -> Platform:
+        """Where the machines are: this computer, libvirt hosts or a cloud."""
+        return self.new_platform()
+
+    def new_platform(self) -> Platform:
+        """A platform that has not cached which hosts are unreachable, for long-running commands."""
+        return platforms.make(
+            self.stack,
+            self.state.stack_id,
+            self.file,
+            recorded=self.state.recorded,
+            secret=self._secret,
+        )
+
+    def _secret(self, name: str) -> str:
+        return self.materials.password(name)
+
+    @cached_property
+    def facts(self) -> Facts:
+        """Facts about the platform that the modules need, e.g. versions of its software."""
+        found = self.platform.resolve()
+        return found if self.stand_ins is None else self.stand_ins.facts(found)
+
+    @cached_property
+    def materials(self) -> StoredMaterials:
+        """Keys, certificates, passwords and addresses."""
+        given = {
+            name: password.value.get_secret_value()
+            for name, password in self.stack.passwords.items()
+            if password.value is not None
+        }
+        vault = Vault(self.state, self.keys)
+        hosts = self.platform.addresses if isinstance(self.platform, SharesAddresses) else ()
+        generations = {name: one.generation for name, one in self.stack.passwords.items()}
+        made = StoredMaterials(
+            vault, allocate=self._allocate, passwords=given, hosts=hosts, generations=generations
+        )
+        if self.sharing is not None:
+            made.password(RECOVERY, *self.sharing.given[:1])
+        return made
+
+    @property
+    def _allocate(self) -> Allocate:
+        """Gives free addresses: the platform's, or placeholders."""
+        ask = self.platform.allocate
+        return ask if self.stand_ins is None else self.stand_ins.allocate(ask)
+
+    @cached_property
+    def blueprint(self) -> Blueprint:
+        """The machines and outputs that the modules of the stack file describe."""
+        from pgstead.modules.build import build  # noqa: PLC0415 - not for destroy and history
+
+        context = Context(
+            self.facts,
+            self.materials,
+            backups=self.backups,
+            look=self.read,
+            recorded=self._status,
+            recorded_values=self._values,
+            etcd_version=partial(self._told_by_etcd, EtcdClient.cluster_version),
+            etcd_release=partial(self._told_by_etcd, EtcdClient.version),
+        )
+        made = build(self.stack, context, self._former_first_boots)
+        redaction.remember(self.materials.secrets() | made.secrets)
+        self.is_built = True
+        return made
+
+    @property
+    def backups(self) -> Backups | None:
+        """The stack's backups, and its own folder in each repository."""
+        settings = self.stack.backup
+        if settings is None:
+            return None
+        self.materials.password(RECOVERY)
+        own = f"{self.stack.name}-{self.state.stack_id}"
+        repository = settings.repository
+        if repository is None and self.stack.platform.kind != "local":
+            words = "is required here: a folder that all servers see, or a bucket"
+            raise self.stack.source.error(("backup", "repository"), words)
+        place = f"{repository.path}/{own}" if repository else str(self.local_platform.backups)
+        second = f"{settings.second.repository.path}/{own}" if settings.second else ""
+        return Backups(settings, place, second_place=second)
+
+    def read(self, machine: str, path: str) -> str | None:
+        """The content of a file on a machine, if it can be read."""
+        with suppress(PlatformError):
+            return _unless_late(lambda: self.platform.reach(machine).read(path))
+        return None
+
+    def _status(self, address: str) -> str | None:
+        """The recorded status of a resource, if there is one."""
+        found = self.state.recorded().get(address)
+        return None if found is None else found.status
+
+    def _values(self, address: str) -> Mapping[str, object]:
+        record = self.state.recorded().get(address)
+        return {} if record is None else record.values
+
+    def _told_by_etcd(
+        self, ask: Callable[[EtcdClient], str | None], member: EtcdMember
+    ) -> str | None:
+        """An etcd member's version, if it exists and answers."""
+        made = f"machine.{member.name}" in self.state.recorded()
+        if not made or not self.platform.has_servers:
+            return None
+        with suppress(ClientError):
+            place = (member.address, member.client_port)
+            return _unless_late(partial(ask, EtcdClient([place], member.operator))) or None
+        return None
+
+    @cached_property
+    def machines(self) -> tuple[Machine, ...]:
+        """All machines in the order of the stack file, then those that watch them."""
+        planned, noted = self.blueprint.machines, self.journal.spared
+        found = [spared.sparing(one, noted) for one in planned]
+        if self.stack.platform.kind != "local":
+            return tuple(found)
+        platform, place = self.local_platform, (self.stack.name, self.state.stack_id)
+        if self.stack.sentinel.enabled:
+            found += service.machines(platform, planned, *place)
+        if self.stack.alerts is not None:
+            from pgstead.alerts import service as alerts  # noqa: PLC0415 - only for some stacks
+
+            about = alerts.watched(self.stack, self.file, planned)
+            location = service.StackLocation.of(platform, *place)
+            found.append(alerts.machine(self.stack, about, location, str(platform.python)))
+        return tuple(found)
+
+    def machine(self, name: str) -> Machine:
+        """The machine of that name. Raises `SpecError` if there is none."""
+        for machine in self.machines:
+            if machine.name == name:
+                return machine
+        names = ", ".join(machine.name for machine in self.machines)
+        raise SpecError(f"the stack has no machine {name}", hint=f"it has {names}")
+
+    @property
+    def groups(self) -> Groups:
+        """The clusters that the machines form. Logins fall back to earlier passwords."""
+        return _group(self.machines, self.materials)
+
+    @property
+    def groups_with_reach(self) -> Groups:
+        """As `groups`, for work that also runs commands on the machines."""
+        return _group(self.machines, self.materials, self.platform)
+
+    @property
+    def live_groups(self) -> Groups:
+        """As `groups`, for questions to the servers: empty on a platform that has none."""
+        return _group(self.machines if self.platform.has_servers else (), self.materials)
+
+    @property
+    def local_platform(self) -> LocalPlatform:
+        """The platform of a stack on this machine."""
+        from pgstead.platforms.local import LocalPlatform  # noqa: PLC0415 - start-up time
+
+        assert isinstance(self.platform, LocalPlatform)  # noqa: S101 - `kind` says so
+        return self.platform
+
+    def settle_addresses(self) -> None:
+        """Give new machines addresses that are free. Call it before `machines` are first built."""
+        if not self._are_addresses_settled:
+            addresses.settle(self)
+            self._are_addresses_settled = True
+
+    @cached_property
+    def desired(self) -> tuple[Resource, ...]:
+        """The resources that should exist. Raises `Refused` if an address is no longer free."""
+        from pgstead.clusters.resources import annotate, resources_of  # noqa: PLC0415 - start-up time
+
+        if self.lacking is not None:
+            raise self.lacking.with_traceback(None)
+        self.settle_addresses()
+        machines, digest = self._machine_resources(), self.materials.digest
+        return (*annotate(machines, self.machines), *resources_of(self.machines, digest))
+
+    def _machine_resources(self) -> Sequence[Resource]:
+        """A machine keeps an earlier release's first boot only if that avoids its replacement."""
+
+        def built_with(former: set[str]) -> Sequence[Resource]:
+            if former != self._former_first_boots:
+                self._former_first_boots = former
+                self.invalidate("machines")
+            return self.platform.resources_of(self.machines, self.materials.digest)
+
+        machines = built_with(self._former_first_boots)
+        if not self.facts.alone:
+            return machines
+        from pgstead.platforms.guests.attributes import outdated  # noqa: PLC0415 - start-up time
+
+        recorded = self.state.recorded()
+        if differing := outdated(machines, recorded):
+            tried = self._former_first_boots | differing
+            return built_with(tried - outdated(built_with(tried), recorded))
+        return machines
+
+    @property
+    def providers(self) -> Mapping[str, Provider]:
+        """The provider of each kind of resource, based on what is recorded now."""
+        return platforms.fake(self.platform) or real_providers(self)
+
+    @property
+    def client_folder(self) -> Path:
+        """The folder with the files that clients need."""
+        return platforms.folder_of(self.stack, self.file)
+
+    def invalidate(self, part: Literal["platform", "materials", "addresses", "machines"]) -> None:
+        """Drop a cached part, so that it is worked out again when it is next needed.
+
+        A new `platform` asks hosts again that were down. New `materials` are read from the state,
+        and need the `addresses` checked again, which in turn need the `machines` built again.
+        """
+        for name in _CACHED[part]:
+            with suppress(AttributeError):  # it was not cached
+                delattr(self, name)
+        if part != "platform":
+            self.is_built = False
+        if part in ("materials", "addresses"):
+            self._are_addresses_settled = False
+
+    @property
+    def journal(self) -> Journal:
+        """The records of unfinished work."""
+        return Journal(self.state, self.client_folder, self.stack.name, self.file)
+
+    @property
+    def holds(self) -> Holds:
+        """Keeps the sentinels and the agents from acting."""
+        return Holds(self)
+
+    @cached_property
+    def ownership(self) -> Ownership:
+        """Whether the state and the machines belong together."""
+        return Ownership(self)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """All warnings about the stack file, the state and unfinished work."""
+        return (*stack_warnings(self), *self._added_warnings, *filter(None, self.tried.values()))
+
+    def warn(self, words: str) -> None:
+        """Add a sentence to `warnings`, once."""
+        if words and words not in self._added_warnings:
+            self._added_warnings.append(words)
+
+    @cached_property
+    def closing(self) -> ExitStack:
+        """Contexts that end with the session."""
+        return ExitStack()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no command works on the stack: what one left undone stays so."""
+        return self.held is None and is_free(self.state)
+
+    def check_held(self) -> None:
+        """Raise `StateError` if the lock was lost, e.g. with its database connection."""
+        if self.held is not None:
+            check_held(self.held)
+
+    def must_exist(self) -> None:
+        """Raise `StateError` if the stack never came up."""
+        if not self.state.recorded():
+            self.ownership.must_have_state()
+            hint = f"start it with `pgstead up {self.file}`"
+            if self.stack.backup is not None:
+                hint += (
+                    f"; if its data was deleted, `pgstead restore {self.file} --latest` brings it"
+                    f" back, and `pgstead backups {self.file} --all` lists what there is"
+                )
+            hint = "; ".join(self.ownership.lost_state_warnings) or hint
+            raise StateError(f"the stack {self.stack.name} is not up", hint=hint)
+
+    def use_running(self) -> None:
+        """Raise `StateError` unless the stack is up; missing software then only prevents plans."""
+        self.must_exist()
+        try:
+            _ = self.blueprint
+        except MissingSoftware as error:
+            self.lacking = error
+            self.facts = replace(
+                self.facts, lacks_extension=lambda *_: False, lacks_locale=lambda *_: None
+            )
+
+    @property
+    def resting(self) -> Mapping[str, str]:
+        """The machines on hosts in maintenance, each with its host (`operations.maintenance`)."""
+        hosts, platform = self.state.maintenance(), self.platform
+        if not hosts or not isinstance(platform, HasHosts):
+            return {}
+        known = (host for host in hosts if host in platform.hosts)
+        return {machine: host for host in known for machine in platform.machines_on(host)}
+
+    def must_not_rest(self, machine: str) -> None:
+        """Raise `Refused` for a machine whose host is in maintenance."""
+        if (host := self.resting.get(machine)) is not None:
+            raise in_maintenance(self.file, host)
+
+    def observe(self) -> Mapping[str, Observed]:
+        """Check everything that should exist, or was recorded.
+
+        Machines on hosts in maintenance are left alone, as if their hosts were down.
+        """
+        targets: dict[str, Resource | Recorded] = dict(self.state.recorded())
+        targets.update({resource.address: resource for resource in self.desired})
+        resting = {f"machine.{name}": host for name, host in self.resting.items()}
+        left = {address: one for address, one in targets.items() if address not in resting}
+        found = dict(observe(left, self.providers))
+        for address in targets.keys() & resting.keys():
+            found[address] = Unknown(f"host {resting[address]} is in maintenance", down=True)
+        away = [name for name, one in found.items() if isinstance(one, Unknown) and one.down]
+        return _without_servers(found, away) if away else found
+
+
+def _group(
+    machines: Iterable[Machine], materials: StoredMaterials, platform: Platform | None = None
+) -> Groups:
+    from pgstead.clusters.groups import group  # noqa: PLC0415 - start-up time
+
+    return group(machines, materials.server_passwords, platform)
+
+
+def _unless_late(ask: Callable[[], str | None]) -> str | None:
+    """Under a deadline, a machine that hangs gets a small share of it, and then counts as down."""
+    return deadline.Question(ask, share=0.2).answer_or(None) if deadline.is_set() else ask()
+
+
+def _without_servers(found: Mapping[str, Observed], away: Iterable[str]) -> Mapping[str, Observed]:
+    """Expect no answer from a server whose machine is known to be away."""
+    from pgstead.clusters.postgres.content import ANY, guc_key  # noqa: PLC0415 - seldom
+
+    silent = {guc_key(address.removeprefix("machine."), ANY) for address in away}
+    return {
+        address: replace(one, values={k: v for k, v in one.values.items() if k not in silent})
+        if isinstance(one, Present)
+        else one
+        for address, one in found.items()
+    }
+
+
+def archives(recorded: Recorded) -> bool:
+    """Whether a machine was set up with backups of its PostgreSQL."""
+    return any(key.endswith("/pgbackrest.conf") for key in recorded.values)
+
+
+def in_maintenance(file: Path, host: str) -> Refused:
+    """The error of a command that needs a host which is in maintenance."""
+    hint = f"`pgstead maintenance {file} {host} --end` takes it back"
+    return Refused(f"host {host} is in maintenance", hint=hint)
+
+
+@contextmanager
+def open_session(
+    file: Path,
+    *,
+    command: str | None = None,
+    name: str | None = None,
+    check: Callable[[spec.Stack], None] = lambda _: None,
+    machines: Machines = Machines.NEEDED,
+    passphrases: tuple[str, ...] = (),
+) -> Iterator[Session]:
+    """Open the stack of a file; with a `command`, create its state if needed, and lock it.
+
+    `check` may raise an error before anything is touched. `name` selects the state of a former
+    name. A state that is kept with the cluster comes from the `machines`, and is opened with the
+    user's passphrase or those `passphrases`. What a killed drill left broken is repaired first.
+
+    Raises `SpecError` for a wrong file, `StateError` if the state cannot be used, is a copy, or is
+    locked, `Refused` while unfinished work blocks the command or its record cannot be read, and
+    `PlatformError` if something broken cannot be repaired.
+    """
+    stack = spec.load(file)
+    if name is not None:
+        stack = replace(stack, name=name)
+    check(stack)
+    rules = rules_of(command)
+    with stack.located(), ExitStack() as closing:
+        state, sharing = open_stack_state(
+            stack, file, command=command, machines=machines, passphrases=passphrases
+        )
+        closing.callback(state.close)
+        held = closing.enter_context(lock(state, command)) if command else None
+        session = Session(file, stack, state, held, sharing=sharing)
+        closing.enter_context(session.closing)
+        if rules.refuses_copy or (sharing and sharing.is_stored):
+            session.ownership.must_be_original()
+            session.ownership.remember_home()
+        if command:
+            _prepare(session, command, rules, closing)
+        try:
+            yield session
+        except NotReady as error:
+            if command and not rules.removes_machines:
+                _explain(session, error)
+            raise
+
+
+def _prepare(session: Session, command: str, rules: Rules, closing: ExitStack) -> None:
+    """Hold the sentinels, refuse a command that has to wait, and repair a drill's damage."""
+    if session.ownership.original is None:
+        take_over(session.state, session.client_folder)
+    if rules.holds_sentinels:
+        closing.enter_context(session.holds.sentinels(command))
+    if rules.changes_machines:
+        session.journal.must_be_finished(command)
+    if rules.needs_all_hosts and (hosts := session.state.maintenance()):
+        raise in_maintenance(session.file, next(iter(hosts)))
+    if rules.changes_machines and session.journal.has_damage:
+        session.brought_back = _repair_damage(session, leaving=rules.removes_machines)
+
+
+def _repair_damage(session: Session, *, leaving: bool) -> tuple[str, ...]:
+    """Repair what a killed drill left broken: it cannot still be running, since we have the lock.
+
+    If the machines are about to be removed (`leaving`), repair only what this would not end.
+    """
+    from pgstead.drills.faults.notes import Notes, bring_back  # noqa: PLC0415 - hardly ever
+
+    journal = session.journal
+    if shared := journal.shared_damage.load():
+        Notes(journal.damage_file).take_over(shared)
+        journal.shared_damage.clear()
+    return bring_back(session.platform, journal.damage_file, leaving=leaving)
+
+
+def _explain(session: Session, error: NotReady) -> None:
+    """Whatever a command has waited for, say which services are down, and why."""
+    from pgstead.clusters import services  # noqa: PLC0415 - only after an error
+
+    with suppress(PgsteadError):
+        if session.is_built and session.platform.has_servers:
+            recorded, resting = session.state.recorded(), session.resting
+            made = (one for one in session.machines if f"machine.{one.name}" in recorded)
+            meant = [one for one in made if one.guest.running and one.name not in resting]
+            services.explain(error, services.down_in(session.platform, meant), session.file)
+
+
+@contextmanager
+def running_session(file: Path) -> Iterator[Session]:
+    """Open a stack that is up, only to read, by the caller's deadline or within the usual time.
+
+    Raises `NoAnswer` if its state does not answer, and the errors of `open_session`.
+    """
+    with ExitStack() as closing:
+
+        def opened() -> Session:
+            session = closing.enter_context(open_session(file))
+            session.use_running()
+            _ = session.machines
+            return session
+
+        yield deadline.in_time(opened, partial(state_is_silent, file))
+
+
+def state_is_silent(file: Path) -> NoAnswer:
+    """The error of a command that does not get as far as asking the stack's servers."""
+    waits = ", ".join(dict.fromkeys(wait.what for wait in under_way()))
+    return NoAnswer(
+        f"the state of {file} could not be read in time" + f", waiting for {waits}" * bool(waits),
+        hint="check the place that keeps it: the file's folder, the database in `state.url`, or the"
+        " machines and their platform. On a host, `pgstead-host` works without the state",
+    )

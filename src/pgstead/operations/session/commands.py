@@ -1,0 +1,51 @@
+"""The checks and holds that `open_session` applies before each command."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+DESTROY = "destroy"
+DRILL = "drill"
+ETCD_RESTORE = "etcd restore"
+RESTORE = "restore"
+UPGRADE = "upgrade"
+
+STATE_PREFIX = "state "
+"""The beginning of all commands that work on the state and leave the machines alone."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """The defaults are those of a command that changes the stack, such as `up`."""
+
+    refuses_copy: bool = True
+    """A copied state is refused, since its machines belong to the original."""
+    holds_sentinels: bool = True
+    changes_machines: bool = True
+    """Unfinished work may block the command, and a killed drill's damage is repaired first."""
+    removes_machines: bool = False
+    """Damage that ends with the machines is not repaired, and no timeout is explained."""
+    needs_all_hosts: bool = False
+    """The command is refused while a host is in maintenance."""
+
+
+_READ_ONLY = Rules(refuses_copy=False, holds_sentinels=False, changes_machines=False)
+_ALLOWED_ON_COPY = Rules(refuses_copy=False, changes_machines=False)
+
+_RULES = {
+    DESTROY: Rules(removes_machines=True),
+    # A drill tests how the sentinel reacts, so it holds the sentinel itself, and only at times.
+    DRILL: Rules(holds_sentinels=False, needs_all_hosts=True),
+    ETCD_RESTORE: Rules(needs_all_hosts=True),
+    RESTORE: Rules(needs_all_hosts=True),
+    "state export": _ALLOWED_ON_COPY,
+    "state moved": _ALLOWED_ON_COPY,
+    "state new": _ALLOWED_ON_COPY,
+}
+
+
+def rules_of(command: str | None) -> Rules:
+    """The rules of a command. Without a command, a session only reads."""
+    if not command:
+        return _READ_ONLY
+    return _RULES.get(command, Rules(changes_machines=not command.startswith(STATE_PREFIX)))

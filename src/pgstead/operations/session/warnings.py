@@ -1,0 +1,57 @@
+"""The warnings about a stack file, its state and unfinished work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from pgstead.clusters.postgres import spared
+from pgstead.operations import former_names
+from pgstead.operations.state import applied_files
+
+if TYPE_CHECKING:
+    from pgstead.operations.session import Session
+
+
+def stack_warnings(session: Session) -> Iterator[str]:
+    """All warnings but those that an operation adds with `Session.warn`, in the order shown."""
+    from pgstead.clusters import balancer  # noqa: PLC0415 - start-up time
+    from pgstead.clusters.resources import left_behind  # noqa: PLC0415 - start-up time
+
+    has_placeholders = session.stand_ins and session.stand_ins.reason
+    has_real_addresses = session.platform.has_servers and not has_placeholders
+    for damage in session.brought_back:
+        yield f"repaired what a killed drill had left broken: {damage}"
+    if session.held is None:
+        yield from (
+            f"{error.message}: {error.hint}" for error in session.journal.unfinished.values()
+        )
+    yield from session.ownership.copy_warnings
+    yield from _shared_state_warnings(session)
+    yield from _restore_warnings(session)
+    yield from former_names.warnings(session.stack, session.file, session.client_folder.parent)
+    yield from session.stack.warnings
+    yield from session.blueprint.warnings
+    yield from left_behind(session.blueprint.machines, session.state.recorded())
+    yield from session.materials.warnings()
+    if has_real_addresses:
+        yield from balancer.warnings(session.blueprint.machines)
+    yield from session.ownership.lost_state_warnings
+
+
+def _shared_state_warnings(session: Session) -> Iterator[str]:
+    if session.sharing is None or not session.state.recorded():
+        return
+    applied = session.journal.entry(applied_files.ENTRY)
+    yield from applied_files.warnings(applied, session.stack, session.materials)
+    if session.stack.state.shared is False:
+        yield "`up` removes the state from the machines: only this folder will have it"
+    elif not session.sharing.stores:
+        yield "`up` stores the state on the machines, encrypted, and locks it there"
+
+
+def _restore_warnings(session: Session) -> Iterator[str]:
+    if by_server := session.journal.spared:
+        for name, access in spared.accesses(session.blueprint.machines).items():
+            yield from by_server.get(name, spared.Spared()).still_removed(access).warnings()
+        yield from session.journal.lost_slots
