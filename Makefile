@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs site bench drill planned picture lock clean
+.PHONY: help demo run dev test servers production virtual exhaustive machines lowest full again lint unit docs site package bench drill planned picture lock clean
 
 VENV := $(shell scripts/setup.sh path)
 BIN := $(VENV)/bin
@@ -54,7 +54,7 @@ lint: dev ## ruff, mypy, shellcheck
 unit: dev ## only the tests without servers
 	$(PYTEST) $(PARALLEL) -m 'not real and not exhaustive'
 
-servers: dev ## every feature with real servers, also on three hosts and on OpenStack
+servers: dev ## most features with real servers, also on three hosts and on OpenStack
 	$(PYTEST) $(PARALLEL) -m 'real and not (quick or alone or virtual or exhaustive)' tests/{acceptance,contract,e2e}
 
 # With default timings, the agents take a leader that waits for a processor for a lost one.
@@ -74,22 +74,24 @@ machines: dev ## all virtual machines and images, those of `make virtual` includ
 lowest: dev ## the oldest dependencies that pyproject.toml allows: some fast tests, and one real cluster
 	$(BIN)/python -m venv --clear $(VENV)/lowest
 	$(BIN)/python scripts/requirements.py lowest >$(VENV)/lowest/wanted
-	grep -E '^(hypothesis|jsonschema|pytest[a-z-]*)==' requirements.lock >>$(VENV)/lowest/wanted
 	$(VENV)/lowest/bin/pip install --quiet --use-pep517 --requirement $(VENV)/lowest/wanted --editable .
 	$(subst $(BIN),$(VENV)/lowest/bin,$(PYTEST)) $(PARALLEL) $(WITH_LOWEST)
 
-full: test servers production exhaustive machines lowest ## all tests
+full: test servers production exhaustive machines lowest package ## all tests
 
 again: dev ## repeat the known flaky tests that have just failed, one after another
 	@test -s build/again.txt || { echo "no test can be repeated: see the failures above"; exit 1; }
 	@sed 's/^/REPEATED: /' build/again.txt
 	$(PYTEST) @build/again.txt
 
-docs: dev ## write docs/stack-file.md from the models
+docs: dev ## generate the reference pages of the commands and of the stack file
 	$(BIN)/python scripts/reference.py
 
 site: dev ## build the manual: open build/site/index.html in a browser
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
+
+package: run ## build the sdist and from it the wheel into dist/, and try the wheel in a new environment
+	scripts/package.sh $(BIN)/python
 
 bench: dev ## measure how fast pgstead is; also writes build/bench.json
 	$(BIN)/python bench/run.py
@@ -104,8 +106,8 @@ picture: dev ## draw the docs' pictures of the console and of terminals, from re
 	$(BIN)/python scripts/picture.py --console
 	$(BIN)/python scripts/picture.py
 
-lock: ## update requirements.lock
-	scripts/lock.sh
+lock: ## update requirements.lock to the newest versions
+	scripts/lock.sh --upgrade
 
 clean: ## delete caches and the virtual environment, but no stack's state
 	rm -rf build dist .cache .hypothesis .mypy_cache .pytest_cache .ruff_cache .import_linter_cache

@@ -1,16 +1,19 @@
 #!/usr/bin/env bash
-# Writes requirements.lock anew: the newest versions that pyproject.toml allows, in a fresh venv.
+# Writes requirements.lock from pyproject.toml, for all platforms and all Pythons since 3.11.
+# Versions that are locked stay, unless the argument is --upgrade or --upgrade-package NAME.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 "${PYTHON:-/usr/bin/python3}" -m venv "$work/venv"
-"$work/venv/bin/python" scripts/requirements.py all >"$work/wanted"
-"$work/venv/bin/python" -m pip install --quiet --use-pep517 --requirement "$work/wanted"
+"$work/venv/bin/python" -m pip install --quiet uv
+cp requirements.lock "$work/lock"
+"$work/venv/bin/python" scripts/requirements.py wanted |
+    "$work/venv/bin/uv" pip compile --quiet --universal --generate-hashes --no-header --no-cache \
+        --annotation-style line --python-version 3.11 --output-file "$work/lock" "$@" -
 {
-    echo "# The versions that the tests run with: constraints for pip, not a list of what to install."
-    echo "# scripts/lock.sh writes this file anew from pyproject.toml."
-    "$work/venv/bin/python" -m pip freeze
-} >"$work/lock"
-cp "$work/lock" requirements.lock
+    echo "# The versions that the tests run with, and their hashes. scripts/lock.sh writes this file."
+    echo "# scripts/requirements.py follows the \"via\" comments to pick what an installation needs."
+    cat "$work/lock"
+} >requirements.lock

@@ -135,20 +135,28 @@ make_venv() {
     echo "$venv" >"$place"
 }
 
+# pip resolves nothing, and fetches no build tools of its own: they would have no hashes.
 pip_install() {
-    PIP_CONSTRAINT=$root/requirements.lock PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_INPUT=1 \
-        "$venv/bin/python" -m pip install --quiet --use-pep517 "$@" </dev/null >&2
+    PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_INPUT=1 "$venv/bin/python" -m pip install --quiet \
+        --use-pep517 --no-deps --no-build-isolation "$@" </dev/null >&2
+}
+
+# install_locked PART: installs that part of requirements.lock, and checks its hashes.
+install_locked() {
+    local list=$venv/.pgstead-requirements
+    "$python" "$root/scripts/requirements.py" "$1" >"$list" &&
+        pip_install --require-hashes --requirement "$list"
 }
 
 install_venv() {
     local kind=$1 stamp=$venv/.pgstead-$1
-    local -a extra=()
     [[ -f $stamp && $(cat "$stamp") == "$(fingerprint)" ]] && return
     make_venv
     say "installing pgstead into $venv"
-    [[ $kind != dev ]] || mapfile -t extra < <("$python" "$root/scripts/requirements.py" dev)
     rm -f "$venv"/.pgstead-{run,dev}
-    pip_install "${extra[@]}" --editable "$root"
+    install_locked build
+    install_locked "$kind"
+    pip_install --editable "$root"
     as_nobody "$venv/bin/python" -c 'import patroni' ||
         die "an unprivileged user cannot run $venv/bin/python" "check the modes of its folders"
     fingerprint >"$venv/.pgstead-run" # the tests' needs include those of a run
@@ -163,12 +171,10 @@ compile_sources() {
 
 # The extra `libvirt` is built against the system's library, so only where that is.
 install_bindings() {
-    local -a wanted
     [[ -e /usr/include/libvirt/libvirt.h ]] || return 0
     ! "$venv/bin/python" -c 'import libvirt, pycdlib' 2>/dev/null || return 0
-    mapfile -t wanted < <("$python" "$root/scripts/requirements.py" libvirt)
-    say "installing ${wanted[*]}"
-    pip_install "${wanted[@]}" || say "they could not be built: tests that need them are skipped"
+    say "installing libvirt's Python bindings"
+    install_locked libvirt || say "they could not be built: tests that need them are skipped"
 }
 
 # Other major versions of PostgreSQL than Debian 12 has, to upgrade to.
