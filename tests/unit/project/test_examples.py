@@ -6,6 +6,7 @@ import hashlib
 from pathlib import Path
 
 import pytest
+import yaml
 
 from pgstead.engine.compare import make_plan
 from pgstead.engine.plan import Action
@@ -15,9 +16,12 @@ from pgstead.modules.build import build
 from pgstead.platforms.memory import MemoryPlatform, World
 from pgstead.spec import Stack, expand, load, loads
 from support.materials import FakeMaterials
+from support.production import page_stack_file
 
-EXAMPLES = {"quickstart": 7, "libvirt": 8, "openstack": 8}
+EXAMPLES = {"quickstart": 7, "libvirt": 8, "openstack": 8, "production": 9}
 """The examples, with the number of their machines."""
+
+ENVIRONMENT = {"S3_KEY": "key", "S3_SECRET": "secret", "ALERTS_WEBHOOK": "https://example.org"}
 
 
 def digest(text: str) -> str:
@@ -30,12 +34,16 @@ def test_every_example_is_tested(project: Path) -> None:
 
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_an_example_plans(name: str, project: Path, tmp_path: Path) -> None:
-    stack = load(project / "examples" / f"{name}.yaml", environ={})
+    stack = load(project / "examples" / f"{name}.yaml", environ=ENVIRONMENT)
     machines = build(stack, Context(Facts(stack.platform.kind), FakeMaterials())).machines
     platform = MemoryPlatform(World(tmp_path / "world"))
     desired = platform.resources_of(machines, digest)
     plan = make_plan(desired, {}, platform.observe({one.address: one for one in desired}, str))
     assert [one.action for one in plan.changes] == [Action.CREATE] * EXAMPLES[name]
+
+
+def test_the_production_example_is_the_file_of_its_page(project: Path) -> None:
+    assert yaml.safe_load((project / "examples/production.yaml").read_text()) == page_stack_file()
 
 
 def test_virtual_machines_are_as_the_example_says(project: Path) -> None:
