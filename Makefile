@@ -85,6 +85,7 @@ again: dev ## repeat the known flaky tests that have just failed, one after anot
 	$(PYTEST) @build/again.txt
 
 docs: dev ## generate the reference pages of the commands and of the stack file
+	$(BIN)/python scripts/command_reference.py
 	$(BIN)/python scripts/reference.py
 
 site: dev ## build the manual: open build/site/index.html in a browser

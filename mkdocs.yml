@@ -34,6 +34,7 @@ markdown_extensions:
 nav:
   - Overview: docs/index.md
   - Start:
+      - docs/install.md
       - docs/concepts.md
       - docs/production.md
       - docs/connecting.md
@@ -44,7 +45,6 @@ nav:
       - docs/libvirt.md
       - docs/containers.md
       - docs/openstack.md
-      - docs/systems.md
       - docs/packages.md
       - docs/image.md
       - docs/unreachable-machines.md
@@ -87,7 +87,9 @@ nav:
       - docs/comparison.md
   - Reference:
       - docs/commands.md
+      - docs/command-reference.md
       - docs/stack-file.md
+      - docs/modules.md
       - docs/library.md
       - docs/terraform.md
       - docs/benchmarks.md

@@ -1,15 +1,10 @@
-"""Write docs/stack-file.md from the models: every key, its type, default and meaning.
-
-`--check` writes nothing and fails if the file is not what would be written.
-"""
+"""Write docs/stack-file.md and docs/modules.md from the models: every key and its meaning."""
 
 from __future__ import annotations
 
-import argparse
 import inspect
 import json
 import re
-import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -18,22 +13,34 @@ from typing import Any
 from pydantic import BaseModel, SecretStr
 from pydantic.fields import FieldInfo
 
-INTRODUCTION = """\
-# Every key of a stack file
+STACK_FILE, MODULES = "stack-file.md", "modules.md"
+INTRODUCTIONS = {
+    STACK_FILE: """\
+# Stack file reference
 
-`make docs` writes this page from the models that check a stack file. `pgstead schema` prints the
-same as a JSON schema, for editors.
+This page lists every key of a stack file. `make docs` generates it from the models that check the
+file. `pgstead schema` prints the same as a JSON schema, for editors.
 
-A stack file has a `name`, a `platform`, and either a `cluster` or `modules`. A cluster is the
-short form: `pgstead expand` prints the modules that it stands for.
-"""
+A stack file has a `name`, a `platform`, and either a `cluster` or [`modules`](modules.md). A
+cluster is the short form: `pgstead expand` prints the modules that it stands for.
+""",
+    MODULES: """\
+# Module reference
+
+Instead of a `cluster`, a [stack file](stack-file.md) can have `modules`, each of which sets up one
+kind of machine. You need them only for a standalone server, or for what `cluster` cannot express.
+`make docs` generates this page. [The notation](stack-file.md#notation) is that of the stack file.
+""",
+}
 READING = """\
+## Notation
+
 In the tables, `a.b` is the key `b` within `a`, `NAME` any name that you choose, and `[]` an item of
 a list. Where no default is shown, the last column says what leaving out the key means.
 
 **References.** A text may hold `${file:PATH}`, `${env:NAME}`, `${passwords.NAME}` or
 `${modules.NAME.OUTPUT}`. A reference that stands alone keeps its type, and a secret stays secret.
-Relative paths start from the stack file's folder. Write `$${` for a literal `${`; every other
+Relative paths start from the stack file's directory. Write `$${` for a literal `${`; every other
 text reaches the server as you wrote it.
 
 **Numbers and text.** Where text is expected, `1.10`, `007`, `1e3`, `0x1F`, `no` and `2026-01-01`
@@ -41,7 +48,7 @@ stay as they are written, without quotes too. Only `true`, `false`, `null` and `
 text; for a PostgreSQL parameter with a dot in its name, `true` means `on`. Where a number, `true`
 or `false` is expected, a text that is one will do.
 """
-PLACE = Path(__file__).resolve().parent.parent / "docs" / "stack-file.md"
+DOCS = Path(__file__).resolve().parent.parent / "docs"
 REQUIRED = "*required*"
 _TYPES = {
     "string": "text",
@@ -281,10 +288,15 @@ class Section:
     told: tuple[type, ...] = ()
 
     @property
+    def page(self) -> str:
+        """The name of its file."""
+        return STACK_FILE if self.chapter in ("The stack", "A cluster") else MODULES
+
+    @property
     def link(self) -> str:
         """A link to it, by GitHub's rule for headings."""
         plain = re.sub(r"[^\w\- ]", "", self.title.lower()).replace(" ", "-")
-        return f"[{self.title}](#{plain})"
+        return f"[{self.title}]({self.page}#{plain})"
 
     def text(self, links: Links) -> str:
         """The section in Markdown."""
@@ -382,34 +394,23 @@ def _modules() -> Iterator[Section]:
         yield Section(chapter, name, model, words, (*MODELS[ours].__mro__, Postgres, Patroni))
 
 
-def text() -> str:
-    """The whole page."""
-    every = list(sections())
-    links = {one.model: one.link for one in every}
-    chapters = {
-        one.chapter: [each for each in every if each.chapter == one.chapter] for one in every
-    }
-    contents = [
-        f"- **{chapter}:** {', '.join(one.link for one in found)}"
+def text(page: str) -> str:
+    """A whole page."""
+    links = {section.model: section.link for section in sections()}
+    chapters: dict[str, list[Section]] = {}
+    for section in sections():
+        if section.page == page:
+            chapters.setdefault(section.chapter, []).append(section)
+    contents = "".join(
+        f"- **{chapter}:** {', '.join(section.link for section in found)}\n"
         for chapter, found in chapters.items()
-    ]
-    parts = [INTRODUCTION, "\n".join(contents) + "\n", READING]
+    )
+    parts = [INTRODUCTIONS[page], contents, *([READING] if page == STACK_FILE else [])]
     for chapter, found in chapters.items():
-        parts += [f"## {chapter}\n", *(one.text(links) for one in found)]
-    return "\n".join(parts)
-
-
-def main() -> None:
-    """Write the file, or check it."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="fail if the file is not current")
-    check = parser.parse_args().check
-    wanted = text()
-    if not check:
-        PLACE.write_text(wanted, encoding="utf-8")
-    elif not PLACE.exists() or PLACE.read_text("utf-8") != wanted:
-        sys.exit(f"docs/{PLACE.name} is not current\n  hint: make docs")
+        parts += [f"## {chapter}\n", *(section.text(links) for section in found)]
+    return "\n".join(parts).replace(f"]({page}#", "](#")
 
 
 if __name__ == "__main__":
-    main()
+    for name in INTRODUCTIONS:
+        (DOCS / name).write_text(text(name), encoding="utf-8")

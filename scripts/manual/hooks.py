@@ -26,6 +26,7 @@ SEARCH = {
     "CONTRIBUTING.md": {"boost": 0.2},
     "docs/index.md": {"boost": 0.2},
     "docs/stack-file.md": {"boost": 0.5},
+    "docs/modules.md": {"boost": 0.3},
     "docs/terraform.md": {"boost": 0.3},
     "docs/tested.md": {"boost": 0.3},
 }

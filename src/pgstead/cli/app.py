@@ -111,7 +111,7 @@ COMMANDS: Mapping[str, Mapping[str, Callable[..., Any]]] = {
         "image": image.commands,
     },
 }
-"""Every command, by its heading in `--help` and in docs/commands.md, in that order."""
+"""Every command, by its heading in `--help` and in the command reference, in that order."""
 
 
 class Command(TyperCommand):

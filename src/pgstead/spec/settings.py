@@ -236,7 +236,7 @@ class StackSettings(Model):
     )
     production: bool = Field(
         False,
-        description="Whether this stack serves real users; if so, drills ask for confirmation.",
+        description="Whether this stack serves real users; if so, a drill needs `--yes-really`.",
     )
     sentinel: Annotated[Sentinel, BeforeValidator(_empty_for_none)] = Field(
         default_factory=Sentinel,

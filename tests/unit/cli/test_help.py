@@ -1,4 +1,4 @@
-"""`--help` lists every command in full, under the headings of docs/commands.md."""
+"""`--help` lists every command in full, under the headings of the command reference."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from pgstead.cli.app import COMMANDS, app
 
-PAGE = Path(__file__).parents[3] / "docs" / "commands.md"
+PAGE = Path(__file__).parents[3] / "docs" / "command-reference.md"
 ALL = {name: one for section in COMMANDS.values() for name, one in section.items()}
 GROUPS = {name: one for name, one in ALL.items() if isinstance(one, typer.Typer)}
 
@@ -30,7 +30,7 @@ def listed(text: str) -> dict[str, list[str]]:
 
 
 def test_the_page_has_the_headings_and_commands_of_the_help() -> None:
-    table = PAGE.read_text().partition("| task | commands |\n| --- | --- |\n")[2].split("\n\n")[0]
+    table = PAGE.read_text().partition("| Task | Commands |\n| --- | --- |\n")[2].split("\n\n")[0]
     rows = [line.strip("| ").split(" | ") for line in table.splitlines()]
     page = [(heading, re.findall(r"`([^`]+)`", cell)) for heading, cell in rows]
     subcommands = {name: listed(help_of(name))["Commands"] for name in GROUPS}

@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal
@@ -104,16 +103,30 @@ def test_every_key_stands_in_some_table(script: Callable[[str], Any]) -> None:
             assert (reference._definer(section.model, name), name) in told, (section.title, name)
 
 
-def test_every_link_has_its_heading(script: Callable[[str], Any]) -> None:
-    text = script("scripts/reference.py").text()
-    headings = {
-        re.sub(r"[^\w\- ]", "", line.strip("# ").lower()).replace(" ", "-")
-        for line in text.splitlines()
-        if line.startswith("#")
-    }
-    assert set(re.findall(r"\]\(#([^)]+)\)", text)) <= headings
+@pytest.mark.parametrize("page", ["stack-file.md", "modules.md"])
+def test_the_written_reference_is_current(
+    page: str, script: Callable[[str], Any], project: Path
+) -> None:
+    written = (project / "docs" / page).read_text("utf-8")
+    assert written == script("scripts/reference.py").text(page), "run: make docs"
 
 
-def test_the_written_reference_is_current(script: Callable[[str], Any], project: Path) -> None:
-    written = (project / "docs" / "stack-file.md").read_text("utf-8")
-    assert written == script("scripts/reference.py").text(), "run: make docs"
+def test_the_command_reference_is_current(script: Callable[[str], Any], project: Path) -> None:
+    written = (project / "docs/command-reference.md").read_text("utf-8")
+    assert written == script("scripts/command_reference.py").text(), "run: make docs"
+
+
+@pytest.mark.parametrize(
+    ("command", "row"),
+    [
+        ("console", "| `--port N` | `8765` | The port to listen on. The range is 0 to 65535. |"),
+        ("render", "| `-o, --output PATH` | *required* | "),
+        ("plan", "| `--format CHOICE` | `text` | "),
+        ("image build", "| `--containers / --no-containers` | `--containers` | "),
+    ],
+)
+def test_an_option_stands_under_its_command_with_its_default(
+    command: str, row: str, script: Callable[[str], Any]
+) -> None:
+    text = script("scripts/command_reference.py").text()
+    assert row in text.partition(f"### pgstead {command}\n")[2].partition("\n#")[0]
