@@ -1,0 +1,79 @@
+# The parts of .ci/run side by side, and each week the rest of `make full`.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  tests:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        target: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
+          && '["test", "servers", "production", "virtual"]'
+          || '["test", "servers", "production", "exhaustive", "machines", "lowest"]') }}
+    # The tests need Debian's packages, and root to start containers and virtual machines.
+    container:
+      image: debian:12
+      options: --privileged --init
+    env:
+      LANG: C.UTF-8
+      # As in .ci/run. Some tests that only `make full` has may be skipped.
+      TEST_OPTIONS: ${{ contains('test servers production virtual', matrix.target) && '--listed-skips-only' || '' }}
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # tests install earlier releases from the history
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # `make dev` takes an S3 server and newer versions of PostgreSQL from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make ${{ matrix.target }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: results-${{ matrix.target }}
+          path: build/*.xml
+
+  package:
+    name: make package, Python ${{ matrix.python }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container: debian:12
+    strategy:
+      matrix:
+        python: ["3.11", "3.14"]
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: micromamba create --yes --prefix /opt/python --channel conda-forge python=${{ matrix.python }}
+      - run: make package PYTHON=/opt/python/bin/python
+      - uses: actions/upload-artifact@v4
+        if: matrix.python == '3.11'
+        with:
+          name: dist
+          path: dist/
