@@ -236,6 +236,10 @@ NAMES = {
         " url_to_copy way_to"
     },
     "operations.imports.checks": {"operations.imports.logins": "new_roles"},
+    "operations.imports.steps": {
+        "operations.imports.copies": "AGAIN",
+        "operations.imports.run": "CLOSED_SECONDS",
+    },
     "operations.maintenance": {"computer": "BOOT_ID"},
     "operations.preflight": {
         "operations.backups.pgbackrest_release": "check_sftp=check_pgbackrest"

@@ -10,8 +10,10 @@ from pgstead.clusters.imports import cron
 from pgstead.clusters.imports.sides import NAME, Database
 from pgstead.membership import OWN_SCHEMAS
 
+EXTENSION_MEMBERS = "members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')"
+
 OWN = f"""
-WITH members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
+WITH {EXTENSION_MEMBERS},
 -- Indexes, the relations of composite types and the constructors of ranges are parts of members.
 of_extensions AS (TABLE members
   UNION ALL SELECT classid, objid FROM pg_depend

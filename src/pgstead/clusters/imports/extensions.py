@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pgstead.clusters.imports.catalog import OWN
+from pgstead.clusters.imports.catalog import EXTENSION_MEMBERS, OWN
 from pgstead.clusters.imports.sides import Database, ServerError
 
 _OWNERS = """
@@ -13,8 +13,8 @@ WHERE d.deptype = 'e' AND s.deptype = 'o' AND NOT rolsuper
   AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 
 # Of the objects that a dump leaves out.
-_TEXT_SEARCH = """
-WITH members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
+_TEXT_SEARCH = f"""
+WITH {EXTENSION_MEMBERS}
 SELECT 'text search configuration ' || mapcfg::regconfig,
   array_agg((maptokentype, mapdict::regdictionary)::text ORDER BY maptokentype, mapseqno)::text
 FROM pg_ts_config_map WHERE mapcfg < 16384 OR ('pg_ts_config'::regclass, mapcfg) IN (TABLE members)
@@ -32,8 +32,8 @@ WHERE id >= 16384 AND schema = 'pg_catalog'::regnamespace
 
 # A dump leaves PostgreSQL's own names unqualified, so a schema in which a user has overloaded one
 # stays out (CVE-2018-1058).
-_OPERATOR_SCHEMAS = """
-WITH members AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e')
+_OPERATOR_SCHEMAS = f"""
+WITH {EXTENSION_MEMBERS}
 SELECT DISTINCT nspname::text FROM pg_operator o JOIN pg_namespace n ON n.oid = oprnamespace
 WHERE oprname = '=' AND (o.tableoid, o.oid) IN (TABLE members)
   AND nspname ~ '^[a-z_][a-z0-9_]*$' AND nspname <> 'pg_catalog' AND n.oid NOT IN (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
@@ -37,7 +37,7 @@ from pgstead.clusters.imports.watchdog import Patience
 from pgstead.clusters.postgres.provider import Target, find_primary, targets, wait_primary
 from pgstead.connection import passfile_line
 from pgstead.engine.secrets.materials import IMPORT_SOURCE
-from pgstead.errors import CommandFailed, NotReady, PlatformError, SpecError
+from pgstead.errors import CommandFailed, NotReady, PgsteadError, PlatformError, SpecError
 from pgstead.machine import File, directory_of, of_version, path
 from pgstead.modules.parts.scripts import python
 from pgstead.modules.patroni_server.machine import SOCKETS
@@ -45,6 +45,7 @@ from pgstead.operations.session import Session
 from pgstead.pem_files import pem_file
 from pgstead.reach.base import real_path
 from pgstead.spec.text_encoding import NotText, decoded
+from pgstead.waiting import interruption
 
 VARIABLE = "PGSTEAD_SOURCE"
 
@@ -119,6 +120,18 @@ class Ends:
         for name in ("leader", "target", "here", "_from_leader"):
             vars(self).pop(name, None)
         self.source = replace(self.source, confirms=not self.patience.unconfirmed)
+
+    @contextmanager
+    def undo_on_failure(self, undo: Callable[[], None]) -> Iterator[None]:
+        """Call `undo` in new sessions if the block fails or is interrupted, then raise again."""
+        try:
+            yield
+        except BaseException:
+            interruption.clear()
+            self.start_over()
+            with suppress(PgsteadError):  # the next run undoes what is left
+                undo()
+            raise
 
     def complete_source(self, server: Database) -> None:
         """Add the password that libpq has found for this session, and make paths absolute."""

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.common.units import some
 from pgstead.clusters.imports import catalog, contents, extensions, locales
 from pgstead.clusters.imports.sides import NAME, Database, ServerError, literal
-from pgstead.errors import CommandFailed, PgsteadError, Refused
+from pgstead.errors import CommandFailed, Refused
 from pgstead.operations.imports import restore
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.fit import Fit
 from pgstead.operations.imports.record import Moving
-from pgstead.waiting import interruption
 
 DATABASE = f"{NAME}_rehearsal"
 
@@ -35,8 +34,13 @@ _HAS_SAFE_SEARCH_PATH = 17
 
 def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Fit:
     """Unless its roles are `trusted`, a database is left out if a restore may run their code."""
+
+    def remove_leftovers() -> None:
+        ends.clean_machines()
+        clean_up(ends)
+
     outcome = Fit()
-    with _cleaning_up(ends):
+    with ends.undo_on_failure(remove_leftovers):
         for moving in databases:
             with ends.source.database(moving.source) as source, source.snapshot():
                 if trusted or not catalog.exposed_code(source):
@@ -45,6 +49,7 @@ def rehearse(ends: Ends, databases: Sequence[Moving], *, trusted: bool) -> Fit:
                     found = Fit(notes=[_NOT_REHEARSED])
             outcome.problems += (f"{moving.source}: {one}" for one in found.problems)
             outcome.notes += (f"{moving.source}: {one}" for one in found.notes)
+    remove_leftovers()
     return outcome
 
 
@@ -61,21 +66,6 @@ _NOT_REHEARSED = (
     "the schema was not rehearsed, since that may run its roles' code; if you trust them,"
     " `pgstead import --check --yes` does it"
 )
-
-
-@contextmanager
-def _cleaning_up(ends: Ends) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        interruption.clear()
-        ends.start_over()
-        with suppress(PgsteadError):  # or the next check does
-            ends.clean_machines()
-            clean_up(ends)
-        raise
-    ends.clean_machines()
-    clean_up(ends)
 
 
 def clean_up(ends: Ends) -> None:

@@ -92,7 +92,7 @@ class Rollback(Run):
         """Write what differs to the source. That needs no slot, so it survives failovers."""
         seconds = None
         if self.record.stage is Stage.OPENING:
-            raise self._is_over()
+            raise self._already_cut_over()
         if self.record.stage is not Stage.RETURNED:
             self.serve_again()
             self._warn_of_return()
@@ -136,11 +136,11 @@ class Rollback(Run):
 
     def _return(self) -> float:
         """Writes stop only for the rows that have changed while all the others were copied."""
-        with self._or_else(self._give_up_return), ExitStack() as sessions:
+        with self._undo_on_failure(self._give_up_return), ExitStack() as sessions:
             pairs = [self._returning(one, sessions) for one in self.record.databases]
-            self._note(Stage.RETURNING)
+            self._save(Stage.RETURNING)
             watched = [self._copy_back(pair) for pair in pairs]
-            with self._in_haste():
+            with self._short_timeouts():
                 fence.note_outage(self.ends.here)
                 self.say(f"close {self._names} here, and copy the last changes")
                 began = time.monotonic()
@@ -151,7 +151,7 @@ class Rollback(Run):
                     left = list(changes.narrowed(pair.copy, catalog.tables(pair.copy), noted))
                     with waiting_for(f"the last changes of {pair.moving.target}", LONGEST):
                         self._write(pair, left)
-                self._note(Stage.RETURNED)
+                self._save(Stage.RETURNED)
                 self._open_source()
             seconds = time.monotonic() - began
             for pair in pairs:
@@ -239,7 +239,7 @@ class Rollback(Run):
         for one in self.record.databases:
             with self.ends.copy(one.target) as copy:
                 changes.unwatch(copy)
-        self._note(Stage.MOVED)
+        self._save(Stage.MOVED)
 
     def _put_aside(self) -> None:
         here = self.ends.here

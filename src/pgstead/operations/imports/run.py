@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
@@ -17,13 +17,12 @@ from pgstead.operations.imports import baseline, checks
 from pgstead.operations.imports.ends import Ends
 from pgstead.operations.imports.record import Moving, Record, Stage
 from pgstead.operations.imports.restore import Derived
-from pgstead.waiting import interruption
 
 Say = Callable[[str], None]
 
 CLOSED_SECONDS = 20.0
 """How long the source stays closed for a copy that does not catch up, and either side for a
-statement that gets nowhere."""
+statement that makes no progress."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,28 +64,28 @@ class Run:
     @cached_property
     def home(self) -> Database:
         """A session in the source, outside the imported databases."""
-        found = self.ends.there(self.record.home)
-        if found.value(checks.SYSTEM) != self.record.system:
+        server = self.ends.there(self.record.home)
+        if server.value(checks.SYSTEM) != self.record.system:
             raise Refused(
                 f"{self.ends.source} is not the server from which the import began",
                 hint="give the URL of that one",
             )
-        self.ends.complete_source(found)
+        self.ends.complete_source(server)
         self.ends.remember_source()
-        return found
+        return server
 
-    def _note(self, stage: Stage | None = None) -> None:
+    def _save(self, stage: Stage | None = None) -> None:
         self.record.write(self.ends.session, stage)
 
     def _result(self, stage: str, seconds: float | None = None) -> Imported:
-        names = tuple(one.target for one in self.record.databases)
+        names = tuple(moving.target for moving in self.record.databases)
         return Imported(stage, names, seconds, tuple(dict.fromkeys(self.notes)))
 
     @property
     def _names(self) -> str:
-        return some([one.source for one in self.record.databases])
+        return some([moving.source for moving in self.record.databases])
 
-    def _is_over(self) -> Refused:
+    def _already_cut_over(self) -> Refused:
         hints = {
             Stage.OPENING: "`pgstead import --cut-over` completes it",
             Stage.MOVED: "`pgstead import --finish` ends the import, and `--back` returns",
@@ -97,8 +96,8 @@ class Run:
         )
 
     @contextmanager
-    def _in_haste(self) -> Iterator[None]:
-        """While neither side takes writes."""
+    def _short_timeouts(self) -> Iterator[None]:
+        """Limit statements and lock waits to `CLOSED_SECONDS`, while neither side takes writes."""
         patience = self.ends.patience
         usual = patience.seconds, patience.locks
         patience.seconds = patience.locks = CLOSED_SECONDS
@@ -107,37 +106,34 @@ class Run:
         finally:
             patience.seconds, patience.locks = usual
 
-    @contextmanager
-    def _or_else(self, undo: Callable[[], None]) -> Iterator[None]:
-        """Undo if anything fails, also by Ctrl-C: a side that was closed must serve again."""
-        try:
-            yield
-        except BaseException:
-            interruption.clear()
+    def _undo_on_failure(self, undo: Callable[[], None]) -> AbstractContextManager[None]:
+        """A side that was closed must serve again, so the user is told if `undo` fails too."""
+
+        def undo_or_warn() -> None:
             vars(self).pop("home", None)  # any session may be what has failed
-            self.ends.start_over()
             try:
                 undo()
             except PgsteadError as error:
                 self.say(f"it may still be closed ({error.message}); run the same command again")
-            raise
+
+        return self.ends.undo_on_failure(undo_or_warn)
 
     def _open_source(self) -> None:
         with self.home.transaction():
-            for one in self.record.databases:
-                fence.reopen(self.home, one.source, read_only=one.read_only)
+            for moving in self.record.databases:
+                fence.reopen(self.home, moving.source, read_only=moving.read_only)
 
     @contextmanager
-    def _inside_source(self, one: Moving) -> Iterator[Database]:
+    def _inside_source(self, moving: Moving) -> Iterator[Database]:
         """The only session in a closed database of the source."""
         with ExitStack() as sessions:
-            fence.unlock(self.home, one.source)
+            fence.unlock(self.home, moving.source)
             keep = []
             try:
-                source = sessions.enter_context(self.ends.source.database(one.source))
+                source = sessions.enter_context(self.ends.source.database(moving.source))
                 keep.append(source.pid)
             finally:
-                fence.close(self.home, one.source, keep=keep)
+                fence.close(self.home, moving.source, keep=keep)
             yield source
 
     def _end(self, stage: str, seconds: float | None = None) -> Imported:
