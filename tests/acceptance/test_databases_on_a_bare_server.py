@@ -19,8 +19,8 @@ from psycopg.conninfo import make_conninfo
 
 from pgstead import agent, waiting
 from pgstead.agent.alerts.queries import ServerReader, SqlAsker
-from pgstead.clients import postgres, postgres_connection
-from pgstead.clients.postgres import Login, PostgresClient
+from pgstead.clients import postgres
+from pgstead.clients.postgres import Login, PostgresClient, bounded, logins
 from pgstead.clusters.postgres import content, grants, privileges
 from pgstead.errors import ClientError, Interrupted, NotReady
 from pgstead.membership import Database, Grant, PostgresAccess, Role
@@ -302,8 +302,8 @@ def test_a_database_whose_folder_is_gone_is_found(server: Server) -> None:
 
 @pytest.fixture
 def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgres, "STATEMENT_SECONDS", 1)
-    monkeypatch.setattr(postgres_connection, "LOOK_SECONDS", 0.1)
+    monkeypatch.setattr(logins, "STATEMENT_SECONDS", 1)
+    monkeypatch.setattr(bounded, "LOOK_SECONDS", 0.1)
 
 
 @pytest.mark.usefixtures("short_limits")
@@ -313,7 +313,7 @@ def test_a_statement_that_works_outlasts_all_limits(
     work = "do $$ begin while clock_timestamp() < now() + '3 s' loop end loop; end $$"
     with server.client() as client:
         with client.patiently("the work"), monkeypatch.context() as patch:
-            patch.setattr(postgres_connection, "SILENT_SECONDS", 2.0)
+            patch.setattr(bounded, "SILENT_SECONDS", 2.0)
             client.rows(work)
             (shown,) = (shown for shown in under_way() if shown.what == "the work")
             assert shown.reason
@@ -350,7 +350,7 @@ def test_a_drop_that_pgstead_gives_up_is_completed(
         if ending is Interrupted:
             waiting.interruption.set()
         else:
-            monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 1.5)
+            monkeypatch.setattr(bounded, "SILENT_SECONDS", 1.5)
         assert isinstance(dropping.exception(120), ending)
         monkeypatch.undo()
     gone = "select count(*) = 0 from pg_database where datname = 'shop'"

@@ -12,9 +12,8 @@ import psycopg
 import pytest
 
 from pgstead import deadline
-from pgstead.clients import postgres_connection
-from pgstead.clients.postgres import Login, PostgresClient
-from pgstead.clients.postgres_connection import BoundedConnection
+from pgstead.clients.postgres import Login, PostgresClient, bounded
+from pgstead.clients.postgres.bounded import BoundedConnection
 from pgstead.errors import NoAnswer
 
 WELCOME = b"R" + struct.pack("!ii", 8, 0) + b"Z" + struct.pack("!i", 5) + b"I"
@@ -44,7 +43,7 @@ def connection(request: pytest.FixtureRequest) -> Iterator[BoundedConnection]:
 def test_the_client_gives_up_by_itself(
     connection: BoundedConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 0.2)
+    monkeypatch.setattr(bounded, "SILENT_SECONDS", 0.2)
     with pytest.raises(psycopg.OperationalError, match="no answer within"):
         connection.execute("select 1")
     assert connection.closed
@@ -53,7 +52,7 @@ def test_the_client_gives_up_by_itself(
 def test_it_gives_up_also_within_a_transaction_and_at_a_deadline(
     connection: BoundedConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 3600.0)
+    monkeypatch.setattr(bounded, "SILENT_SECONDS", 3600.0)
     with pytest.raises(NoAnswer), deadline.within(0.2), connection.transaction():
         pass
     assert connection.closed
@@ -62,7 +61,7 @@ def test_it_gives_up_also_within_a_transaction_and_at_a_deadline(
 def test_a_statement_without_a_time_limit_may_be_silent_for_longer(
     connection: BoundedConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres_connection, "SILENT_SECONDS", 0.0)
+    monkeypatch.setattr(bounded, "SILENT_SECONDS", 0.0)
     client = PostgresClient(connection, Login("127.0.0.2", 5432, "postgres", "", ""))
     monkeypatch.setattr(client, "rows", lambda _sql: [])  # this server would not answer the SET
     client.unhurried()

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization
 
 from pgstead import redaction
 from pgstead.certificates import make_authority
-from pgstead.clients.postgres_connection import BoundedConnection
+from pgstead.clients.postgres.bounded import BoundedConnection
 from pgstead.clusters.imports.sides import source_of
 from pgstead.clusters.source.server import session
 from pgstead.errors import PgsteadError, SpecError

@@ -13,7 +13,7 @@ from typing import Any
 from pgstead.agent.common.sql import quote_ident
 from pgstead.agent.postgres.log_settings import SILENCE_TRANSACTION
 from pgstead.agent.upgrades import fallback
-from pgstead.clients.postgres import ITS_OWN_WORDS
+from pgstead.clients.postgres import SERVER_MESSAGE_MARK
 from pgstead.clusters.backups.calls import LONGEST
 from pgstead.clusters.imports import contents
 from pgstead.clusters.imports.catalog import UNIQUE_INDEX, Table
@@ -94,7 +94,7 @@ def refusal(source: Side, database: str) -> str:
         with source.database(database, replication="database"):
             return ""
     except ServerError as error:
-        said = error.message.rpartition(ITS_OWN_WORDS)[2]
+        said = error.message.rpartition(SERVER_MESSAGE_MARK)[2]
     if re.search("to start (walsender|WAL sender)", said):
         return f"the login needs REPLICATION ({said})"
     return f"it refuses a replication connection ({said})"

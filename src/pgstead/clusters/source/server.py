@@ -118,7 +118,7 @@ def session(url: SourceUrl, host: str = "", *, database: str = "") -> Iterator[P
     """With that host, or else with the one that takes writes. Raises `ClientError`."""
     import psycopg  # noqa: PLC0415 - heavy
 
-    from pgstead.clients.postgres_connection import BoundedConnection  # noqa: PLC0415
+    from pgstead.clients.postgres.bounded import BoundedConnection  # noqa: PLC0415
 
     hosts = host or ",".join(url.hosts)
     login = Login(hosts, url.port, url.user, "", "", database or url.database)

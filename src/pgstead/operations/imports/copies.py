@@ -11,14 +11,7 @@ from contextlib import ExitStack, contextmanager
 
 from pgstead.agent.common.units import counted, some
 from pgstead.clusters.backups.calls import LONGEST
-from pgstead.clusters.imports import (
-    catalog,
-    contents,
-    extensions,
-    fence,
-    replication,
-    settings,
-)
+from pgstead.clusters.imports import catalog, contents, extensions, fence, replication, settings
 from pgstead.clusters.imports.catalog import Table
 from pgstead.clusters.imports.sides import Database
 from pgstead.errors import Refused

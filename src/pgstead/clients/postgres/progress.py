@@ -1,4 +1,4 @@
-"""Whether the statement of a PostgreSQL session gets on, as a second session sees it."""
+"""Whether the statement of a PostgreSQL session makes progress, as a second session sees it."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ where session.pid = %s
 class StatementProgress:
     """Follows the session with that `pid`, and says in `shown` what it does.
 
-    `rows` runs a statement in another session of the same server. `obstacle` is why it did not
-    get on when it was last asked.
+    `rows` runs a statement in another session of the same server. `obstacle` is why it made no
+    progress when it was last asked.
     """
 
     pid: int
@@ -48,13 +48,13 @@ class StatementProgress:
         """Whether it has worked since the last call. Raises `Interrupted`, as any wait does."""
         pause(0)
         try:
-            self.obstacle = self._look()
+            self.obstacle = self._find_obstacle()
         except ClientError as error:
             self.obstacle = error.message
         self.shown.reason = self.obstacle or "the server is working"
         return not self.obstacle
 
-    def _look(self) -> str:
+    def _find_obstacle(self) -> str:
         activity = self.rows(_ACTIVITY, self.pid)
         if not activity:
             return "its session has ended"

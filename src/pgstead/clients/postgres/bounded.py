@@ -18,7 +18,7 @@ SILENT_SECONDS = 45.0
 """Longer than the sessions' `statement_timeout`, so that a server that can gives its own error."""
 
 LOOK_SECONDS = 3.0
-"""Between two questions whether a long statement gets on."""
+"""Between two questions whether a long statement makes progress."""
 
 
 class _Silent(Exception):
@@ -32,7 +32,7 @@ class BoundedConnection(psycopg.Connection[Any]):
     """Whether its statements have no time limit, so that silence means nothing."""
 
     has_moved: Callable[[], bool] | None = None
-    """Whether a long statement has got on since the last call; that counts as an answer."""
+    """Whether a long statement has made progress since the last call; that counts as an answer."""
 
     def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
         """Every exchange with the server passes through here, also a commit and a rollback."""

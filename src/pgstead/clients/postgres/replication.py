@@ -1,0 +1,91 @@
+"""PostgreSQL's replication: standbys, slots and WAL."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from pgstead.agent.postgres.wal_positions import SLOT_LACKS_WAL
+from pgstead.clients.postgres.statements import Statements
+
+
+@dataclass(frozen=True, slots=True)
+class LogicalSlot:
+    """A subscriber's slot; the server keeps `retained` bytes of WAL for it.
+
+    A `lost` one lacks WAL that it needs. Since PostgreSQL 17, standbys can copy a `failover` slot;
+    such a copy is `synced`.
+    """
+
+    name: str
+    database: str
+    active: bool
+    retained: int
+    plugin: str = "pgoutput"
+    lost: bool = False
+    failover: bool = False
+    synced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """A replication slot."""
+
+    name: str
+    active: bool
+
+
+class ReplicationStatements(Statements):
+    """The part of `PostgresClient` for standbys and replication slots."""
+
+    def in_recovery(self) -> bool:
+        """Whether this server is a standby."""
+        return bool(self.rows("select pg_catalog.pg_is_in_recovery()")[0][0])
+
+    def streaming(self) -> tuple[str, ...]:
+        """The application names of the standbys that stream from here."""
+        rows = self.rows(
+            "select application_name from pg_catalog.pg_stat_replication"
+            " where state = 'streaming' order by 1"
+        )
+        return tuple(row[0] for row in rows)
+
+    def slots(self) -> tuple[Slot, ...]:
+        """The replication slots."""
+        rows = self.rows("select slot_name, active from pg_catalog.pg_replication_slots")
+        return tuple(Slot(*row) for row in rows)
+
+    def logical_slots(self) -> tuple[LogicalSlot, ...]:
+        """The slots of subscribers."""
+        rows = self.rows(
+            "select slot_name, database, active, coalesce(pg_catalog.pg_wal_lsn_diff("  # noqa: S608
+            " case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()"
+            " else pg_catalog.pg_current_wal_lsn() end, restart_lsn), 0)::pg_catalog.int8, plugin,"
+            f" {SLOT_LACKS_WAL},"
+            " pg_catalog.to_jsonb(slot) from pg_catalog.pg_replication_slots as slot"
+            " where slot_type = 'logical' and not temporary order by 1"
+        )
+        return tuple(
+            replace(
+                LogicalSlot(*row),
+                lost=bool(too_old) or columns.get("wal_status") == "lost",
+                failover=bool(columns.get("failover")),
+                synced=bool(columns.get("synced")),
+            )
+            for *row, too_old, columns in rows
+        )
+
+    def create_slot(self, name: str, plugin: str) -> None:
+        """Create a logical slot for this database; that waits for running transactions."""
+        self.rows("select pg_catalog.pg_create_logical_replication_slot(%s, %s)", name, plugin)
+
+    def drop_slot(self, name: str) -> None:
+        """Remove a logical slot if it is there, unless somebody reads it."""
+        self.rows(
+            "select pg_catalog.pg_drop_replication_slot(slot_name)"
+            " from pg_catalog.pg_replication_slots where slot_name = %s and slot_type = 'logical'",
+            name,
+        )
+
+    def switch_wal(self) -> None:
+        """End the current file of WAL, so that it is archived; a standby refuses."""
+        self.rows("select pg_catalog.pg_switch_wal()")
