@@ -16,15 +16,15 @@ import pytest
 from pgstead.engine.state.lock import (
     NAME_BYTES,
     Holder,
-    _from_name,
-    _to_name,
+    _application_name,
+    _parse_application_name,
     check_held,
     force_unlock,
     holder_of,
     is_free,
-    kind_of,
     lock,
     lock_key,
+    locking_for,
 )
 from pgstead.engine.state.store import State, open_state
 from pgstead.errors import StateError
@@ -113,7 +113,7 @@ def test_force_unlock_is_seen_by_the_old_holder(state: State) -> None:
 def test_stale_words_of_a_dead_holder_are_ignored(state: State, tmp_path: Path) -> None:
     with subprocess.Popen(["/bin/true"]) as gone:
         gone.wait(10)
-    kind = kind_of(state.database, "demo")
+    kind = locking_for(state.database, "demo")
     with lock(state, "up"):
         pass
     file = tmp_path / ".pgstead" / "demo.db.demo.lock"
@@ -128,14 +128,14 @@ def test_a_holder_fits_into_an_application_name() -> None:
     holder = Holder(
         "up", 4_194_304, "somebody", "h" * 80, datetime(2025, 1, 2, 3, 4, 5, tzinfo=UTC)
     )
-    name = _to_name(holder)
+    name = _application_name(holder)
     assert len(name.encode()) <= NAME_BYTES
-    found = _from_name(name)
+    found = _parse_application_name(name)
     assert found is not None
     assert (found.command, found.pid, found.user) == ("up", holder.pid, "somebody")
     assert found.since == holder.since
-    assert _from_name("psql") is None
-    assert _from_name(None) is None
+    assert _parse_application_name("psql") is None
+    assert _parse_application_name(None) is None
 
 
 def test_keys_of_advisory_locks() -> None:

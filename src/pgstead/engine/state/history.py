@@ -10,7 +10,7 @@ from typing import Any, Protocol
 import sqlalchemy as sa
 
 from pgstead.engine.state.database import Database
-from pgstead.engine.state.lock import Kind, is_free, this_process
+from pgstead.engine.state.lock import Locking, is_free, this_process
 from pgstead.engine.state.tables import applies, steps
 from pgstead.errors import StateError
 
@@ -74,7 +74,7 @@ class History:
         self.database = database
         self.stack = stack
         self.writable = writable
-        self.locking: Kind | None = None
+        self.locking: Locking | None = None
         self.on_write: OnWrite | None = None
 
     def written(self, *, at_once: bool = False) -> None:

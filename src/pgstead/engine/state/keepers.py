@@ -1,7 +1,7 @@
-"""The machines that keep a state: what they answer, when that is enough, and the lock on them.
+"""The keepers: the machines that store a state. Their answers, their quorum, and their lock.
 
-Each runs `agent/state/keeper.sh`. The lock is a lease that a thread for each keeper renews, and the
-same threads deliver new copies, so that a keeper that hangs delays nobody.
+Each runs `agent/state/keeper.sh`. The lock is a lease that one thread for each keeper renews. The
+same threads deliver new copies, so that a keeper that hangs does not delay the others.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ LEASE_SECONDS = 60
 
 RENEW_SECONDS = 15.0
 
-HESITATION = 2.0
-"""Seconds that the slower keepers get once enough have answered."""
+GRACE_SECONDS = 2.0
+"""How long the slower keepers may take once enough have answered."""
 
 RELEASE_SECONDS = 10.0
 
@@ -40,148 +40,151 @@ STORE_SECONDS = 300.0
 _ANSWER = re.compile(r"(?m)^(\d+) (\S+) (held|expired|released) ?(.*)\n((?s:.*))")
 
 Send = Callable[[Sequence[str], str], str]
-"""Runs keeper.sh on one machine, with a verb and its words, and a text to read. Gives its output,
+"""Runs keeper.sh on one machine, with these arguments and this standard input. Returns its output,
 or raises `PgsteadError`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a keeper says: who had its lock last, and the `text` of its copy."""
+    """A keeper's answer: the last holder of its lock, and the `text` of its copy of the state."""
 
     epoch: int
     token: str
-    standing: str
+    lock_status: str
     holder: Holder | None
     text: str = field(repr=False)
 
     @property
     def copy(self) -> Copy | None:
-        """None if it has none, or a damaged one."""
+        """The keeper's copy; None if it has none, or a damaged one."""
         return read_copy(self.text)
 
     def grants(self, token: str) -> bool:
         """Whether the lock is held with that token."""
-        return (self.token, self.standing) == (token, "held")
+        return (self.token, self.lock_status) == (token, "held")
 
 
 Answers = Mapping[str, Answer | PgsteadError]
 
 
-def ask(send: Send, words: Sequence[str], text: str = "") -> Answer | PgsteadError:
+def ask(send: Send, arguments: Sequence[str], text: str = "") -> Answer | PgsteadError:
     """A keeper's answer, or why there is none."""
     try:
-        found = _ANSWER.search(send(words, text))
+        match = _ANSWER.search(send(arguments, text))
     except PgsteadError as error:
         return error
     except Exception as error:  # noqa: BLE001 - it runs in a thread that others wait for
         return PgsteadError(f"internal error: {type(error).__name__}: {error}")
-    if found is None:
+    if match is None:
         return PgsteadError("a machine's answer about the state cannot be read")
-    epoch, token, standing, who, rest = found.groups()
+    epoch, token, lock_status, holder_json, copy_text = match.groups()
     holder = None
     with suppress(ValueError, KeyError, TypeError):
-        holder = Holder.from_dict(json.loads(who))
-    return Answer(int(epoch), token, standing, holder, rest)
+        holder = Holder.from_dict(json.loads(holder_json))
+    return Answer(int(epoch), token, lock_status, holder, copy_text)
 
 
 def ask_all(
     keepers: Mapping[str, Send],
-    words: Sequence[str],
+    arguments: Sequence[str],
     *,
     enough: Callable[[Answers], bool] = lambda _: False,
     seconds: float = STORE_SECONDS,
 ) -> Answers:
-    """Ask all at once; those that are slower than `enough` of the others count as silent.
+    """Ask all keepers in parallel.
 
-    So do those that have not answered after so many `seconds`, or by the caller's deadline.
+    Once `enough` have answered, the others get `GRACE_SECONDS` more. A keeper that has not answered
+    by then, after `seconds`, or by the caller's deadline counts as unreachable.
     """
-    found: dict[str, Answer | PgsteadError] = {}
-    news = threading.Condition()
+    replies: dict[str, Answer | PgsteadError] = {}
+    changed = threading.Condition()
 
-    def hear(name: str) -> None:
-        answer = ask(keepers[name], words)
-        with news:
-            found[name] = answer
-            news.notify_all()
+    def ask_keeper(name: str) -> None:
+        answer = ask(keepers[name], arguments)
+        with changed:
+            replies[name] = answer
+            changed.notify_all()
 
-    def heard() -> Answers:
+    def answers_so_far() -> Answers:
         late = "gave no answer in time"
-        return {name: found.get(name) or Unreachable(f"{name} {late}") for name in keepers}
+        return {name: replies.get(name) or Unreachable(f"{name} {late}") for name in keepers}
 
     for name in keepers:
-        deadline.Question(partial(hear, name))
+        deadline.Question(partial(ask_keeper, name))
 
     def wait_for(condition: Callable[[], bool], longest: float) -> bool:
         end = time.monotonic() + longest
         while not condition() and (rest := min(end - time.monotonic(), deadline.left())) > 0:
-            news.wait(rest)
+            changed.wait(rest)
         return condition()
 
-    with news, waiting_for("the machines that keep the state", seconds):
-        if wait_for(lambda: len(found) == len(keepers) or enough(heard()), seconds):
-            wait_for(lambda: len(found) == len(keepers), HESITATION)
-        return heard()
+    with changed, waiting_for("the machines that keep the state", seconds):
+        if wait_for(lambda: len(replies) == len(keepers) or enough(answers_so_far()), seconds):
+            wait_for(lambda: len(replies) == len(keepers), GRACE_SECONDS)
+        return answers_so_far()
 
 
 def answered(answers: Answers) -> dict[str, Answer]:
-    """Those that are no errors."""
-    return {name: one for name, one in answers.items() if isinstance(one, Answer)}
+    """The answers that are not errors, by keeper."""
+    return {name: answer for name, answer in answers.items() if isinstance(answer, Answer)}
 
 
-def is_quorum(some: Collection[str], of: Collection[str]) -> bool:
-    """More than half, or half with the first: any two quorums share a keeper."""
-    twice = 2 * len(set(some) & set(of))
-    return twice > len(of) or (twice == len(of) and (not of or min(of) in some))
+def is_quorum(subset: Collection[str], keepers: Collection[str]) -> bool:
+    """More than half, or half including the first by name: any two quorums share a keeper."""
+    twice, total = 2 * len(set(subset) & set(keepers)), len(keepers)
+    return twice > total or (twice == total and (not keepers or min(keepers) in subset))
 
 
-def newest(answers: Answers) -> Copy | None:
+def newest_copy(answers: Answers) -> Copy | None:
     """The latest copy of the lineage that most keepers have."""
-    copies = [one.copy for one in answered(answers).values()]
-    whole = [one for one in copies if one is not None]
-    lineages = [one.version.lineage for one in whole]
+    copies = [answer.copy for answer in answered(answers).values()]
+    intact = [copy for copy in copies if copy is not None]
+    lineages = [copy.version.lineage for copy in intact]
     return max(
-        whole,
-        key=lambda one: (
-            lineages.count(one.version.lineage),
-            one.version.lineage,
-            one.version.serial,
+        intact,
+        key=lambda copy: (
+            lineages.count(copy.version.lineage),
+            copy.version.lineage,
+            copy.version.serial,
         ),
         default=None,
     )
 
 
-def has_seen_all(answers: Answers) -> bool:
-    """Whether no keeper that is silent can have a later version than `newest`.
+def covers_latest_write(answers: Answers) -> bool:
+    """Whether it is certain that no unreachable keeper has a later version than `newest_copy`.
 
-    A write is on a quorum, but a keeper without a copy may have lost it. A keeper that is not among
-    the answers was given up by the stack file.
+    A write reaches a quorum, but a keeper without a copy may have lost it. A keeper that is not
+    among the answers was removed from the stack file.
     """
-    there = answered(answers)
-    if not is_quorum(there, answers):
+    replies = answered(answers)
+    if not is_quorum(replies, answers):
         return False
-    copy = newest(answers)
-    silent = (answers.keys() - there.keys()) & set(copy.keepers if copy else ())
+    copy = newest_copy(answers)
+    silent = (answers.keys() - replies.keys()) & set(copy.keepers if copy else ())
     if copy is None or not silent:
         return True
-    empty = {name for name, one in there.items() if one.copy is None}
+    empty = {name for name, answer in replies.items() if answer.copy is None}
     return not is_quorum(silent | empty, copy.keepers)
 
 
-def released(answers: Answers) -> set[str]:
-    """Tokens whose holders have ended, though a keeper that was away may not know it."""
-    return {one.token for one in answered(answers).values() if one.standing == "released"}
+def released_tokens(answers: Answers) -> set[str]:
+    """The tokens of finished commands; a keeper that was down may still show one as held."""
+    return {
+        answer.token for answer in answered(answers).values() if answer.lock_status == "released"
+    }
 
 
-def holding(answers: Answers, stale: Collection[str] = ()) -> Answer | None:
+def active_lock(answers: Answers, stale: Collection[str] = ()) -> Answer | None:
     """An answer that shows the lock as held, other than with a `stale` token."""
-    over = released(answers) | set(stale)
-    held = (one for one in answered(answers).values() if one.standing == "held")
-    return next((one for one in held if one.token not in over), None)
+    ended = released_tokens(answers) | set(stale)
+    held = (answer for answer in answered(answers).values() if answer.lock_status == "held")
+    return next((answer for answer in held if answer.token not in ended), None)
 
 
 @dataclass
 class _Link:
-    """What one keeper has last said to the holder of the lease."""
+    """The lease holder's way to one keeper, and that keeper's last answer."""
 
     send: Send
     round: int = 0
@@ -195,131 +198,133 @@ class Lease:
 
     def __init__(self, token: str, epoch: int, holder: Holder, stale: Collection[str]) -> None:
         self.token, self.epoch = token, epoch
-        who = json.dumps(holder.as_dict())
-        self._words = (token, str(epoch), str(LEASE_SECONDS), who, *stale)
+        holder_json = json.dumps(holder.as_dict())
+        self._arguments = (token, str(epoch), str(LEASE_SECONDS), holder_json, *stale)
         self._links: dict[str, _Link] = {}
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._copy: Copy | None = None
         self._round = 0
-        self._ending = ""
+        self._last_verb = ""
 
     def take(self, keepers: Mapping[str, Send], alive: Collection[str]) -> Answers:
-        """Ask the keepers that are `alive` for the lock; gives their answers, with their copies.
+        """Ask the keepers that are `alive` for the lock; returns their answers, with their copies.
 
-        The first is asked alone, so that of two commands one gets all, and the other nothing.
+        The first keeper is asked alone, so that of two competing commands one gets all keepers, and
+        the other gets none.
         """
-        words, began = ("lock", *self._words), seconds_since_boot()
+        arguments, began = ("lock", *self._arguments), seconds_since_boot()
         order = sorted(alive)
-        answers = {name: ask(keepers[name], words) for name in order[:1]}
-        if all(one.grants(self.token) for one in answered(answers).values()):
-            answers |= ask_all({name: keepers[name] for name in order[1:]}, words)
-        with self._news:
+        answers = {name: ask(keepers[name], arguments) for name in order[:1]}
+        if all(answer.grants(self.token) for answer in answered(answers).values()):
+            answers |= ask_all({name: keepers[name] for name in order[1:]}, arguments)
+        with self._changed:
             for name, answer in answers.items():
-                self._link(name, _Link(keepers[name], answer=answer, asked_at=began))
+                self._start_link(name, _Link(keepers[name], answer=answer, asked_at=began))
         return answers
 
     def confirm(self, keepers: Mapping[str, Send], copy: Copy | None, *, patient: bool) -> None:
         """Renew the lock on these keepers, and deliver a new copy; returns when a quorum has it.
 
-        If none is to be had, it returns when all have failed, or at once for those that had failed
-        before, unless it is `patient`.
+        Without a quorum it returns when all keepers have answered or failed. Only if it is
+        `patient` does it wait for keepers that had failed before.
         """
-        with self._news:
+        with self._changed:
             self._copy = copy or self._copy
             self._round += 1
             for name in self._links.keys() - keepers.keys():
                 self._links.pop(name).ended = True
             for name in keepers.keys() - self._links.keys():
-                self._link(name, _Link(keepers[name]))
-            self._news.notify_all()
+                self._start_link(name, _Link(keepers[name]))
+            self._changed.notify_all()
             wanted = self._round
 
             def is_over() -> bool:
-                waiting = [one for one in self._links.values() if one.round < wanted]
-                hopeful = [one for one in waiting if patient or not _has_failed(one)]
-                return not hopeful or is_quorum(self._granting(wanted), self._links)
+                waiting = [link for link in self._links.values() if link.round < wanted]
+                awaited = [link for link in waiting if patient or not _has_failed(link)]
+                return not awaited or is_quorum(self._confirming_keepers(wanted), self._links)
 
             with waiting_for("the machines to store the state", STORE_SECONDS):
-                self._news.wait_for(is_over, STORE_SECONDS)
+                self._changed.wait_for(is_over, STORE_SECONDS)
 
     def is_confirmed(self) -> bool:
-        """Whether a quorum has the latest copy, and nobody else can have the lock for a while."""
-        with self._news:
-            return is_quorum(self._granting(self._round), self._links)
+        """Whether a quorum has the latest copy, and the lease lasts until the next renewal."""
+        with self._changed:
+            return is_quorum(self._confirming_keepers(self._round), self._links)
 
     def is_taken_away(self) -> bool:
-        """Whether there is no quorum, and a keeper has given the lock to somebody else."""
-        with self._news:
-            answers = answered({n: one.answer for n, one in self._links.items() if one.answer})
-            refused = any(not one.grants(self.token) for one in answers.values())
+        """Whether there is no quorum, and a keeper has given the lock to another command."""
+        with self._changed:
+            links = self._links.items()
+            answers = answered({name: link.answer for name, link in links if link.answer})
+            refused = any(not answer.grants(self.token) for answer in answers.values())
             return refused and not self.is_confirmed()
 
     def failures(self) -> dict[str, PgsteadError]:
-        """Why keepers did not answer the last time."""
-        with self._news:
-            said = {name: one.answer for name, one in self._links.items()}
-        return {name: one for name, one in said.items() if isinstance(one, PgsteadError)}
+        """The error of each keeper whose last request failed."""
+        with self._changed:
+            answers = {name: link.answer for name, link in self._links.items()}
+        return {name: error for name, error in answers.items() if isinstance(error, PgsteadError)}
 
     def end(self, *, remove: bool = False) -> None:
-        """Release the lock, once each keeper that answers has the latest copy, or `remove` that."""
-        with self._news:
-            self._ending = "remove" if remove else "release"
-            self._news.notify_all()
+        """Release the lock once the reachable keepers have the latest copy, or `remove` theirs."""
+        with self._changed:
+            self._last_verb = "remove" if remove else "release"
+            self._changed.notify_all()
             with waiting_for("the machines to release the lock", RELEASE_SECONDS):
                 links = self._links.values()
-                self._news.wait_for(
-                    lambda: all(one.ended or _has_failed(one) for one in links), RELEASE_SECONDS
+                self._changed.wait_for(
+                    lambda: all(link.ended or _has_failed(link) for link in links), RELEASE_SECONDS
                 )
 
-    def _granting(self, since: int) -> list[str]:
+    def _confirming_keepers(self, since: int) -> list[str]:
         return [
             name
-            for name, one in self._links.items()
-            if isinstance(one.answer, Answer)
-            and one.answer.grants(self.token)
-            and one.round >= since
-            and seconds_since_boot() - one.asked_at < LEASE_SECONDS - RENEW_SECONDS
+            for name, link in self._links.items()
+            if isinstance(link.answer, Answer)
+            and link.answer.grants(self.token)
+            and link.round >= since
+            and seconds_since_boot() - link.asked_at < LEASE_SECONDS - RENEW_SECONDS
         ]
 
-    def _link(self, name: str, link: _Link) -> None:
+    def _start_link(self, name: str, link: _Link) -> None:
         self._links[name] = link
-        threading.Thread(target=self._serve, args=(link,), name="keeper", daemon=True).start()
+        threading.Thread(target=self._renew, args=(link,), name="keeper", daemon=True).start()
 
     @in_background()
-    def _serve(self, link: _Link) -> None:
+    def _renew(self, link: _Link) -> None:
         while True:
-            with self._news:
-                self._news.wait_for(
-                    lambda: link.ended or self._ending or link.round < self._round, RENEW_SECONDS
+            with self._changed:
+                self._changed.wait_for(
+                    lambda: link.ended or self._last_verb or link.round < self._round, RENEW_SECONDS
                 )
-                number, copy, ending, began = (
+                round_number, copy, last_verb, began = (
                     self._round,
                     self._copy,
-                    self._ending,
+                    self._last_verb,
                     seconds_since_boot(),
                 )
             if link.ended:
                 return
             answer = link.answer
-            if not ending or (ending == "release" and _lacks(answer, copy)):
+            if not last_verb or (last_verb == "release" and _lacks_copy(answer, copy)):
                 answer = self._deliver(link, copy)
-            if ending:
-                ask(link.send, (ending, self.token))
-            with self._news:
-                link.round, link.answer, link.asked_at = number, answer, began
-                link.ended |= bool(ending)
-                self._news.notify_all()
+            if last_verb:
+                ask(link.send, (last_verb, self.token))
+            with self._changed:
+                link.round, link.answer, link.asked_at = round_number, answer, began
+                link.ended |= bool(last_verb)
+                self._changed.notify_all()
 
     def _deliver(self, link: _Link, copy: Copy | None) -> Answer | PgsteadError:
         """Renew the lock, with the copy if the keeper lacks it: it may have lost it meanwhile."""
-        if copy is None or not _lacks(link.answer, copy):
-            answer = ask(link.send, ("renew", *self._words))
-            if copy is None or not isinstance(answer, Answer) or not _lacks(answer, copy):
+        if copy is None or not _lacks_copy(link.answer, copy):
+            answer = ask(link.send, ("renew", *self._arguments))
+            if copy is None or not isinstance(answer, Answer) or not _lacks_copy(answer, copy):
                 return answer
-        return ask(link.send, ("put", *self._words), copy.text)
+        return ask(link.send, ("put", *self._arguments), copy.text)
 
 
-def _lacks(answer: Answer | PgsteadError | None, copy: Copy | None) -> bool:
+def _lacks_copy(answer: Answer | PgsteadError | None, copy: Copy | None) -> bool:
     if copy is None:
         return False
     header = copy.text.partition("\n")[0]

@@ -28,8 +28,8 @@ from pgstead.errors import NotReady, StateError
 from pgstead.waiting import wait
 
 
-class Locked(Protocol):
-    """What is locked: a stack's state."""
+class LockableState(Protocol):
+    """The parts of a stack's state that its lock needs."""
 
     @property
     def database(self) -> Database:
@@ -40,8 +40,8 @@ class Locked(Protocol):
         """The stack's name."""
 
     @property
-    def locking(self) -> Kind | None:
-        """Its own way of locking, in place of the database's."""
+    def locking(self) -> Locking | None:
+        """The state's own lock, if it does not use the database's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Holder:
 
     @classmethod
     def from_dict(cls, given: dict[str, str]) -> Holder:
-        """Raises `KeyError`, `TypeError` or `ValueError` for what is none."""
+        """The reverse of `as_dict`. Raises `KeyError`, `TypeError` or `ValueError` if invalid."""
         return cls(
             command=given["command"],
             pid=int(given["pid"]),
@@ -89,81 +89,81 @@ class Lock(Protocol):
     """A lock that is held."""
 
     def still_held(self) -> bool:
-        """Whether it is held yet: ask between steps, since connections get lost."""
+        """Whether the lock is still held; ask between steps, since connections get lost."""
 
     def release(self) -> None:
-        """Let it go."""
+        """Release the lock."""
 
 
-class Kind(Protocol):
-    """One way of locking, for one stack."""
+class Locking(Protocol):
+    """One way of locking a stack: a file, an advisory lock, or a lease on its machines."""
 
     def take(self, holder: Holder) -> Lock | None:
-        """The lock, or None while another holds it."""
+        """Take the lock; None while another process holds it."""
 
     def holder(self) -> Holder | None:
-        """Who holds it, as far as that can be seen."""
+        """The lock's holder; None if it is unknown."""
 
     def is_free(self) -> bool:
-        """Whether nobody holds it; takes nothing."""
+        """Whether the lock is free. This does not take it."""
 
     def force(self) -> None:
-        """Take it away from whoever holds it."""
+        """Take the lock away from its holder."""
 
 
-def kind_of(database: Database, stack: str) -> Kind:
+def locking_for(database: Database, stack: str) -> Locking:
     """The way of locking that suits the database."""
     if database.kind == "postgresql":
         return AdvisoryLocking(database, stack)
     return FileLocking(database.path, stack) if database.path else NoLocking()
 
 
-def _kind(state: Locked) -> Kind:
-    return state.locking or kind_of(state.database, state.stack)
+def _locking(state: LockableState) -> Locking:
+    return state.locking or locking_for(state.database, state.stack)
 
 
 @contextlib.contextmanager
-def lock(state: Locked, command: str) -> Iterator[Lock]:
+def lock(state: LockableState, command: str) -> Iterator[Lock]:
     """Hold the stack's lock for `command`, e.g. "up".
 
     Raises `StateError` that says who else holds it since when.
     """
-    kind = _kind(state)
+    locking = _locking(state)
     with state.database.explained():
-        taken = kind.take(this_process(command))
+        taken = locking.take(this_process(command))
     if taken is None:
-        raise _refusal(state.stack, kind.holder(), leased=state.locking is not None)
+        raise _refusal(state.stack, locking.holder(), leased=state.locking is not None)
     try:
         yield taken
     finally:
         taken.release()
 
 
-def is_free(state: Locked) -> bool:
+def is_free(state: LockableState) -> bool:
     """Whether no command is changing the stack now."""
     with state.database.explained():
-        return _kind(state).is_free()
+        return _locking(state).is_free()
 
 
-def holder_of(state: Locked) -> Holder | None:
+def holder_of(state: LockableState) -> Holder | None:
     """Who holds the lock; None if nobody does, or if that cannot be seen (`is_free`)."""
-    kind = _kind(state)
+    locking = _locking(state)
     with state.database.explained():
-        return None if kind.is_free() else kind.holder()
+        return None if locking.is_free() else locking.holder()
 
 
-def force_unlock(state: Locked) -> Holder | None:
-    """Remove the lock; gives who held it, if that is known.
+def force_unlock(state: LockableState) -> Holder | None:
+    """Remove the lock, and return its holder if that is known.
 
     Only needed if the holder hangs, or a file system lost a lock. The holder notices it before its
     next step (`Lock.still_held`).
     """
-    kind = _kind(state)
+    locking = _locking(state)
     with state.database.explained():
-        if kind.is_free():
+        if locking.is_free():
             return None
-        holder = kind.holder()
-        kind.force()
+        holder = locking.holder()
+        locking.force()
     return holder
 
 
@@ -190,7 +190,7 @@ def _refusal(stack: str, holder: Holder | None, *, leased: bool) -> StateError:
 
 
 PROBE_SECONDS = 0.3
-"""Taking the lock is tried for so long, since `is_free` holds a shared lock for a moment."""
+"""How long taking the lock is retried, since `is_free` holds a shared lock for a moment."""
 
 
 class FileLocking:
@@ -204,22 +204,22 @@ class FileLocking:
         self._path = database.with_name(f"{database.name}.{stack}.lock")
 
     def take(self, holder: Holder) -> Lock | None:
-        """The lock; None if it is still another's after `PROBE_SECONDS`."""
+        """Take the lock; None if another process still holds it after `PROBE_SECONDS`."""
         try:
-            return wait(lambda: self._try(holder), deadline=PROBE_SECONDS, what="the lock")
+            return wait(lambda: self._try_once(holder), deadline=PROBE_SECONDS, what="the lock")
         except NotReady:
             return None
 
-    def _try(self, holder: Holder) -> Lock | None:
-        number = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
-        held = FileLock(self._path, number)
+    def _try_once(self, holder: Holder) -> Lock | None:
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+        held = FileLock(self._path, descriptor)
         try:
-            fcntl.flock(number, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            os.close(number)
+            os.close(descriptor)
             return None
-        if not held.still_held():  # it was forced away between open and flock
-            os.close(number)
+        if not held.still_held():  # the file was removed between open and flock
+            os.close(descriptor)
             return None
         held.write(holder)
         return held
@@ -227,69 +227,69 @@ class FileLocking:
     def holder(self) -> Holder | None:
         """Who wrote the file last, unless that process is known to be dead."""
         try:
-            found = Holder.from_dict(json.loads(self._path.read_text(encoding="utf-8")))
+            holder = Holder.from_dict(json.loads(self._path.read_text(encoding="utf-8")))
         except (OSError, ValueError, KeyError, TypeError):
             return None
-        here = found.host == socket.gethostname()
-        return None if here and not _alive(found.pid) else found
+        here = holder.host == socket.gethostname()
+        return None if here and not _is_running(holder.pid) else holder
 
     def is_free(self) -> bool:
-        """Whether a shared lock is to be had."""
+        """Whether a shared lock on the file can be taken."""
         try:
-            number = os.open(self._path, os.O_RDONLY)
+            descriptor = os.open(self._path, os.O_RDONLY)
         except FileNotFoundError:
             return True
         try:
-            fcntl.flock(number, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         finally:
-            os.close(number)
+            os.close(descriptor)
         return True
 
     def force(self) -> None:
-        """Remove the file: the next one locks a new file, the holder finds its own gone."""
+        """Remove the file: the next command locks a new one, and the holder sees that it lost."""
         self._path.unlink(missing_ok=True)
 
 
 class FileLock:
     """A file lock that is held through an open file."""
 
-    def __init__(self, path: Path, number: int) -> None:
+    def __init__(self, path: Path, descriptor: int) -> None:
         self._path = path
-        self._number = number
+        self._descriptor = descriptor
 
     def write(self, holder: Holder) -> None:
-        """Say who holds it. A full disk is no reason not to lock."""
+        """Write the holder into the file. A full disk does not prevent locking."""
         with contextlib.suppress(OSError):
-            os.ftruncate(self._number, 0)
-            os.pwrite(self._number, json.dumps(holder.as_dict()).encode(), 0)
+            os.ftruncate(self._descriptor, 0)
+            os.pwrite(self._descriptor, json.dumps(holder.as_dict()).encode(), 0)
 
     def still_held(self) -> bool:
         """Whether the locked file is still the one that others would lock."""
         try:
-            there = self._path.stat()
+            on_disk = self._path.stat()
         except OSError:
             return False
-        mine = os.fstat(self._number)
-        return (there.st_dev, there.st_ino) == (mine.st_dev, mine.st_ino)
+        locked = os.fstat(self._descriptor)
+        return (on_disk.st_dev, on_disk.st_ino) == (locked.st_dev, locked.st_ino)
 
     def release(self) -> None:
-        """Let it go; the file stays, since removing it would race with others."""
+        """Release the lock; the file stays, since removing it would race with other commands."""
         with contextlib.suppress(OSError):
-            os.ftruncate(self._number, 0)
-        os.close(self._number)
+            os.ftruncate(self._descriptor, 0)
+        os.close(self._descriptor)
 
 
 class NoLocking:
     """For a state in memory, which no other process can reach."""
 
     def take(self, holder: Holder) -> Lock | None:  # noqa: ARG002 - the protocol's
-        """Always."""
+        """Always succeeds."""
         return NoLock()
 
     def holder(self) -> Holder | None:
-        """Nobody."""
+        """There never is one."""
         return None
 
     def is_free(self) -> bool:
@@ -311,7 +311,7 @@ class NoLock:
         """Nothing to do."""
 
 
-def _alive(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -322,7 +322,7 @@ def _alive(pid: int) -> bool:
 
 
 NAME_BYTES = 63
-"""PostgreSQL cuts an application name after so many (NAMEDATALEN - 1)."""
+"""PostgreSQL cuts an application name at this length (NAMEDATALEN - 1)."""
 
 _SEPARATOR = "|"
 _TAKE = sa.text("SELECT pg_try_advisory_lock(:key)")
@@ -334,14 +334,14 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
 AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 AND ((CAST(l.classid AS bigint) << 32) | CAST(l.objid AS bigint)) = :key
 """)
-_END = sa.text("SELECT pg_terminate_backend(:pid, 5000)")
+_TERMINATE = sa.text("SELECT pg_terminate_backend(:pid, 5000)")
 
 
 class AdvisoryLocking:
     """A session advisory lock on a connection of its own (PostgreSQL, "Advisory Locks").
 
-    The connection's application name says who holds it: other users may see that one of
-    `pg_stat_activity` without any privilege, unlike the time the connection began.
+    The connection's application name describes the holder. Other users can read that column of
+    `pg_stat_activity` without any privilege, unlike the connection's start time.
     """
 
     def __init__(self, database: Database, stack: str) -> None:
@@ -350,7 +350,7 @@ class AdvisoryLocking:
 
     def take(self, holder: Holder) -> Lock | None:
         """The lock, held as long as its connection lives."""
-        connection = self._database.connect_alone(_to_name(holder))
+        connection = self._database.connect_alone(_application_name(holder))
         try:
             taken = connection.execute(_TAKE, {"key": self._key}).scalar()
         except BaseException:
@@ -363,20 +363,20 @@ class AdvisoryLocking:
 
     def holder(self) -> Holder | None:
         """Who holds it, from the connection's application name."""
-        rows = self._rows()
-        return _from_name(rows[0].application_name) if rows else None
+        rows = self._holding_sessions()
+        return _parse_application_name(rows[0].application_name) if rows else None
 
     def is_free(self) -> bool:
         """Whether no session holds it."""
-        return not self._rows()
+        return not self._holding_sessions()
 
     def force(self) -> None:
         """End the holder's connection. Raises `StateError` without the privilege to."""
         with self._database.reading() as connection:
-            for row in self._rows():
-                connection.execute(_END, {"pid": row.pid})
+            for row in self._holding_sessions():
+                connection.execute(_TERMINATE, {"pid": row.pid})
 
-    def _rows(self) -> list[sa.Row[Any]]:
+    def _holding_sessions(self) -> list[sa.Row[Any]]:
         with self._database.reading() as connection:
             return list(connection.execute(_HOLDERS, {"key": self._key}).all())
 
@@ -397,7 +397,7 @@ class AdvisoryLock:
         return any(row.pid == row.mine for row in rows)
 
     def release(self) -> None:
-        """Let it go and close the connection, which may be gone already."""
+        """Release the lock and close the connection, which may be broken already."""
         try:
             self._connection.execute(_RELEASE, {"key": self._key})
         except SQLAlchemyError:
@@ -412,7 +412,7 @@ def lock_key(stack: str) -> int:
     return int.from_bytes(digest[:8], "big") >> 1
 
 
-def _to_name(holder: Holder) -> str:
+def _application_name(holder: Holder) -> str:
     since = f"{holder.since:%Y%m%dT%H%M%SZ}"
     who = f"{holder.command[:12]}{_SEPARATOR}{holder.pid}{_SEPARATOR}{since}{_SEPARATOR}"
     name = f"pgstead {who}{holder.user[:16]}@{holder.host}"
@@ -420,7 +420,7 @@ def _to_name(holder: Holder) -> str:
     return name.encode("ascii", "replace")[:NAME_BYTES].decode()
 
 
-def _from_name(name: str | None) -> Holder | None:
+def _parse_application_name(name: str | None) -> Holder | None:
     try:
         text = (name or "").removeprefix("pgstead ")
         command, pid, since, who = text.split(_SEPARATOR, 3)

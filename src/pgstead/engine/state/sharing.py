@@ -1,7 +1,7 @@
 """A state that is kept with the cluster: the file beside the stack file is only a working copy.
 
-A command first takes the newest copy from the machines. One that changes something locks a quorum
-of them, and stores what it records there before its next step.
+A command first fetches the newest copy from the machines that keep it. A command that changes
+something locks a quorum of them, and stores its records there before each next step.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ from pgstead.engine.state.store import State
 from pgstead.errors import NeedsPassphrase, PgsteadError, StateError, Unreachable
 
 LOOK_SECONDS = 10.0
-"""How long a command that only looks waits for the machines, if it has a working copy."""
+"""How long a read-only command waits for the machines, if it has a working copy."""
 
 LOOK_SHARE = 0.4
-"""Of a command's deadline, if there is a working copy: the command needs the rest for itself."""
+"""The share of its deadline that a command with a working copy spends on the keepers."""
 
 FRESH_SECONDS = 5.0
-"""For how long what the machines said about the lock is not asked again."""
+"""How long the keepers' answers about the lock are cached."""
 
-_TOKENS = 4
-"""So many tokens of earlier commands are remembered, to take over a lock that they left."""
+_REMEMBERED_TOKENS = 4
+"""Tokens of earlier commands are remembered, to take over a lock that they left behind."""
 
 
 class Keepers(Protocol):
@@ -85,11 +85,11 @@ def passphrase_in_content(content: Mapping[str, Any]) -> str | None:
 def needs_passphrase(stack: str, *, tried: bool) -> NeedsPassphrase:
     """The error for a stack whose state cannot be decrypted."""
     if tried:
-        words = f"the passphrase does not open the state of {stack}: it is wrong, or was changed"
+        message = f"the passphrase does not open the state of {stack}: it is wrong, or was changed"
     else:
-        words = f"the stack {stack} exists, and its state is encrypted: the passphrase is needed"
+        message = f"the stack {stack} exists, and its state is encrypted: the passphrase is needed"
     return NeedsPassphrase(
-        words,
+        message,
         hint=f"set {PASSPHRASE}, or add --passphrase-file FILE. `pgstead state passphrase` prints"
         " it for whoever manages the stack; if nobody has it any more, see `pgstead adopt --help`",
     )
@@ -97,9 +97,9 @@ def needs_passphrase(stack: str, *, tried: bool) -> NeedsPassphrase:
 
 @dataclass
 class Sharing:
-    """Keeps `state` and the copies on the machines the same. Implements `lock.Kind`.
+    """Keeps `state` and the copies on the machines the same. Implements `lock.Locking`.
 
-    `given` are passphrases to try, `chosen` is the one in the stack file. In an `emergency`, a
+    `given` are passphrases to try, and `chosen` is the one in the stack file. In an `emergency`, a
     command gets the lock without a quorum. Until `stores` is set, nothing is sent to the machines.
     """
 
@@ -133,40 +133,40 @@ class Sharing:
     # -- reading
 
     def look(self) -> bool:
-        """Ask the machines; whether they have a state. Raises `PgsteadError` if that is unknown."""
+        """Read the keepers; returns whether they have a state. Raises `PgsteadError` if unknown."""
         self._version = Version.parse(self.state.shared() or "")
         self._ways = self.keepers.find(self.state, self._passphrases())
-        self._ask()
-        if keeping.newest(self._answers) or self.keepers.label():
+        self._read_keepers()
+        if keeping.newest_copy(self._answers) or self.keepers.label():
             return True
-        if self._version is None and not self._is_current() and not self.state.recorded():
+        if self._version is None and not self._has_latest() and not self.state.recorded():
             raise self._first_failure()
         return False
 
     def refresh(self) -> None:
         """Bring the working copy up to date after `look`, for a command that changes nothing."""
         self._pull()
-        if self._version is not None and not self._is_current():
-            _warn(f"the state may be out of date: {self._silence()}")
+        if self._version is not None and not self._has_latest():
+            _warn(f"the state may be out of date: {self._failure_reasons()}")
 
     def stored(self) -> dict[str, Any] | None:
-        """The content of the newest copy that `look` has seen. Raises `NeedsPassphrase`."""
-        copy = keeping.newest(self._answers)
-        return None if copy is None else self._opened(copy)
+        """The content of the newest copy that `look` has read. Raises `NeedsPassphrase`."""
+        copy = keeping.newest_copy(self._answers)
+        return None if copy is None else self._decrypt(copy)
 
     @property
     def is_outdated(self) -> bool:
         """Whether the machines had a later version when they were last asked."""
-        copy = keeping.newest(self._answers)
+        copy = keeping.newest_copy(self._answers)
         return copy is not None and self._is_later(copy.version)
 
-    def _ask(self, *, locking: bool = False) -> None:
+    def _read_keepers(self, *, locking: bool = False) -> None:
         def enough(answers: Answers) -> bool:
-            return keeping.newest(answers) is not None and keeping.has_seen_all(answers)
+            return keeping.newest_copy(answers) is not None and keeping.covers_latest_write(answers)
 
-        hurried = self._version is not None and not locking
-        seconds = LOOK_SECONDS if hurried else keeping.STORE_SECONDS
-        with within(share=LOOK_SHARE if hurried else 1.0):
+        can_fall_back = self._version is not None and not locking
+        seconds = LOOK_SECONDS if can_fall_back else keeping.STORE_SECONDS
+        with within(share=LOOK_SHARE if can_fall_back else 1.0):
             self._answers = keeping.ask_all(self._ways, ("read",), enough=enough, seconds=seconds)
         self._asked_at = time.monotonic()
 
@@ -174,12 +174,12 @@ class Sharing:
         ours = self._version
         return ours is None or ours.lineage != version.lineage or ours.serial < version.serial
 
-    def _is_current(self) -> bool:
-        """Whether no later version can exist than those that were seen."""
+    def _has_latest(self) -> bool:
+        """Whether it is certain that no later version exists than those that were read."""
         label = self.keepers.label()
         if label is None:
-            return self.keepers.has_read_labels or keeping.has_seen_all(self._answers)
-        copy = keeping.newest(self._answers)
+            return self.keepers.has_read_labels or keeping.covers_latest_write(self._answers)
+        copy = keeping.newest_copy(self._answers)
         return (
             not self._is_later(label.version)
             or (copy is not None and copy.version.serial >= label.version.serial)
@@ -187,16 +187,16 @@ class Sharing:
         )
 
     def _pull(self) -> None:
-        copy, label = keeping.newest(self._answers), self.keepers.label()
+        copy, label = keeping.newest_copy(self._answers), self.keepers.label()
         # Without a label, virtual machines were reached by the records, which a copy has too.
         self.is_stored = (label if self.keepers.come_and_go else copy) is not None
         if copy is None:
             if self._version is None and label and not self.state.materials():
-                raise self._no_quorum()
+                raise self._quorum_error()
             return
         if not self._is_later(copy.version) and self._materials() is not None:
             return
-        content, state = self._opened(copy), self.state
+        content, state = self._decrypt(copy), self.state
         known = bool(state.recorded() or state.materials())
         if known and state.shared() is None and state.stack_id != content["stack_id"]:
             raise StateError(
@@ -206,14 +206,14 @@ class Sharing:
             )
         if known and (self._version is None or self._version.lineage != copy.version.lineage):
             state.keep_aside("former")
-        put_content(state, content, unless=self._has_overtaken)
+        put_content(state, content, unless=self._was_overwritten)
         self._version, self.arrived = Version.parse(state.shared() or ""), not known
 
-    def _has_overtaken(self, mark: str | None) -> bool:
+    def _was_overwritten(self, mark: str | None) -> bool:
         """Whether another command in this folder has written a later version meanwhile."""
         return Version.parse(mark or "") != self._version
 
-    def _opened(self, copy: Copy) -> dict[str, Any]:
+    def _decrypt(self, copy: Copy) -> dict[str, Any]:
         passphrases = self._passphrases()
         content = copy.opened(passphrases)
         if content is None:
@@ -221,7 +221,7 @@ class Sharing:
         return content | {"shared": str(copy.version)}
 
     def _materials(self) -> dict[str, bytes] | None:
-        """The working copy's; None if its key is lost, which the machines' copy makes up for."""
+        """The working copy's secrets; None if its key is lost, and a keeper's copy is needed."""
         with suppress(StateError):
             return Vault(self.state).load()
         return None
@@ -238,83 +238,85 @@ class Sharing:
         if self._file_lock is None:
             return None
         try:
-            if self._take(holder):
+            if self._take_lease(holder):
                 return self
         except BaseException:
-            self._let_go()
+            self._release_locks()
             raise
-        self._let_go()
+        self._release_locks()
         return None
 
-    def _take(self, holder: Holder) -> bool:
+    def _take_lease(self, holder: Holder) -> bool:
         self._version = Version.parse(self.state.shared() or "")
         self._ways = self.keepers.find(self.state, self._passphrases())
-        self._ask(locking=True)
-        stale = {*self._former_tokens(), *keeping.released(self._answers)}
-        if keeping.holding(self._answers, stale):
+        self._read_keepers(locking=True)
+        stale = {*self._former_tokens(), *keeping.released_tokens(self._answers)}
+        if keeping.active_lock(self._answers, stale):
             return False
         if not self.replaces:
             self._pull()
         self._check_quorum()
         alive = answered(self._answers)
         label = self.keepers.label()
-        versions = [one for one in (self._version, label.version if label else None) if one]
-        epochs = [*(one.epoch for one in alive.values()), *(one.serial.epoch for one in versions)]
+        versions = filter(None, (self._version, label.version if label else None))
+        epochs = [answer.epoch for answer in alive.values()]
+        epochs += (version.serial.epoch for version in versions)
         self._lease = Lease(self._new_token(), max(epochs, default=0) + 1, holder, stale)
         locked = self._lease.take(self._ways, alive)
         self._answers = {**self._answers, **locked}
-        if any(not one.grants(self._lease.token) for one in answered(locked).values()):
+        if any(not answer.grants(self._lease.token) for answer in answered(locked).values()):
             return False
         if self.replaces:
             self._version = None
         else:
-            self._pull()  # whoever had the lock may have written since the first look
+            self._pull()  # the last holder may have written since the first read
         self._check_quorum()
         if locked and not answered(locked) and not self.emergency:
             raise self._first_failure()  # virtual machines need no quorum, but one has to lock
-        self.state.on_write, self._leaving = self._written, self.keepers.leaving(self.state)
+        self.state.on_write, self._leaving = self._on_write, self.keepers.leaving(self.state)
         if self.is_stored and self._has_quorum:
-            # Whatever is acted upon is on a quorum, even if its writer was killed halfway.
-            self._written(at_once=True)
+            # Put the version that this command acts on onto a quorum: its writer may have died.
+            self._on_write(at_once=True)
         return True
 
     def _check_quorum(self) -> None:
-        self._has_quorum = self._is_current()
+        self._has_quorum = self._has_latest()
         if not self._has_quorum and not (self.emergency and self.state.recorded()):
-            raise self._no_quorum()
+            raise self._quorum_error()
         if not self._has_quorum:
-            _warn(f"going on without the lock, and the state may be out of date: {self._silence()}")
+            reasons = self._failure_reasons()
+            _warn(f"going on without the lock, and the state may be out of date: {reasons}")
 
     def holder(self) -> Holder | None:
-        """Who holds the lock, as far as that can be seen."""
+        """The lock's holder, here or on a machine that answers; None if it is unknown."""
         if self._file_lock is None and not self._file_locking.is_free():
             return self._file_locking.holder()
-        held = self._held()
+        held = self._active_lock()
         return None if held is None else held.holder
 
     def is_free(self) -> bool:
         """Whether nobody holds the lock, here or on a machine that answers."""
-        return self._file_locking.is_free() and self._held() is None
+        return self._file_locking.is_free() and self._active_lock() is None
 
     def force(self) -> None:
         """End the lock, here and on the machines that answer."""
         self._file_locking.force()
         self._answers = keeping.ask_all(self._ways, ("release",))
 
-    def _held(self) -> keeping.Answer | None:
+    def _active_lock(self) -> keeping.Answer | None:
         with self._guard:
             if self._asked_at is not None and time.monotonic() - self._asked_at > FRESH_SECONDS:
-                self._ask()
-            return keeping.holding(self._answers, self._former_tokens())
+                self._read_keepers()
+            return keeping.active_lock(self._answers, self._former_tokens())
 
     def still_held(self) -> bool:
-        """Store what was recorded, and make sure of the lock. Raises `StateError`."""
+        """Store the new records, and confirm the lock. Raises `StateError`."""
         assert self._file_lock is not None  # noqa: S101 - it was taken
         self._store()
         return self._file_lock.still_held()
 
     def release(self) -> None:
-        """Store the rest, and let go of the lock."""
+        """Store the last records, and release the lock."""
         try:
             # First, since a host that seems to leave may be a keeper by another address.
             if left := self._leaving.keys() - self.keepers.leaving(self.state).keys():
@@ -323,13 +325,13 @@ class Sharing:
             if self._dirty or left:
                 self._dirty = True
                 self._store()
-            self._announce(last=True)
+            self._write_labels(last=True)
         except PgsteadError as error:
             _warn(f"the end of this command is only recorded on this computer: {error.message}")
         finally:
-            self._let_go()
+            self._release_locks()
 
-    def _let_go(self) -> None:
+    def _release_locks(self) -> None:
         self.state.on_write = None
         try:
             if self._lease is not None:
@@ -349,9 +351,10 @@ class Sharing:
         return FileLocking(self._file, self.state.stack)
 
     def _former_tokens(self) -> list[str]:
-        """Those of commands in this folder: without its file lock, they have ended.
+        """The tokens of earlier commands in this folder, which have ended if its lock is free.
 
-        A copied folder has another inode, and its original may still run.
+        A copied folder has another inode and gets no tokens, since a command may still run in the
+        original.
         """
         with suppress(OSError, ValueError):
             inode, *tokens = self._file.with_suffix(".tokens").read_text(encoding="utf-8").split()
@@ -360,7 +363,7 @@ class Sharing:
         return []
 
     def _new_token(self) -> str:
-        tokens = [secrets.token_hex(8), *self._former_tokens()][:_TOKENS]
+        tokens = [secrets.token_hex(8), *self._former_tokens()][:_REMEMBERED_TOKENS]
         with suppress(OSError):  # a full disk is no reason not to lock
             text = " ".join((str(self._file.stat().st_ino), *tokens))
             self._file.with_suffix(".tokens").write_text(text, encoding="utf-8")
@@ -372,14 +375,14 @@ class Sharing:
         """Store the state from now on, if the machines do not have it yet."""
         self.stores = True
         if not self.is_stored:
-            self._written(at_once=True)
+            self._on_write(at_once=True)
 
     def withdraw(self, *, for_good: bool) -> None:
-        """Remove the copies with the lock; a later `up` stores new ones, unless `for_good`."""
+        """Remove the copies at release; a later `up` stores new ones, unless `for_good`."""
         self.stores, self._withdrawn, self._version = False, True, None
         self.state.note_shared(None if for_good else "")
 
-    def _written(self, *, at_once: bool) -> None:
+    def _on_write(self, *, at_once: bool) -> None:
         self._dirty = True
         if at_once:
             self._store()
@@ -389,12 +392,12 @@ class Sharing:
             lease = self._lease
             if lease is None:
                 return
-            ways = self.keepers.of(self.state)
-            copy = self._sealed(lease, ways) if self._dirty and self.stores else None
+            senders = self.keepers.of(self.state)
+            copy = self._next_copy(lease, senders) if self._dirty and self.stores else None
             if copy is None and lease.is_confirmed():
                 return
             strict = self._has_quorum and not self.keepers.come_and_go
-            lease.confirm(ways, copy, patient=strict)
+            lease.confirm(senders, copy, patient=strict)
             if lease.is_taken_away():
                 self.stores = False
                 raise StateError(
@@ -404,11 +407,11 @@ class Sharing:
                 )
             if strict and not lease.is_confirmed():
                 self._answers = {**self._answers, **lease.failures()}
-                raise self._no_quorum()
-            self._announce(last=False)
+                raise self._quorum_error()
+            self._write_labels(last=False)
 
-    def _sealed(self, lease: Lease, ways: Mapping[str, Send]) -> Copy | None:
-        """The next version; None while there is nothing that a passphrase protects."""
+    def _next_copy(self, lease: Lease, senders: Mapping[str, Send]) -> Copy | None:
+        """The next version, encrypted; None while the state has no passphrase or no secrets."""
         self._dirty = False
         materials = Vault(self.state).load()
         passphrase = self.chosen or passphrase_in(materials)
@@ -424,9 +427,9 @@ class Sharing:
         self._version = Version(before.lineage, serial)
         self.state.note_shared(str(self._version))
         content = take_snapshot(self.state, materials) | {"journal": self.state.journal()}
-        return seal(content, self._version, ways, passphrase)
+        return seal(content, self._version, senders, passphrase)
 
-    def _announce(self, *, last: bool) -> None:
+    def _write_labels(self, *, last: bool) -> None:
         """Label the keepers at a command's start and end, and when there are new ones."""
         if self._version is None or not self.stores or not self.keepers.come_and_go:
             return
@@ -438,17 +441,17 @@ class Sharing:
     # -- errors
 
     def _failures(self) -> list[PgsteadError]:
-        return [one for one in self._answers.values() if isinstance(one, PgsteadError)]
+        return [error for error in self._answers.values() if isinstance(error, PgsteadError)]
 
     def _first_failure(self) -> PgsteadError:
-        """A refused login says more than a host that is down."""
-        return min(self._failures(), key=lambda one: isinstance(one, Unreachable))
+        """The most helpful error: a refused login says more than a host that is down."""
+        return min(self._failures(), key=lambda error: isinstance(error, Unreachable))
 
-    def _silence(self) -> str:
-        reasons = "; ".join(one.message for one in self._failures())
+    def _failure_reasons(self) -> str:
+        reasons = "; ".join(error.message for error in self._failures())
         return reasons or "the machines do not have its latest version"
 
-    def _no_quorum(self) -> PgsteadError:
+    def _quorum_error(self) -> PgsteadError:
         failures = self._failures()
         if failures and self._version is None and not self.keepers.label():
             return self._first_failure()
@@ -463,12 +466,12 @@ class Sharing:
             hint = "`pgstead start` switches machines on; if they are lost, see `pgstead adopt`"
         return StateError(
             f"too few of the machines that keep the state of {self.state.stack} answer, so a later"
-            f" version may exist: {self._silence()}",
+            f" version may exist: {self._failure_reasons()}",
             hint=hint,
         )
 
 
 @cache
-def _warn(words: str) -> None:
-    """Once for each process. Without a handler, `logging` writes it to standard error."""
-    logging.getLogger("pgstead").warning("warning: %s", words)
+def _warn(message: str) -> None:
+    """Warn once in each process. Without a handler, `logging` writes to standard error."""
+    logging.getLogger("pgstead").warning("warning: %s", message)
