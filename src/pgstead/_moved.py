@@ -270,7 +270,21 @@ NAMES = {
     },
     "operations.backups.inventory": {"agent.common.units": "size_in_words=format_size"},
     "operations.backups.restore": {
-        "operations.backups.restore_plan": "FLUSHED Wanted Restoring make_plan source flush options"
+        "operations.backups.restore": "FOLLOWS=LEADER_SECONDS FORGOTTEN=LEADER_KEYS"
+        " REWINDS=REWIND_SECONDS STARTS=REPLAY_SECONDS come_from=prepare_source"
+        " follow=start_standbys forget=forget_leader lead=start_leader note=record_plan",
+        "operations.backups.restore_plan": "FLUSHED Wanted Restoring make_plan flush options"
+        " source=machine_to_restore",
+    },
+    "operations.backups.restore_outcome": {
+        "operations.backups.restore_outcome": "settle=converge_content survey=losses_ahead"
+    },
+    "operations.backups.restore_plan": {
+        "operations.backups.restore_plan": "source=machine_to_restore"
+    },
+    "operations.backups.restore_source": {
+        "operations.backups.restore_source": "about=source_notes holding=source_with_backup"
+        " joined=merge_timelines"
     },
     "operations.drafting": {
         "operations.state.adopt": "Adoptee Adoption Chosen drafted=_drafted fill=_fill"

@@ -14,7 +14,7 @@ from pgstead.clusters.backups.timelines import Archived, Timeline
 from pgstead.errors import Refused, SpecError
 from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
-from pgstead.operations.backups.restore_source import joined
+from pgstead.operations.backups.restore_source import merge_timelines
 from pgstead.operations.session import open_session
 from support.released_backups import NAME, PASSPHRASE, REPOSITORY
 
@@ -103,7 +103,7 @@ def test_of_the_clusters_before_and_after_an_upgrade_the_one_of_the_moment_is_ta
 def test_two_archives_of_a_cluster_are_read_as_one() -> None:
     former = [Timeline(2, 100.0, {1: 5}, archived=(Archived(0, 16),))]
     present = [Timeline(2, 900.0, {1: 5}, archived=(Archived(16, 32),)), Timeline(3, 950.0)]
-    second, third = joined(former, present)
+    second, third = merge_timelines(former, present)
     assert (second.since, second.archived) == (100.0, (Archived(0, 16), Archived(16, 32)))
     assert third == present[1]
 

@@ -30,7 +30,7 @@ from pgstead.engine.resource import Step
 from pgstead.errors import ClientError, NotReady, PgsteadError, PlatformError, Refused, SpecError
 from pgstead.modules.etcd_server.backup import SERVICE, named_for
 from pgstead.modules.etcd_server.machine import DATA
-from pgstead.operations.backups.restore import forget
+from pgstead.operations.backups.restore import forget_leader
 from pgstead.operations.disks import missing_disks, refuse_missing
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
@@ -229,7 +229,7 @@ def _patronis(client: EtcdClient) -> dict[str, bool]:
 def _forget_leaders(session: Session, cluster: EtcdCluster) -> None:
     client = as_root(cluster, session.materials.server_passwords)
     for prefix in _patronis(client):
-        forget(client, prefix)
+        forget_leader(client, prefix)
 
 
 def _choose(taken: Iterable[Snapshot], moment: float | None, name: str) -> Snapshot:

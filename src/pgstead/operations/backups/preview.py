@@ -20,7 +20,12 @@ from pgstead.connection import Connection, Endpoint
 from pgstead.errors import PgsteadError
 from pgstead.machine import path
 from pgstead.modules.backups.pgbackrest import NOTES
-from pgstead.operations.backups.restore import come_from, postgres_of, push_passwords, request_of
+from pgstead.operations.backups.restore import (
+    postgres_of,
+    prepare_source,
+    push_passwords,
+    request_of,
+)
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan
 from pgstead.operations.backups.restore_source import Source, own_settings, point_to
 from pgstead.operations.backups.take import only_target
@@ -91,12 +96,12 @@ def previewed(
 
 @contextmanager
 def _from_source(session: Session, planned: Restoring) -> Iterator[dict[str, str]]:
-    """Have the machine read the cluster and the repository of the backup, as `come_from` does."""
+    """Have the machine read the backup's cluster and repository, as `prepare_source` does."""
     if planned.system is None:
         yield own_settings(session, planned.source)
         return
     try:
-        yield come_from(session, planned)
+        yield prepare_source(session, planned)
     finally:
         point_to(session, planned.machine, Source(), None, "")
 

@@ -1,8 +1,8 @@
-"""Take a cluster or a server back to an earlier moment, in its place.
+"""Point-in-time recovery of a cluster or a server, in place.
 
-The data is restored and recovered beside one server's own, while the cluster serves; that stops
-only for the exchange. What is being done is noted in the state first, so that a run that was killed
-is finished by the next; until then no other command changes the stack.
+The backup is restored and recovered beside one server's data directory while the cluster serves;
+PostgreSQL stops only to swap the directories. The plan is recorded in the state first, so that the
+next run finishes one that was killed. Until then no other command changes the stack.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from pgstead.machine import File
 from pgstead.membership import PatroniMember, Role
 from pgstead.modules.backups.pgbackrest import NOTES
 from pgstead.operations.backups import places
-from pgstead.operations.backups.restore_outcome import give_up_slots, outcome, settle
+from pgstead.operations.backups.restore_outcome import converge_content, give_up_slots, outcome
 from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, options
 from pgstead.operations.backups.restore_source import (
     SOURCE_THEN,
@@ -61,13 +61,13 @@ from pgstead.parallel import together
 from pgstead.platforms.base import KEPT
 from pgstead.waiting import WORDS_EVERY, pause, wait, waiting_for
 
-FORGOTTEN = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
-"""Keys of Patroni's that name a leader, or a position, which nobody has any more."""
+LEADER_KEYS = ("leader", "sync", "status", "failsafe", "history", "optime/leader")
+"""Patroni's keys that name a leader or a WAL position; a restore makes them wrong."""
 
-REWINDS, STARTS = 1800.0, 120.0
+REWIND_SECONDS, REPLAY_SECONDS = 1800.0, 120.0
 """Seconds for a member to be rewound, and then to replay more WAL, before it is copied again."""
 
-FOLLOWS = 180.0
+LEADER_SECONDS = 180.0
 """Seconds for a member to lead once it was started with restored data."""
 
 
@@ -91,9 +91,9 @@ class Restored:
 
 @dataclass
 class _Run:
-    """One run of a restore, and what it has found out.
+    """One run of a restore, and its results so far.
 
-    `stopped` tells that the servers may be stopped, also by an earlier run. `reads` are the
+    `stopped` means that the servers may be stopped, also by an earlier run. `reads` are the
     settings with which the machine reads the backups.
     """
 
@@ -107,7 +107,7 @@ class _Run:
 
     @property
     def others(self) -> list[str]:
-        return [one for one in self.target.machines if one != self.planned.machine]
+        return [name for name in self.target.machines if name != self.planned.machine]
 
 
 def restore(
@@ -118,10 +118,10 @@ def restore(
     say: Callable[[str], None],
     tell: Tell = nobody,
 ) -> Restored | None:
-    """Restore; None if the user declined. Without `wanted`, finish what was interrupted.
+    """Restore; None if the user declined. Without `wanted`, finish an interrupted restore.
 
-    Raises `SpecError` and `Refused` before anything stops, `NotReady` where the moment is not
-    reached: then all serves on as before.
+    Raises `SpecError` and `Refused` before anything stops, and `NotReady` if recovery does not
+    reach its target: then the servers go on with their former data.
     """
     with open_session(file, command=RESTORE) as session:
         session.must_exist()
@@ -157,7 +157,7 @@ def carry_out(
     tell: Tell = nobody,
     began: float,
 ) -> Restored:
-    """Do what is planned, or what is left of it. Seconds are counted from `began`."""
+    """Run the steps of the plan that are not done yet. Seconds are counted from `began`."""
     target = only_target(session, planned.target)
     run = _Run(session, target, planned, stopped=session.journal.restoring.exists())
     try:
@@ -174,7 +174,7 @@ def carry_out(
     except Interrupted:
         if run.stopped:
             raise
-        _take_back(run)
+        _put_back_old_data(run)
         session.journal.restoring.clear()
         raise Interrupted(
             f"interrupted: nothing was stopped, and {target.name} is as it was",
@@ -186,12 +186,12 @@ def carry_out(
 
 
 def unfinished(session: Session) -> Restoring | None:
-    """What an interrupted restore was about to do."""
+    """The plan of an interrupted restore; None if there is none."""
     return session.journal.restoring.load()
 
 
-def note(session: Session, planned: Restoring) -> None:
-    """Note what is about to be done, for the next run to finish."""
+def record_plan(session: Session, planned: Restoring) -> None:
+    """Record the plan in the state, so that the next run can finish it."""
     session.journal.restoring.write(planned)
 
 
@@ -202,47 +202,51 @@ def _steps(run: _Run) -> Iterator[Step]:
         if not session.journal.filling.exists():
             title = "archive what was written until now"
             yield Step(title, partial(flush, session, target, planned))
-        yield Step("note what is about to be done", partial(note, session, planned))
-        yield from _steps_of_data(run)
-        if planned.system and run.others:  # what they hold belongs to a cluster that is gone
-            yield Step("clear the others", partial(_clear, run))
+        yield Step("note what is about to be done", partial(record_plan, session, planned))
+        yield from _data_steps(run)
+        if planned.system and run.others:  # their data belongs to a cluster that is gone
+            yield Step("clear the others", partial(_clear_standbys, run))
         done = replace(planned, recovered=True)
-        yield Step("note that the data is there", partial(note, session, done))
-    yield Step("prepare the members for the restored data", partial(_confirm, run))
+        yield Step("note that the data is there", partial(record_plan, session, done))
+    yield Step("prepare the members for the restored data", partial(_confirm_data, run))
     if target.scope is not None:
-        yield Step("have etcd forget who led", partial(_forget, session, target, planned))
-    yield Step(f"start {first}", partial(lead, session, target, first))
+        yield Step(
+            "have etcd forget who led", partial(_reset_patroni_keys, session, target, planned)
+        )
+    yield Step(f"start {first}", partial(start_leader, session, target, first))
     if run.others:
-        yield Step("have the others follow", partial(follow, session, target, run.others))
+        yield Step("have the others follow", partial(start_standbys, session, target, run.others))
     yield Step("wait until all are healthy", partial(await_serving, session, target.machines))
     title = "set roles as the stack file says"
-    yield Step(title, partial(settle, session, target, planned, run.notes))
+    yield Step(title, partial(converge_content, session, target, planned, run.notes))
     cleaning = partial(calls.follow, session, first, "clean", what="files to be removed")
     yield Step("remove what is no longer needed", cleaning)
     yield Step("note that it is done", session.journal.restoring.clear)
 
 
-def _steps_of_data(run: _Run) -> Iterator[Step]:
-    """Bring the data to one machine. The servers stop first only if it needs their space."""
+def _data_steps(run: _Run) -> Iterator[Step]:
+    """Restore the data on one machine. The servers stop first only if it needs their space."""
     planned = run.planned
-    with _undone(run):
-        run.reads = come_from(run.session, planned)
+    with _undo_on_failure(run):
+        run.reads = prepare_source(run.session, planned)
         stop_first = _check_room(run.session, run.target, planned, run.reads)
     stop = Step("stop PostgreSQL, standbys first", partial(_stop, run))
     if stop_first:
         yield stop
     title = f"restore {planned.machine} from the backup of {shown(planned.backup_end)}"
-    yield Step(title, partial(_work, run, "restore", "the data to be copied"))
-    yield Step(f"recover to {planned.goal}", partial(_work, run, "recover", "the recovery"))
+    yield Step(title, partial(_run_on_machine, run, "restore", "the data to be copied"))
+    yield Step(
+        f"recover to {planned.goal}", partial(_run_on_machine, run, "recover", "the recovery")
+    )
     if not stop_first:
         yield stop
     title = "put the restored data in place"
-    yield Step(title, partial(_work, run, "replace", "the data to be exchanged"))
+    yield Step(title, partial(_run_on_machine, run, "replace", "the data to be exchanged"))
 
 
 def request_of(planned: Restoring) -> dict[str, Any]:
-    """What the machine is told: `RestoreRequest` of `agent/backups/replacement.py`."""
-    given = dict(one.partition("=")[::2] for one in options(planned))
+    """The request for the machine: `RestoreRequest` of `agent/backups/replacement.py`."""
+    given = dict(option.partition("=")[::2] for option in options(planned))
     target = {}
     if "--target" in given:
         target[f"recovery_target_{given['--type']}"] = given["--target"]
@@ -251,7 +255,7 @@ def request_of(planned: Restoring) -> dict[str, Any]:
         "labels": [planned.backup, *planned.older],
         "timeline": planned.timeline,
         "target": target,
-        "keep": _end_of_name(planned),
+        "keep": _kept_suffix(planned),
         "wal": planned.wal,
         "apart": planned.origin is not None,
     }
@@ -260,28 +264,30 @@ def request_of(planned: Restoring) -> dict[str, Any]:
 def _check_room(
     session: Session, target: Servers, planned: Restoring, reads: Mapping[str, str]
 ) -> bool:
-    """Raise `Refused` unless each member can hold the data. Whether they have to stop first."""
+    """Raise `Refused` if a member lacks disk space; returns whether the servers must stop first."""
     what = "the disks to be checked"
     try:
-        found = calls.follow(
+        room = calls.follow(
             session, planned.machine, "room", what=what, server=reads, **request_of(planned)
         )
-        needs = {"sizes": found["sizes"], "homes": found["homes"]}
-        others = {one: one for one in target.machines if one != planned.machine}
-        together(lambda one: calls.follow(session, one, "standby-room", what=what, **needs), others)
+        needs = {"sizes": room["sizes"], "homes": room["homes"]}
+        others = {name: name for name in target.machines if name != planned.machine}
+        together(
+            lambda name: calls.follow(session, name, "standby-room", what=what, **needs), others
+        )
     except calls.Failed as error:
         hint = error.hint or "nothing was stopped; `pgstead backups` shows what can be restored"
         if error.kind == "no room":
             hint = "free disk space"
             hint += ", or give --overwrite, which deletes the current data" if planned.keep else ""
         raise Refused(error.message, hint=error.hint or hint) from None
-    return bool(found["stop_first"])
+    return bool(room["stop_first"])
 
 
 def _stop(run: _Run) -> None:
     session, target, planned = run.session, run.target, run.planned
     if not run.stopped and not request_of(planned)["target"]:
-        with _undone(run):  # it has served since, and all that it wrote is wanted
+        with _undo_on_failure(run):  # it has served since the first flush
             flush(session, target, Wanted() if planned.origin else planned)
     last = planned.machine
     with suppress(NotReady):
@@ -291,50 +297,51 @@ def _stop(run: _Run) -> None:
     def stop(machine: str) -> None:
         stop_servers(session, machine, target.service)
 
-    together(stop, {one: one for one in target.machines if one != last})
+    together(stop, {name: name for name in target.machines if name != last})
     stop(last)
 
 
-def lead(session: Session, target: Servers, machine: str) -> None:
-    """Start the one with the data; the others follow it only once it leads."""
+def start_leader(session: Session, target: Servers, machine: str) -> None:
+    """Start the machine that has the data, and wait until it leads, before any standby starts."""
     start_servers(session, machine, target.service)
     if target.scope is not None:
         scope = target.scope
         wait(
             lambda: patroni_view.leader(scope) is not None,
-            deadline=FOLLOWS,
+            deadline=LEADER_SECONDS,
             what=f"a member of {scope.name} to lead",
             progress=work.of_scope(scope),
         )
 
 
-def follow(session: Session, target: Servers, others: list[str]) -> None:
-    """Patroni rewinds them; what hangs on a timeline that was left is copied again."""
+def start_standbys(session: Session, target: Servers, others: list[str]) -> None:
+    """Start the standbys. Patroni rewinds them; one stuck on an old timeline is copied again."""
     assert target.scope is not None  # noqa: S101 - others are its members
     for machine in others:
         start_servers(session, machine, target.service)
-    found = postgres_of(session, target)
-    leader = postgres.wait_primary(found)
+    cluster = postgres_of(session, target)
+    leader = postgres.wait_primary(cluster)
 
-    def write() -> None:
+    def write_wal() -> None:
         with (
             suppress(ClientError),
-            postgres.connected(found, leader, session.materials.server_passwords) as server,
+            postgres.connected(cluster, leader, session.materials.server_passwords) as server,
         ):
             server.rows("SELECT pg_catalog.pg_logical_emit_message(false, 'pgstead', '')")
 
     for machine in others:
         member = target.scope.members[machine]
-        words = partial(condition.last_words, session.platform, [machine])
-        if _hangs(target.scope, member, write):
+        log_tail = partial(condition.last_words, session.platform, [machine])
+        if _is_stuck(target.scope, member, write_wal):
             api(member).reinitialize()
-        wait_copied(target.scope, member, words)
+        wait_copied(target.scope, member, log_tail)
 
 
-def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]) -> bool:
-    """Whether it does not get to follow the leader, and has to be copied again.
+def _is_stuck(scope: PatroniScope, member: PatroniMember, write_wal: Callable[[], None]) -> bool:
+    """Whether a standby fails to follow the leader, and has to be copied again.
 
-    A member that was rewound may wait for one more record than an idle leader writes: `write` does.
+    A rewound member may wait for one more WAL record than an idle leader writes, so `write_wal` is
+    called while waiting.
     """
     seen, since = ("", 0), time.monotonic()
     amounts, progress, measured = work.of_scope(scope), Progress(since), since
@@ -352,37 +359,37 @@ def _hangs(scope: PatroniScope, member: PatroniMember, write: Callable[[], None]
                 progress.note(measured := time.monotonic(), amounts())
                 since, shown.reason = max(since, progress.moved), progress.text or now[0]
             started = seen[0] in ("starting", "running")
-            if time.monotonic() - since > (STARTS if started else REWINDS):
+            if time.monotonic() - since > (REPLAY_SECONDS if started else REWIND_SECONDS):
                 return True
-            write()
+            write_wal()
             pause(0.25)
 
 
-def _clear(run: _Run) -> None:
+def _clear_standbys(run: _Run) -> None:
     for machine in run.others:
         what = f"the data of {machine} to be cleared"
-        calls.follow(run.session, machine, "clear", what=what, keep=_end_of_name(run.planned))
+        calls.follow(run.session, machine, "clear", what=what, keep=_kept_suffix(run.planned))
 
 
-def _confirm(run: _Run) -> None:
+def _confirm_data(run: _Run) -> None:
     run.stopped = True
-    done = calls.ask(run.session, run.planned.machine, "confirm", keep=_end_of_name(run.planned))
-    run.kept += done["kept"]
-    run.notes += done["remarks"]
-    folders = {"homes": done["homes"], "created": done["created"]}
-    if done["created"] or done["homes"].keys() - {"pg_wal"}:
+    answer = calls.ask(run.session, run.planned.machine, "confirm", keep=_kept_suffix(run.planned))
+    run.kept += answer["kept"]
+    run.notes += answer["remarks"]
+    folders = {"homes": answer["homes"], "created": answer["created"]}
+    if answer["created"] or answer["homes"].keys() - {"pg_wal"}:
         for machine in run.others:
             what = f"the tablespaces of {machine}"
             calls.follow(run.session, machine, "standby-folders", what=what, **folders)
 
 
-def _end_of_name(planned: Restoring) -> str:
+def _kept_suffix(planned: Restoring) -> str:
     return f"{KEPT}{planned.keep}" if planned.keep else ""
 
 
-def _work(run: _Run, verb: str, what: str) -> None:
+def _run_on_machine(run: _Run, verb: str, what: str) -> None:
     machine = run.planned.machine
-    with _undone(run):
+    with _undo_on_failure(run):
         if verb != "restore":
             push_passwords(run.session, run.target, machine, run.planned.dropping)
         calls.follow(
@@ -390,10 +397,10 @@ def _work(run: _Run, verb: str, what: str) -> None:
         )
 
 
-def come_from(session: Session, planned: Restoring) -> dict[str, str]:
-    """Have the machine look for backups of another cluster, if that is where they come from.
+def prepare_source(session: Session, planned: Restoring) -> dict[str, str]:
+    """Point the machine to another cluster's backups, if the plan restores those.
 
-    Gives the settings for its requests, which choose among a stack's two repositories.
+    Returns the settings for its requests, which choose among a stack's two repositories.
     """
     file, name = planned.origin or (None, planned.target)
     with open_session(Path(file)) if file else nullcontext(session) as owner:
@@ -414,51 +421,52 @@ def come_from(session: Session, planned: Restoring) -> dict[str, str]:
 def push_passwords(
     session: Session, target: Servers, machine: str, dropping: Sequence[str] = ()
 ) -> None:
-    """Prepare what sets today's passwords: those of the backup may be older.
+    """Send the SQL script that sets the current passwords, since the backup may have older ones.
 
-    It also makes the databases valid that a running DROP DATABASE had only marked (`dropping`).
+    The script also makes the databases valid again that a running DROP DATABASE had only marked
+    (`dropping`).
     """
     roles = postgres_of(session, target).access.roles
-    text = "".join(_password(one) for one in roles if one.login and not one.drop)
-    text += "".join(_REVIVE.format(row=quote_literal(row)) for row in dropping)
+    text = "".join(_password_statement(role) for role in roles if role.login and not role.drop)
+    text += "".join(_MAKE_VALID.format(row=quote_literal(row)) for row in dropping)
     text = f"SET default_transaction_read_only = off; {SILENCE_SESSION}\n{text}"
     file = File(f"{NOTES}/passwords.sql", text, mode=0o600, owner="postgres", secret=True)
     session.platform.reach(machine).push(file)
 
 
-_ALTER = """\
+_ALTER_ROLE = """\
 SELECT format('ALTER ROLE %I LOGIN PASSWORD %L VALID UNTIL %L', rolname, {verifier}, 'infinity')
 FROM pg_catalog.pg_roles WHERE rolname = {name} \\gexec
 """
 
 
-_REVIVE = """\
+_MAKE_VALID = """\
 UPDATE pg_catalog.pg_database SET datconnlimit = -1 WHERE ctid = {row} AND datconnlimit = -2;
 """
 
 
-def _password(role: Role) -> str:
+def _password_statement(role: Role) -> str:
     verifier = str(scram.make(role.password, os.urandom(16)))
-    return _ALTER.format(name=quote_literal(role.name), verifier=quote_literal(verifier))
+    return _ALTER_ROLE.format(name=quote_literal(role.name), verifier=quote_literal(verifier))
 
 
 def postgres_of(session: Session, target: Servers) -> postgres.Target:
-    """Its servers, and the roles that they should have."""
+    """The target's PostgreSQL servers, with the roles that they should have."""
     groups = session.groups_with_reach
     return postgres.targets(groups)[f"postgres.{target.name}"]
 
 
 @contextmanager
-def _undone(run: _Run) -> Iterator[None]:
-    """Where the data cannot be restored, have all serve again as before, and say why.
+def _undo_on_failure(run: _Run) -> Iterator[None]:
+    """If the data cannot be restored, start the servers with their former data, and say why.
 
-    Data that was overwritten can only be restored again.
+    That is impossible if the data was overwritten; then only another restore helps.
     """
     session, target = run.session, run.target
     try:
         yield
     except (NotReady, Refused) as error:
-        if not _take_back(run):
+        if not _put_back_old_data(run):
             raise NotReady(
                 f"{target.name} was not restored, and does not serve: {error.message}",
                 hint="`pgstead restore --latest` restores to the end of the WAL archive",
@@ -467,7 +475,7 @@ def _undone(run: _Run) -> Iterator[None]:
         if run.stopped:
             state = "it serves as before"
             try:
-                lead(session, target, run.planned.machine)
+                start_leader(session, target, run.planned.machine)
             except NotReady:
                 state = "it was started with its former data, and has no leader yet"
             for machine in run.others:
@@ -479,27 +487,27 @@ def _undone(run: _Run) -> Iterator[None]:
         ) from error
 
 
-def _take_back(run: _Run) -> bool:
-    """Whether the machine has its former data again."""
-    machine, keep = run.planned.machine, _end_of_name(run.planned)
-    whole = bool(calls.follow(run.session, machine, "back", what="the copy to go", keep=keep))
+def _put_back_old_data(run: _Run) -> bool:
+    """Remove the restored copy; returns whether the machine has its former data again."""
+    machine, keep = run.planned.machine, _kept_suffix(run.planned)
+    is_back = bool(calls.follow(run.session, machine, "back", what="the copy to go", keep=keep))
     point_to(run.session, machine, Source(), None, "")
-    return whole
+    return is_back
 
 
-def _forget(session: Session, target: Servers, planned: Restoring) -> None:
-    """Keep the cluster's identity and settings only: nobody who is named there leads any more."""
+def _reset_patroni_keys(session: Session, target: Servers, planned: Restoring) -> None:
+    """Keep only the cluster's identity and settings in etcd: the leader named there is gone."""
     scope = target.scope
-    assert scope is not None  # noqa: S101 - the caller looked
+    assert scope is not None  # noqa: S101 - the caller has checked
     client = _etcd(session, scope)
-    forget(client, scope.prefix, scope.members[planned.machine].name)
+    forget_leader(client, scope.prefix, scope.members[planned.machine].name)
     give_up_slots(client, scope.prefix, planned)
-    if planned.system is not None:  # the identity of the data that came
+    if planned.system is not None:  # the identifier of the restored data
         client.put(f"{scope.prefix}initialize", planned.system)
 
 
 def etcd_of(session: Session, scope: PatroniScope) -> EtcdClient | None:
-    """The etcd that keeps who leads, as root; None if it is not the stack's."""
+    """A root client of the etcd that holds the leader lock; None if it is not the stack's."""
     previous = session.materials.server_passwords
     cluster = session.groups.etcd.get(scope.first.etcd_cluster or "")
     return None if cluster is None else as_root(cluster, previous)
@@ -521,12 +529,12 @@ def _check_etcd(session: Session, target: Servers) -> None:
             ) from None
 
 
-def forget(client: EtcdClient, prefix: str, leader: str = "") -> None:
-    """Delete what names a leader or a position in the Patroni cluster with that prefix.
+def forget_leader(client: EtcdClient, prefix: str, leader: str = "") -> None:
+    """Delete the keys that name a leader or a WAL position in the cluster with that prefix.
 
     The data of the member `leader` counts from now on, so its promotion needs no other member.
     """
-    for key in (LAST_LEADER_KEY, *FORGOTTEN):
+    for key in (LAST_LEADER_KEY, *LEADER_KEYS):
         client.delete_key(f"{prefix}{key}")
     if leader:
         client.put(f"{prefix}{LAST_LEADER_KEY}", LastLeader(leader, timeline=0).to_json())

@@ -1,8 +1,8 @@
 """Restore into new machines: a copy beside the original, or everything after a total loss.
 
-First come the machines, with an empty PostgreSQL, by an ordinary `up`; then its data, by an
-ordinary restore, only that the backups are another cluster's. What is still to be restored is noted
-in the state, so that a run that was killed is finished by the next.
+An ordinary `up` creates the machines with an empty PostgreSQL, and an ordinary restore then reads
+another cluster's backups. The pending restores are recorded in the state, so that the next run
+finishes one that was killed.
 """
 
 from __future__ import annotations
@@ -28,8 +28,14 @@ from pgstead.errors import NotReady, Refused, SpecError, StateError
 from pgstead.modules.parts.postgresql import backups_key, materials_key
 from pgstead.operations.backups import inventory, places
 from pgstead.operations.backups.inventory import Found
-from pgstead.operations.backups.restore import Restored, carry_out, note, unfinished
-from pgstead.operations.backups.restore_plan import Restoring, Wanted, flush, make_plan, source
+from pgstead.operations.backups.restore import Restored, carry_out, record_plan, unfinished
+from pgstead.operations.backups.restore_plan import (
+    Restoring,
+    Wanted,
+    flush,
+    machine_to_restore,
+    make_plan,
+)
 from pgstead.operations.backups.take import only_target
 from pgstead.operations.callbacks import Asking
 from pgstead.operations.interruption import Tell, nobody
@@ -48,7 +54,7 @@ from pgstead.spec.writer import renamed
 
 @dataclass(frozen=True)
 class Talk:
-    """How to ask the user and show what is done; `asking` is for the new machines."""
+    """The callbacks that ask the user and show progress; `asking` is for the new machines."""
 
     asking: Asking
     say: Callable[[str], None]
@@ -72,7 +78,7 @@ def copy(
         with open_session(file) as session:
             session.must_exist()
             _check_name(session, name)
-            plans = tuple(_plans(session, wanted))
+            plans = tuple(_plans_of_copy(session, wanted))
             if not accept(plans[0], new):
                 return ()
             for planned in plans:
@@ -104,7 +110,7 @@ def _check_name(session: Session, name: str) -> None:
         raise SpecError(f"there is a stack called {name} already", hint="choose another name")
 
 
-def _plans(session: Session, wanted: Wanted) -> Iterator[Restoring]:
+def _plans_of_copy(session: Session, wanted: Wanted) -> Iterator[Restoring]:
     if wanted.point is not None:
         only_target(session, wanted.target)
     for target in targets(session, wanted.target):
@@ -119,7 +125,7 @@ def _plans(session: Session, wanted: Wanted) -> Iterator[Restoring]:
 def of_cluster(
     file: Path, wanted: Wanted, cluster: str, place: str | None, passphrase_file: Path | None
 ) -> Wanted:
-    """What is wanted of a stack that is up, with the backups of the cluster with that id."""
+    """`wanted` for a running stack that is to restore the backups of the cluster with that id."""
     with open_session(file, command=RESTORE) as session:
         found, _ = _search(session, place, wanted, passphrase_file)
         chosen = inventory.named_cluster(found, cluster)
@@ -177,12 +183,13 @@ def bring_back(
     passphrase_file: Path | None = None,
     chosen: Sequence[str] = (),
 ) -> tuple[Restored, ...]:
-    """Make a lost or destroyed stack again, from the backups in `place` or in its own repositories.
+    """Recreate a lost or destroyed stack from the backups in `place` or in its own repositories.
 
-    `chosen` are ids of clusters, needed where several could be meant. `accept` gets the state as it
-    was stored; its lists are empty if the state is still here. Where the machines are there
-    already, only their data is brought: up to what is `wanted` if that was `given`, else as before.
-    Raises `Refused` if it is not clear what to restore, or if the stack still has machines or data.
+    `chosen` are ids of clusters, needed where several could be meant. `accept` gets the stored
+    state; its lists are empty if the state is still here. If an interrupted run has created the
+    machines, only their data is restored: to `wanted` if that was `given`, else to the earlier
+    target. Raises `Refused` if it is not clear what to restore, or if the stack still has machines
+    or data.
     """
     if is_filling(file) and not chosen:
         if given:
@@ -197,21 +204,23 @@ def bring_back(
         return finish(file, talk)
     with open_session(file) as session:
         _check_has_backups(session)
-        _check_leads(session)
+        _check_not_following(session)
         found, unread = _search(session, place, wanted, passphrase_file)
         in_both, unseen = _search_both(session, passphrase_file) if place else (found, unread)
         talk.asking.warn(tuple(dict.fromkeys((*unread, *unseen))))
         if unseen and repositories_of(session)[1:]:
             talk.asking.warn(("writes that only such a repository has are not restored",))
         _check_empty(session, found)
-        picked = _pick(session, found, wanted, chosen, place or "its repository")
+        picked = _choose_clusters(session, found, wanted, chosen, place or "its repository")
         stack, is_lost = session.stack, not session.state.materials()
     content: Mapping[str, Any] = {"stack": stack.name, "resources": [], "applies": []}
     if is_lost:
         content = _newest_state((*found, *in_both), next(iter(picked.values())))
-        _check_gone(stack, file, content["stack_id"])
-    for name, one in picked.items():
-        talk.say(f"{name} gets the data of cluster {one.cluster.id}: {one.cluster.in_words}")
+        _check_machines_gone(stack, file, content["stack_id"])
+    for name, candidate in picked.items():
+        talk.say(
+            f"{name} gets the data of cluster {candidate.cluster.id}: {candidate.cluster.in_words}"
+        )
     if not accept(content):
         return ()
     if is_lost:
@@ -220,8 +229,10 @@ def bring_back(
     with open_session(file, command=RESTORE) as session:
         _prefer_versions(session, picked)
         lost = tuple(
-            _lost(session, name, one, wanted, named=bool(chosen), preferred=place is not None)
-            for name, one in picked.items()
+            _pending_restore(
+                session, name, candidate, wanted, named=bool(chosen), preferred=place is not None
+            )
+            for name, candidate in picked.items()
         )
         session.materials.save()
         session.journal.filling.write(lost)
@@ -245,7 +256,7 @@ def _check_has_backups(session: Session) -> None:
         raise SpecError(f"the stack {session.stack.name} has no backups", hint=hint)
 
 
-def _check_leads(session: Session) -> None:
+def _check_not_following(session: Session) -> None:
     """The new machines would copy the other site, and stay read-only with any data."""
     if follow_of(session.stack):
         raise session.stack.source.error(
@@ -275,13 +286,13 @@ def _check_empty(session: Session, found: Sequence[Found]) -> None:
         )
 
 
-def _pick(
+def _choose_clusters(
     session: Session, found: Sequence[Found], wanted: Wanted, chosen: Sequence[str], where: str
 ) -> dict[str, Found]:
     """The cluster whose data each target gets."""
     only = wanted.target
-    named = (inventory.named_cluster(found, one) for one in chosen)
-    picked = {_target_of(session, one, only).name: one for one in named}
+    named = (inventory.named_cluster(found, cluster_id) for cluster_id in chosen)
+    picked = {_target_of(session, candidate, only).name: candidate for candidate in named}
     for target in targets(session, only):
         if target.name not in picked:
             folder = places.folder_name(session, target)
@@ -321,31 +332,37 @@ def _check_version(session: Session, target: Servers, found: Found) -> None:
 def _newest_state(found: Sequence[Found], chosen: Found) -> Mapping[str, Any]:
     """The last stored state of a cluster's stack, which may be in a later repository."""
     if chosen.state is None:
-        words = f"no state that is stored in {chosen.cluster.place} opens with this passphrase"
-        raise StateError(words, hint=inventory.ITS_PASSPHRASE)
+        message = f"no state that is stored in {chosen.cluster.place} opens with this passphrase"
+        raise StateError(message, hint=inventory.ITS_PASSPHRASE)
     stack_id = chosen.state["stack_id"]
-    own = (one.state for one in found if one.state and one.state["stack_id"] == stack_id)
+    own = (
+        candidate.state
+        for candidate in found
+        if candidate.state and candidate.state["stack_id"] == stack_id
+    )
     return latest(own)
 
 
-def _check_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
+def _check_machines_gone(stack: spec.Stack, file: Path, stack_id: str) -> None:
     state = draft(stack.name, stack_id)
     try:
         platform = Session(file, stack, state, keys=passing_key(stack_id)).platform
-        there = sorted({one.machine for one in platform.found() if one.stack_id in ("", stack_id)})
+        remaining = sorted(
+            {seen.machine for seen in platform.found() if seen.stack_id in ("", stack_id)}
+        )
     finally:
         state.close()
-    if there:
+    if remaining:
         raise Refused(
-            f"machines of {stack.name} are still there: {', '.join(there)}",
+            f"machines of {stack.name} are still there: {', '.join(remaining)}",
             hint="`pgstead adopt` takes them over, with their data",
         )
 
 
-def _lost(
+def _pending_restore(
     session: Session, name: str, found: Found, wanted: Wanted, *, named: bool, preferred: bool
 ) -> Restoring:
-    """What a server lost. Which backup has it is asked once there are machines to ask.
+    """The restore that a lost server needs. Its backup is chosen once there are machines to ask.
 
     Of the stack's two repositories, one that is `named` is read alone, a `preferred` one first.
     """
@@ -362,7 +379,7 @@ def _lost(
         and not Path(own.folder).exists()
     )
     # A former repository is found by itself, together with the WAL that follows in the present one.
-    former = any(place.is_same(one) and one.until for one in places.remembered(session))
+    former = any(place.is_same(known) and known.until for known in places.remembered(session))
     alone = named or wanted.repository is not None
     if is_one_of_two:
         number = places.position_of(session, place) if alone or preferred else None
@@ -389,7 +406,7 @@ def _lost(
 
 
 def is_filling(file: Path) -> bool:
-    """Whether data still has to come into the stack's new machines."""
+    """Whether the stack's new machines still wait for their data."""
     if not file.exists():
         return False
     with open_session(file) as session:
@@ -397,7 +414,7 @@ def is_filling(file: Path) -> bool:
 
 
 def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
-    """Make the machines, and restore what is still noted."""
+    """Create the machines, and run the restores that are still pending."""
     began = time.monotonic()
     done: list[Restored] = []
     with open_session(file) as session:
@@ -410,8 +427,8 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
             if planned is None and not plans:
                 break
             if planned is None:
-                planned = _planned(session, plans[0])
-                note(session, planned)  # from here on, an ordinary restore finishes it
+                planned = _complete_plan(session, plans[0])
+                record_plan(session, planned)  # from here on, an ordinary restore finishes it
                 session.journal.filling.write(plans[1:])
             else:
                 plans = (replace(planned, backup=planned.backup if planned.origin else ""), *plans)
@@ -428,30 +445,30 @@ def finish(file: Path, talk: Talk) -> tuple[Restored, ...]:
         for etcd in clusters(session):
             if not any(snapshots.taken for snapshots in in_each_repository(session, etcd)):
                 continue
-            words = f"`pgstead etcd restore {file} --server {etcd.name} --latest` brings its keys"
-            talk.asking.warn((f"etcd cluster {etcd.name} is new and empty: {words}",))
+            message = f"`pgstead etcd restore {file} --server {etcd.name} --latest` brings its keys"
+            talk.asking.warn((f"etcd cluster {etcd.name} is new and empty: {message}",))
     return tuple(done)
 
 
-def _planned(session: Session, lost: Restoring) -> Restoring:
-    """The plan as it is for the new machines."""
-    if lost.origin is not None:  # targets are called as their stack is
-        with open_session(Path(lost.origin[0])) as origin:
-            names = [one.name for one in targets(origin)]
-        target = targets(session)[names.index(lost.origin[1])]
-        return replace(lost, target=target.name, machine=source(target), keep="")
-    target = only_target(session, lost.target)
-    found = replace(lost, machine=source(target))
-    if lost.folder is not None and session.stack.backup and not session.stack.backup.repository:
-        _bring_backups(session, Path(lost.folder))
-    wanted = Wanted(lost.moment, lost.point, target.name, backup=lost.backup or None)
-    return make_plan(session, wanted, found)
+def _complete_plan(session: Session, pending: Restoring) -> Restoring:
+    """A pending restore's plan, now that the new machines exist."""
+    if pending.origin is not None:  # targets are called as their stack is
+        with open_session(Path(pending.origin[0])) as origin:
+            names = [original.name for original in targets(origin)]
+        target = targets(session)[names.index(pending.origin[1])]
+        return replace(pending, target=target.name, machine=machine_to_restore(target), keep="")
+    target = only_target(session, pending.target)
+    located = replace(pending, machine=machine_to_restore(target))
+    if pending.folder is not None and session.stack.backup and not session.stack.backup.repository:
+        _copy_backups(session, Path(pending.folder))
+    wanted = Wanted(pending.moment, pending.point, target.name, backup=pending.backup or None)
+    return make_plan(session, wanted, located)
 
 
-def _bring_backups(session: Session, folder: Path) -> None:
-    """Copy backups to where this machine keeps them: read as we are, written as the servers' user.
+def _copy_backups(session: Session, folder: Path) -> None:
+    """Copy backups into the stack's folder on this computer; existing files stay.
 
-    What is there already stays.
+    They are read as the current user, and written as the servers' user.
     """
     place, acting = session.local_platform.backups, session.local_platform.account.acting
     with explained(folder):

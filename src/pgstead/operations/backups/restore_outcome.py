@@ -1,4 +1,4 @@
-"""What a restore cannot bring back, and what is put right and checked once the data is there."""
+"""What a restore cannot bring back, and the corrections and checks after recovery."""
 
 from __future__ import annotations
 
@@ -42,23 +42,29 @@ class Outcome:
     notes: tuple[str, ...]
 
 
-def survey(session: Session, target: Servers) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
-    """The subscribers' slots, and the unlogged tables with rows; None if no server tells these."""
-    found = _servers(session, target)
-    names = {one.name for one in found.access.slots if not one.drop}
+def losses_ahead(
+    session: Session, target: Servers
+) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
+    """The subscribers' slots, and the unlogged tables with rows (None without a primary)."""
+    cluster = _servers(session, target)
+    names = {slot.name for slot in cluster.access.slots if not slot.drop}
     if target.scope is not None:
         names |= lost_slots.listed(patroni_view.config(target.scope) or {}).keys()
-    primary = postgres.find_primary(found)
+    primary = postgres.find_primary(cluster)
     with suppress(ClientError):
         if primary is not None:
             with _connected(session, target, primary) as server:
-                names |= {one.name for one in slots.of_subscribers(server)}
-            return tuple(sorted(names)), tuple(_unlogged(session, target, primary, empty=False))
+                names |= {slot.name for slot in slots.of_subscribers(server)}
+            return tuple(sorted(names)), tuple(
+                _unlogged_tables(session, target, primary, empty=False)
+            )
     return tuple(sorted(names)), None
 
 
-def _unlogged(session: Session, target: Servers, machine: str, *, empty: bool) -> Iterator[str]:
-    """Unlogged tables with rows, or also `empty` ones; so also where one is locked."""
+def _unlogged_tables(
+    session: Session, target: Servers, machine: str, *, empty: bool
+) -> Iterator[str]:
+    """The unlogged tables with rows; all of them with `empty`, or if one is locked."""
     with _connected(session, target, machine) as server:
         databases = server.databases()
     for name, database in sorted(databases.items()):
@@ -78,9 +84,9 @@ def give_up_slots(client: EtcdClient, prefix: str, planned: Restoring) -> None:
     A copy beside the original has no subscribers, and gets new slots.
     """
     key = f"{prefix}config"
-    for one in client.range(key):
-        if one.key == key:
-            config = json.loads(one.value)
+    for entry in client.range(key):
+        if entry.key == key:
+            config = json.loads(entry.value)
             if planned.origin is None:
                 changed = lost_slots.given_up(config, planned.slots, lost_slots.BY_RESTORE)
             else:
@@ -89,40 +95,39 @@ def give_up_slots(client: EtcdClient, prefix: str, planned: Restoring) -> None:
                 client.put(key, json.dumps(changed))
 
 
-def settle(session: Session, target: Servers, planned: Restoring, notes: list[str]) -> None:
+def converge_content(
+    session: Session, target: Servers, planned: Restoring, notes: list[str]
+) -> None:
     """Set roles, databases and grants as the stack file says, but drop nothing. Adds to `notes`."""
     access = spared.accesses(session.blueprint.machines)[target.name]
-    declared = [one for one in access.slots if not one.drop]
+    declared = [slot for slot in access.slots if not slot.drop]
     primary = postgres.wait_primary(_servers(session, target))
     with _connected(session, target, primary) as server:
         databases = server.databases()
-        valid = [name for name, one in databases.items() if not one.invalid]
+        valid = [name for name, database in databases.items() if not database.invalid]
         kept = Spared.of(access, server.roles(), valid)
         if target.scope is None and planned.origin is None:
-            lost = {*planned.slots, *(one.name for one in declared)}
+            lost = {*planned.slots, *(slot.name for slot in declared)}
             kept = replace(kept, slots=tuple(sorted(lost)))
         session.journal.spare({**session.journal.spared, target.name: kept})
         notes += kept.warnings()
         try:
             converge(server, kept.applied(access))
-            for one in access.databases:
-                if one.grants is not None and not one.drop:
-                    with _connected(session, target, primary, one.name) as inside:
-                        grants.converge_in(inside, kept.applied(access), one)
-        except (
-            ClientError,
-            NotReady,
-        ) as error:  # the data is there, and the restore must be able to end
+            for database in access.databases:
+                if database.grants is not None and not database.drop:
+                    with _connected(session, target, primary, database.name) as inside:
+                        grants.converge_in(inside, kept.applied(access), database)
+        except (ClientError, NotReady) as error:  # the data is restored, so the restore must end
             notes.append(f"not all roles and databases are as the stack file says: {error.message}")
         notes += (
             f"database {name} did not exist at {planned.goal}: it is new, and empty"
             for name in sorted(server.databases().keys() - databases.keys())
         )
     if planned.origin is not None and declared:
-        _new_slots(session, target, primary)
+        _create_slots(session, target, primary)
 
 
-def _new_slots(session: Session, target: Servers, primary: str) -> None:
+def _create_slots(session: Session, target: Servers, primary: str) -> None:
     if target.scope is not None:
         slots.wait_made(target.scope, slots.COPY_SECONDS)
         for step in slots.guard(target.scope):
@@ -130,18 +135,21 @@ def _new_slots(session: Session, target: Servers, primary: str) -> None:
         return
     for slot in _servers(session, target).access.slots:
         if not slot.drop:  # if that fails, `plan` shows the slot
-            with suppress(ClientError), _connected(session, target, primary, slot.database) as one:
-                one.create_slot(slot.name, slot.plugin)
+            with (
+                suppress(ClientError),
+                _connected(session, target, primary, slot.database) as server,
+            ):
+                server.create_slot(slot.name, slot.plugin)
 
 
 def outcome(session: Session, target: Servers, planned: Restoring, notes: list[str]) -> Outcome:
     """Ask the restored server what it lacks."""
     primary = postgres.wait_primary(_servers(session, target))
     with _connected(session, target, primary) as server:
-        invalid = sorted(name for name, one in server.databases().items() if one.invalid)
+        invalid = sorted(name for name, database in server.databases().items() if database.invalid)
     unlogged = planned.unlogged
     if unlogged is None:
-        unlogged = tuple(_unlogged(session, target, primary, empty=True))
+        unlogged = tuple(_unlogged_tables(session, target, primary, empty=True))
     if target.scope is None:
         lost = session.journal.spared.get(target.name, Spared()).slots
     else:
@@ -150,17 +158,17 @@ def outcome(session: Session, target: Servers, planned: Restoring, notes: list[s
 
 
 def review(session: Session) -> None:
-    """After `up`: forget what the stack file no longer removes, and slots that were seen to."""
+    """After `up`: forget what the stack file no longer removes, and recreated or dropped slots."""
     accesses = spared.accesses(session.blueprint.machines)
     left = {}
-    for name, one in session.journal.spared.items():
+    for name, kept in session.journal.spared.items():
         if name in accesses:
             done = {slot.name for slot in accesses[name].slots if slot.drop}
-            if one.slots:
+            if kept.slots:
                 with suppress(ClientError), _connected(session, Servers(name, ()), name) as server:
                     done |= {slot.name for slot in server.logical_slots()}
-            lost = tuple(slot for slot in one.slots if slot not in done)
-            left[name] = replace(one.still_removed(accesses[name]), slots=lost)
+            lost = tuple(slot for slot in kept.slots if slot not in done)
+            left[name] = replace(kept.still_removed(accesses[name]), slots=lost)
     session.journal.spare(left)
 
 
@@ -172,5 +180,7 @@ def _servers(session: Session, target: Servers) -> postgres.Target:
 def _connected(
     session: Session, target: Servers, machine: str, database: str = "postgres"
 ) -> AbstractContextManager[PostgresClient]:
-    found, previous = _servers(session, target), session.materials.server_passwords
-    return postgres.connected(found, machine, previous, postgres.CHANGE_SECONDS, database=database)
+    cluster, previous = _servers(session, target), session.materials.server_passwords
+    return postgres.connected(
+        cluster, machine, previous, postgres.CHANGE_SECONDS, database=database
+    )

@@ -1,4 +1,4 @@
-"""What a restore is to do: from which backup, along which timeline, and where it stops."""
+"""The plan of a restore: from which backup, along which timeline, and to which target."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import Choice, TakenBackup, check_label, choose, shown
 from pgstead.clusters.servers import Servers, leading
 from pgstead.errors import NotReady, Refused, SpecError
-from pgstead.operations.backups.restore_outcome import survey
+from pgstead.operations.backups.restore_outcome import losses_ahead
 from pgstead.operations.backups.restore_source import (
     Source,
-    about,
     candidates,
     continuation,
     only_in,
     reading,
     repositories_read,
+    source_notes,
     timelines_in,
 )
 from pgstead.operations.backups.take import only_target, points
@@ -36,18 +36,18 @@ from pgstead.platforms.base import stamp
 from pgstead.spec.nearest import suggestion
 
 FLUSHED = 200.0
-"""Unused, and kept for programs that import it: `flush` waits as long as the archive gets on."""
+"""Unused, and kept for programs that import it: `flush` waits while archiving makes progress."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What to go back to: a moment (seconds since 1970), a restore point, else the end of all."""
+    """The recovery target: a time (seconds since 1970), a restore point, or the archive's end."""
 
     moment: float | None = None
     point: str | None = None
     target: str | None = None
     overwrite: bool = False
-    """Whether the data that is there may go: then no room is needed for another copy."""
+    """Whether the current data may be deleted; then no disk space is needed for a second copy."""
     backup: str | None = None
     """The label of the backup to begin with; by default the newest one that leads there."""
     system: str | None = None
@@ -62,7 +62,7 @@ class Restoring:
     """A restore that is planned, or under way.
 
     `backup` is the label of the one that it begins with, `machine` whose data it is restored to,
-    and `keep` the end of the name under which its former data stays; empty where it is
+    and `keep` the suffix under which its former data stays; empty where it is
     overwritten. `recovered` tells that the data is there, and only the others have to follow.
     Where another cluster's data comes here, `system` is its identifier; if it is another stack's,
     `origin` is that stack's file and the target's name there. `folder` is where its backups were
@@ -106,55 +106,57 @@ class Restoring:
     continues: bool = False
 
     def is_for(self, wanted: Wanted) -> bool:
-        """Whether it goes where that is wanted."""
+        """Whether this restore has the cluster and the recovery target of `wanted`."""
         same = wanted.target in (None, self.target) and wanted.system in (None, self.system)
         return same and (wanted.moment, wanted.point) == (self.moment, self.point)
 
     @property
     def source(self) -> Source:
-        """Whose backups it reads."""
+        """The cluster and repository whose backups it reads."""
         return Source(self.system, self.place, self.continues)
 
     @property
     def goal(self) -> str:
-        """What it goes back to, in words."""
+        """The recovery target, in words."""
         if self.point is not None:
             return f"the restore point {self.point}"
         return "the end of the archive" if self.moment is None else shown(self.moment)
 
 
 Restores = tuple[Restoring, ...]
-"""Those that new machines still wait for."""
+"""The restores that a stack's new machines still wait for."""
 
 
 def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None) -> Restoring:
-    """What to restore, from which backup. Raises `SpecError` and `Refused`; changes nothing.
+    """Choose the backup and where recovery stops. Raises `SpecError` and `Refused`.
 
-    `before` is what an interrupted restore was about to do.
+    Nothing is changed. `before` is the plan of an interrupted restore.
     """
     now = time.time()
     target = only_target(session, wanted.target or (before.target if before else None))
     if wanted.moment is not None and wanted.moment > now:
         raise SpecError(f"{shown(wanted.moment)} is in the future")
-    machine = before.machine if before else source(target)
+    machine = before.machine if before else machine_to_restore(target)
     read = Source(wanted.system, wanted.place)
     if before and before.system and not wanted.system:
         read = before.source
     if wanted.repository:
         read = only_in(session, read, wanted.repository)
-    search, choice, stop = _first_serving(_Search(session, target, machine, read, wanted), now)
+    search, choice, stop = _search_repositories(
+        _Search(session, target, machine, read, wanted), now
+    )
     read = search.source
     if choice.timeline == "latest" and search.may_lack_timelines():
         own = choice.number == choice.backup.timeline
         choice = replace(choice, timeline="current" if own else str(choice.number))
-    slots, unlogged = (before.slots, before.unlogged) if before else survey(session, target)
+    slots, unlogged = (before.slots, before.unlogged) if before else losses_ahead(session, target)
     backup = choice.backup
     lsn = None if stop.position is None else max(stop.position, backup.position)
     older = (
-        one
-        for one in choice.older
-        if choice.timeline != "current" or one.timeline == backup.timeline
-        if lsn is None or one.position <= lsn
+        earlier
+        for earlier in choice.older
+        if choice.timeline != "current" or earlier.timeline == backup.timeline
+        if lsn is None or earlier.position <= lsn
     )
     return Restoring(
         target=target.name,
@@ -173,18 +175,18 @@ def make_plan(session: Session, wanted: Wanted, before: Restoring | None = None)
         seconds=choice.seconds,
         point_made=stop.point_made,
         lsn=None if lsn is None else format_lsn(lsn),
-        older=tuple(one.label for one in older),
+        older=tuple(earlier.label for earlier in older),
         dropping=stop.dropping,
         slots=slots,
         unlogged=unlogged,
-        notes=(*about(session, read), *stop.notes),
+        notes=(*source_notes(session, read), *stop.notes),
         place=read.place,
         continues=read.continues,
     )
 
 
-def _first_serving(search: _Search, now: float) -> tuple[_Search, Choice, _Stop]:
-    """The search in the first repository that leads to what is wanted, and what it has found."""
+def _search_repositories(search: _Search, now: float) -> tuple[_Search, Choice, _Stop]:
+    """Search the repositories in turn, and return the first result that reaches the target."""
     session, machine, target, wanted = search.session, search.machine, search.target, search.wanted
     around = wanted.moment or points(session).get(f"{target.name}/{wanted.point}") or now
     sources, errors = candidates(session, machine, target, search.source, around)
@@ -217,7 +219,7 @@ class _Stop:
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """Finds what is wanted in a repository; `other` are the settings that read the `source`."""
+    """Finds the recovery target in a repository; `other` are the settings to read the `source`."""
 
     session: Session
     target: Servers
@@ -237,7 +239,7 @@ class _Search:
         return len(read) == 1 and any((self.wanted.moment, self.wanted.point, self.source.system))
 
     def goal(self, now: float) -> tuple[Choice, _Stop]:
-        """Raises `SpecError` and `Refused` where it cannot be reached."""
+        """The backup, and where recovery stops. Raises `SpecError` and `Refused` if none fits."""
         taken = taken_backups(self.session, self.machine, self.other)
         if not taken:
             name = self.target.name
@@ -245,17 +247,17 @@ class _Search:
         if self.wanted.backup is not None:
             check_label(self.wanted.backup, taken)
         timelines = timelines_in(self.session, self.machine, self.other)
-        spare = self._spare_backups()
+        fallbacks = self._fallback_backups()
 
         def chosen(moment: float, limit: float = inf) -> Choice:
             choice = choose(taken, timelines, moment, self.wanted.backup, limit)
             with suppress(Refused):
-                then = choose(spare, timelines, moment, limit=limit)
-                choice = replace(choice, older=(*choice.older, then.backup, *then.older))
+                fallback = choose(fallbacks, timelines, moment, limit=limit)
+                choice = replace(choice, older=(*choice.older, fallback.backup, *fallback.older))
             return choice
 
         if self.wanted.point is not None:
-            made, position = self._point(self.wanted.point)
+            made, position = self._find_point(self.wanted.point)
             if position is None:
                 return chosen(made), _Stop(point_made=made)
             return chosen(made, limit=position), _Stop(position + 1, made)
@@ -263,7 +265,7 @@ class _Search:
             return chosen(now), _Stop()
         moment = self.wanted.moment
         chosen(moment)  # refuses a backup that does not lead there, before any WAL is read
-        found = self._moment(moment, choose(taken, timelines, moment))
+        found = self._find_moment(moment, choose(taken, timelines, moment))
         early = (
             f"a DROP DATABASE or DROP TABLESPACE was deleting files at {shown(moment)}: the restore"
             " stops just before it, without the commits since"
@@ -272,15 +274,18 @@ class _Search:
         stop = _Stop(found["position"], None, tuple(found["dropping"]), notes)
         return chosen(moment, limit=found["limit"]), stop
 
-    def _spare_backups(self) -> list[TakenBackup]:
-        """Those of the other repository, for the case that all in this one are damaged."""
+    def _fallback_backups(self) -> list[TakenBackup]:
+        """The other repository's backups, for the case that all in this one are damaged."""
         if self.wanted.backup or len(repositories_read(self.session, self.source)) <= 1:
             return []
         taken = taken_backups(self.session, self.machine, continuation(self.other))
-        return [replace(one, label=f"{one.label}{IN_OTHER_REPOSITORY}") for one in taken]
+        return [replace(backup, label=f"{backup.label}{IN_OTHER_REPOSITORY}") for backup in taken]
 
-    def _moment(self, moment: float, newest: Choice) -> Mapping[str, Any]:
-        """Only a later commit shows that the archive has all commits until the moment."""
+    def _find_moment(self, moment: float, newest: Choice) -> Mapping[str, Any]:
+        """Find the WAL position of a time.
+
+        Only a later commit shows that the archive has all commits until then.
+        """
         find = partial(
             follow,
             self.session,
@@ -305,34 +310,34 @@ class _Search:
             )
         return found
 
-    def _point(self, name: str) -> tuple[float, int | None]:
+    def _find_point(self, name: str) -> tuple[float, int | None]:
         """When a restore point was made, and its position if it had to be searched for."""
         prefix = f"{self.target.name}/"
         noted = points(self.session).items()
-        own = {key.removeprefix(prefix): at for key, at in noted if key.startswith(prefix)}
-        if name in own:
-            return own[name], None
+        recorded = {key.removeprefix(prefix): at for key, at in noted if key.startswith(prefix)}
+        if name in recorded:
+            return recorded[name], None
         self._flush()
-        like = suggestion(name, own)
+        hint = suggestion(name, recorded)
         what = (
-            f"the restore point {name} to be found in the archive (pgstead did not make it{like})"
+            f"the restore point {name} to be found in the archive (pgstead did not make it{hint})"
         )
         found = follow(self.session, self.machine, "point", what=what, server=self.other, name=name)
         if found is None:
             raise Refused(
-                f"{self.target.name} has no restore point {name}{like}",
+                f"{self.target.name} has no restore point {name}{hint}",
                 hint="nothing was stopped; --to TIME goes back to any moment",
             )
         return found["time"], found["position"]
 
     def _flush(self) -> bool:
         """Have the last writes archived; whether a server did that."""
-        return not self.session.journal.filling.exists() and _flushed(
+        return not self.session.journal.filling.exists() and _archive_last_wal(
             self.session, self.target, self.wanted, self.source
         )
 
 
-def source(target: Servers) -> str:
+def machine_to_restore(target: Servers) -> str:
     """The machine to restore to: the leader's, whose data is the newest, if there is one."""
     try:
         return leading(target)
@@ -341,21 +346,26 @@ def source(target: Servers) -> str:
 
 
 def flush(session: Session, target: Servers, planned: Restoring | Wanted) -> None:
-    """As far as a server still takes writes: the last minutes may be what is wanted.
+    """Archive the leader's last WAL, if there is a leader: the target may be in the last minutes.
 
-    Raises `NotReady` where all is wanted and the archive does not get it: the restored server would
-    lack rows without a word.
+    Raises `NotReady` if the target is the end of the archive and archiving fails, since the
+    restored server would silently lack rows.
     """
-    _flushed(session, target, planned, planned.source if isinstance(planned, Restoring) else None)
+    _archive_last_wal(
+        session, target, planned, planned.source if isinstance(planned, Restoring) else None
+    )
 
 
-def _flushed(
+def _archive_last_wal(
     session: Session, target: Servers, planned: Restoring | Wanted, read: Source | None
 ) -> bool:
-    """One repository is enough, of those that are `read` if they are the stack's own."""
+    """Whether a leader has archived its last WAL.
+
+    One repository is enough: one of those that are `read`, if they are the stack's own.
+    """
     try:
         machine = leading(target)
-    except NotReady:  # nobody writes
+    except NotReady:  # without a leader, there are no writes
         return False
     reasons = []
     for name in (read and repositories_read(session, read)) or repositories_of(session):

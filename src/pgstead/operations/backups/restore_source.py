@@ -46,7 +46,7 @@ class Source:
 
 
 def repositories_read(session: Session, source: Source) -> list[str]:
-    """Which of a stack's two repositories it reads, that with the backups first; maybe none."""
+    """Which of a stack's two repositories the source reads, the one with the backups first."""
     numbers = places.both_in_use(session)
     own = numbers.get(FIRST) if source.place is None else source.place
     names = sorted(numbers, key=lambda name: numbers[name] != own)
@@ -54,7 +54,7 @@ def repositories_read(session: Session, source: Source) -> list[str]:
 
 
 def own_settings(session: Session, source: Source) -> dict[str, str]:
-    """What makes the backup program read these repositories."""
+    """The backup program's settings for reading the stack's repositories of this source."""
     names = repositories_read(session, source)
     then = {"then_conf": path(configuration_of(names[1]))} if names[1:] else {}
     return {"repository": names[0], **then} if names else {}
@@ -90,7 +90,7 @@ def candidates(
     """The sources to try in turn for a moment, and why a repository of two cannot be read."""
     names = repositories_read(session, source)
     if not names:
-        return [holding(session, machine, target, source, moment)], {}
+        return [source_with_backup(session, machine, target, source, moment)], {}
     if source.place is not None and not source.continues:
         return [source], {}
     errors: dict[str, PgsteadError] = {}
@@ -105,8 +105,8 @@ def candidates(
 
     names = repositories_read(session, replace(source, continues=True))
     taken = together(taken_in, {name: name for name in names})
-    is_held = any(backup.end <= moment for each in taken.values() for backup in each)
-    if not is_held and (former := _former_holding(session, machine, target, source, moment)):
+    has_backup = any(backup.end <= moment for backups in taken.values() for backup in backups)
+    if not has_backup and (former := _former_with_backup(session, machine, target, source, moment)):
         return [former], errors
     joins = all(taken.values())
     numbers: dict[str, int | None] = {
@@ -116,7 +116,7 @@ def candidates(
     return [Source(source.system, numbers[n], joins) for n in names if n not in errors], errors
 
 
-def holding(
+def source_with_backup(
     session: Session, machine: str, target: Servers, source: Source, moment: float
 ) -> Source:
     """That source; or a former repository, if only that has a backup from before the moment."""
@@ -126,35 +126,35 @@ def holding(
         return source
     if _has_backup(session, machine, target, source, moment):
         return source
-    return _former_holding(session, machine, target, source, moment) or source
+    return _former_with_backup(session, machine, target, source, moment) or source
 
 
 def _has_backup(
     session: Session, machine: str, target: Servers, source: Source, moment: float
 ) -> bool:
     with reading(session, machine, target, source) as settings:
-        return any(each.end <= moment for each in taken_backups(session, machine, settings))
+        return any(backup.end <= moment for backup in taken_backups(session, machine, settings))
 
 
-def _former_holding(
+def _former_with_backup(
     session: Session, machine: str, target: Servers, source: Source, moment: float
 ) -> Source | None:
     """The last of the former repositories that has a backup from before the moment."""
     known = places.remembered(session)
-    ended = sorted((one.until, number) for number, one in enumerate(known) if one.until)
+    ended = sorted((place.until, number) for number, place in enumerate(known) if place.until)
     for _, number in reversed(ended):
         former = Source(source.system or ask(session, machine, "stanza"), number, continues=True)
         try:
             if _has_backup(session, machine, target, former, moment):
                 return former
         except NotReady as error:
-            words = f"earlier backups are in {known[number].address}, which cannot be read"
-            raise NotReady(f"{words}: {error.message}", hint="nothing was stopped") from None
+            message = f"earlier backups are in {known[number].address}, which cannot be read"
+            raise NotReady(f"{message}: {error.message}", hint="nothing was stopped") from None
     return None
 
 
-def about(session: Session, source: Source) -> tuple[str, ...]:
-    """What the user should know of it, in sentences."""
+def source_notes(session: Session, source: Source) -> tuple[str, ...]:
+    """Sentences that tell the user which repository is read, unless it is the usual one."""
     if source.place is None:
         return ()
     address = places.remembered(session)[source.place].address
@@ -167,10 +167,10 @@ def timelines_in(
     session: Session, machine: str, settings: Mapping[str, str]
 ) -> tuple[Timeline, ...]:
     """The timelines that a recovery can follow, with the settings that `reading` gives."""
-    found = archived_timelines(session, machine, settings)
+    timelines = archived_timelines(session, machine, settings)
     if "then_conf" not in settings:
-        return found
-    return joined(found, archived_timelines(session, machine, continuation(settings)))
+        return timelines
+    return merge_timelines(timelines, archived_timelines(session, machine, continuation(settings)))
 
 
 def continuation(settings: Mapping[str, str]) -> dict[str, str]:
@@ -179,15 +179,15 @@ def continuation(settings: Mapping[str, str]) -> dict[str, str]:
     return {"repository": SECOND if settings.get("repository") == FIRST else FIRST, **stanza}
 
 
-def joined(earlier: Sequence[Timeline], later: Sequence[Timeline]) -> tuple[Timeline, ...]:
+def merge_timelines(earlier: Sequence[Timeline], later: Sequence[Timeline]) -> tuple[Timeline, ...]:
     """Two archives of one cluster as one. A timeline began when either one got its history."""
-    found = {one.number: one for one in earlier}
-    for one in later:
-        known = found.get(one.number, replace(one, archived=()))
-        rows = sorted((*known.archived, *one.archived), key=lambda row: row.begin)
-        first = min(known, one, key=lambda line: line.since or inf)
-        found[one.number] = replace(first, archived=tuple(rows))
-    return tuple(found[number] for number in sorted(found))
+    by_number = {timeline.number: timeline for timeline in earlier}
+    for timeline in later:
+        known = by_number.get(timeline.number, replace(timeline, archived=()))
+        rows = sorted((*known.archived, *timeline.archived), key=lambda row: row.begin)
+        first = min(known, timeline, key=lambda line: line.since or inf)
+        by_number[timeline.number] = replace(first, archived=tuple(rows))
+    return tuple(by_number[number] for number in sorted(by_number))
 
 
 def point_to(
@@ -195,7 +195,7 @@ def point_to(
 ) -> None:
     """Have a recovery on that machine read the folder `name` of that place, or its own."""
     reach = session.platform.reach(machine)
-    notes = (path(f"{NOTES}/{one}") for one in (SOURCE, CONTINUES))
+    notes = (path(f"{NOTES}/{note}") for note in (SOURCE, CONTINUES))
     reach.run(as_user("postgres", ("rm", "-f", *notes)))
     for note in (SOURCE, SOURCE_THEN):
         places.withdraw(session, machine, note)

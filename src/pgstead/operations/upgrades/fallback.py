@@ -23,7 +23,7 @@ from pgstead.clusters.upgrades import fallback
 from pgstead.clusters.upgrades.fallback import Following, WayBack
 from pgstead.engine.resource import Step
 from pgstead.errors import Interrupted, NotReady, PgsteadError, Refused
-from pgstead.operations.backups.restore import follow
+from pgstead.operations.backups.restore import start_standbys
 from pgstead.operations.backups.take import full_backups
 from pgstead.operations.history import run_steps
 from pgstead.operations.interruption import Tell, nobody
@@ -188,7 +188,9 @@ class _Return(Upgrade):
             yield Step("have etcd forget the new version", partial(self._forget, way.follower))
             yield Step(f"start PostgreSQL {way.old}", self._start)
             yield Step("wait until it takes writes", self._serve)
-        yield Step("have the others copy the data", partial(follow, session, self.target, others))
+        yield Step(
+            "have the others copy the data", partial(start_standbys, session, self.target, others)
+        )
         yield Step("wait until all are healthy", partial(await_serving, session, self.everyone))
         yield Step("check what was not replicated", self._name_outdated)
         yield Step("remove what only the upgrade needed", self.clean)

@@ -47,7 +47,7 @@ from pgstead.modules.parts.postgresql import materials_key
 from pgstead.modules.pooler.pgbouncer import SERVICE as PGBOUNCER
 from pgstead.operations import plan as planning
 from pgstead.operations.backups.places import note_upgrade
-from pgstead.operations.backups.restore import etcd_of, follow, forget, lead
+from pgstead.operations.backups.restore import etcd_of, forget_leader, start_leader, start_standbys
 from pgstead.operations.connect.endpoints import for_first_write
 from pgstead.operations.first_write import FirstWrite
 from pgstead.operations.history import run_steps
@@ -290,7 +290,7 @@ class Upgrade(Checks):
             )
         yield Step("update extensions and gather statistics", self._finish)
         if way:
-            copying = partial(follow, self.session, self.target, [way.follower])
+            copying = partial(start_standbys, self.session, self.target, [way.follower])
             yield Step(f"have {way.follower} copy the new version's data", copying)
         yield Step(
             "wait until all are healthy", partial(await_serving, self.session, self.everyone)
@@ -465,7 +465,7 @@ class Upgrade(Checks):
             config = settings.with_parameters(config, settings.parameters(config) | needed)
         if way and leader == way.follower:  # logical replication has carried no slots there
             config = lost_slots.given_up(config, (), lost_slots.BY_ROLLBACK)
-        forget(client, scope.prefix, scope.members[leader].name)
+        forget_leader(client, scope.prefix, scope.members[leader].name)
         if not paused:  # without a lease; Patroni puts its own on the key in its first round
             client.put(f"{scope.prefix}leader", scope.members[leader].name)
         if system := system or self.note.converted:
@@ -571,13 +571,13 @@ class Upgrade(Checks):
             return linked
 
         found = together(is_linked, {one: one for one in self.linked})
-        follow(self.session, self.target, [one for one in found if found[one]])
+        start_standbys(self.session, self.target, [one for one in found if found[one]])
         for machine in (one for one in found if not found[one]):
             self.say(f"have {machine} copy all data")
             stop_servers(self.session, machine, self.target.service)
             self._call(machine, "clear")
             self._update(machine)
-            follow(self.session, self.target, [machine])
+            start_standbys(self.session, self.target, [machine])
 
     def _keep(self, follower: str) -> None:
         """Give a standby's old data to a server of its own, which a service starts."""
@@ -672,12 +672,12 @@ class Upgrade(Checks):
         if as_primary:
             start_servers(self.session, first, target.service)
             self._start_primary()
-        lead(self.session, self.target, first)
+        start_leader(self.session, self.target, first)
         self.poolers.end()
         others = {one: one for one in self.everyone if one != first}
         if others:
             together(lambda one: self._restore(old[one], whole=whole[one]), others)
-            follow(self.session, self.target, list(others))
+            start_standbys(self.session, self.target, list(others))
         self._end()
 
     def _stop_new(self) -> None:
