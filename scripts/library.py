@@ -1,29 +1,27 @@
 """Prints the names and signatures of pgstead's library, which later releases must keep.
 
 At a release: .venv/bin/python scripts/library.py > tests/unit/project/releases/VERSION.txt
-For another checkout, put its `src` into PYTHONPATH.
+
+The library is `pgstead.__all__`, and nothing else. The files of 0.1.0 to 0.3.0 list submodules,
+which those releases offered.
 
 A module starts at the margin. Its names follow, and a class's members below the class. `=` marks
-a parameter that has a default.
+a parameter that has a default. `METHOD.FIELD` is a field of a result whose class is not exported.
 """
 
 from __future__ import annotations
 
-import ast
+import dataclasses
 import inspect
 import keyword
-import pkgutil
 import textwrap
 from collections.abc import Iterator
-from importlib import import_module
 from inspect import Parameter
-from types import ModuleType
-from typing import Any
+from typing import Any, get_args
 
 from pydantic import BaseModel
 
-LIBRARY = ("pgstead.errors", "pgstead.image.cache", "pgstead.operations", "pgstead.spec")
-"""These modules and all below them; the classes in their signatures are added."""
+import pgstead
 
 
 def parameters(thing: Any) -> list[Parameter] | None:
@@ -48,7 +46,16 @@ def members(cls: type) -> list[str]:
     """The public fields, properties and methods that pgstead gives a class."""
     own = [base for base in cls.__mro__ if base.__module__.startswith("pgstead")]
     names = {name for base in own for name in (*vars(base), *inspect.get_annotations(base))}
-    return sorted(name for name in names if not name.startswith(("_", "model_")))
+    public = sorted(name for name in names if not name.startswith(("_", "model_")))
+    return [*public, *_result_fields(public)] if cls is pgstead.Stack else public
+
+
+def _result_fields(methods: list[str]) -> Iterator[str]:
+    for name in methods:
+        returned = getattr(getattr(pgstead.Stack, name), "__annotations__", {}).get("return")
+        for cls in filter(dataclasses.is_dataclass, (returned, *get_args(returned))):
+            if getattr(pgstead, cls.__name__, None) is not cls:
+                yield from (f"{name}.{field}" for field in members(cls))
 
 
 def _line(name: str, thing: Any) -> str:
@@ -63,66 +70,20 @@ def _line(name: str, thing: Any) -> str:
 
 
 def _lines(name: str, thing: Any) -> Iterator[str]:
-    yield f"  {_line(name, thing)}"
-    if inspect.isclass(thing) and thing.__module__.startswith("pgstead"):
-        lines = [_line(member, getattr(thing, member, None)) for member in members(thing)]
-        attributes = " ".join(line for line in lines if "(" not in line)
-        yield from (f"    {line}" for line in textwrap.wrap(attributes, 96))
-        yield from (f"    {line}" for line in lines if "(" in line)
-
-
-def _defined(module: ModuleType, tree: ast.Module) -> list[str]:
-    """The public names that a module defines or lists in `__all__`, not those it only imports."""
-    names = list(getattr(module, "__all__", ()))
-    for node in tree.body:
-        if isinstance(node, ast.FunctionDef | ast.ClassDef):
-            names.append(node.name)
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-            names += [one.id for t in targets for one in ast.walk(t) if isinstance(one, ast.Name)]
-    return [name for name in names if not name.startswith("_")]
-
-
-def _annotations(body: list[ast.stmt]) -> Iterator[ast.AST]:
-    for node in body:
-        if isinstance(node, ast.AnnAssign):
-            yield node.annotation
-        elif isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-            yield from _annotations(node.body)
-        elif isinstance(node, ast.FunctionDef) and not node.name.startswith("_"):
-            yield from filter(None, (node.args, node.returns))
-
-
-def _types(tree: ast.Module) -> Iterator[tuple[str, str]]:
-    """The module and name of each class of pgstead that is imported for a public signature."""
-    parts = (part for one in _annotations(tree.body) for part in ast.walk(one))
-    used = {part.id for part in parts if isinstance(part, ast.Name)}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("pgstead"):
-            for one in node.names:
-                thing = getattr(import_module(node.module), one.name, None)
-                if (one.asname or one.name) in used and inspect.isclass(thing):
-                    yield node.module, one.name
-
-
-def _modules() -> Iterator[ModuleType]:
-    for top in map(import_module, LIBRARY):
-        yield top
-        below = pkgutil.walk_packages(getattr(top, "__path__", ()), f"{top.__name__}.")
-        yield from (import_module(one.name) for one in below)
+    if not inspect.isclass(thing):
+        yield f"  {_line(name, thing)}"
+        return
+    yield f"  {name}"  # programs get results and errors, but do not construct them
+    lines = [_line(member, getattr(thing, member, None)) for member in members(thing)]
+    attributes = " ".join(line for line in lines if "(" not in line)
+    yield from (f"    {line}" for line in textwrap.wrap(attributes, 96))
+    yield from (f"    {line}" for line in lines if "(" in line)
 
 
 def main() -> None:
-    found: dict[str, set[str]] = {}
-    for module in _modules():
-        tree = ast.parse(inspect.getsource(module))
-        found.setdefault(module.__name__, set()).update(_defined(module, tree))
-        for place, name in _types(tree):
-            found.setdefault(place, set()).add(name)
-    for place, names in sorted(found.items()):
-        print(place)
-        for name in sorted(names):
-            print(*_lines(name, getattr(import_module(place), name)), sep="\n")
+    print("pgstead")
+    for name in sorted(pgstead.__all__):
+        print(*_lines(name, getattr(pgstead, name)), sep="\n")
 
 
 if __name__ == "__main__":

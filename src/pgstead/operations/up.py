@@ -60,6 +60,7 @@ def up(
     recreate: Collection[str] = (),
     began: float | None = None,
     announce: Callable[[Footprint], None] = lambda _: None,
+    saved: planning.SavedPlan | None = None,
 ) -> Up:
     """Plan, ask, apply, and wait until the stack accepts a write.
 
@@ -67,10 +68,11 @@ def up(
     `time.monotonic` (default: now), without the time the user takes to answer. Raises `Refused` if
     data would be lost or a saved plan is out of date, and whatever a failing step raised.
 
-    For a stack that is not up yet, `announce` gets what it will use, before the question.
+    For a stack that is not up yet, `announce` gets what it will use, before the question. `saved`
+    is a plan that a program has kept in memory.
     """
     began = time.monotonic() if began is None else began
-    saved = planning.read(file)
+    saved = saved or planning.read(file)
     with open_session(saved.file if saved else file, command="up", check=require) as session:
         made = planning.make(session, recreate=saved.recreate if saved else recreate)
         shown = other_site.with_other_site(session, made)

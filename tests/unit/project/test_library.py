@@ -1,6 +1,7 @@
 """Programs written against an earlier release keep working.
 
-`releases/` holds each release's names and signatures; `scripts/library.py` adds the next one.
+`releases/` holds each release's names and signatures; `scripts/library.py` adds the next one. Up to
+0.3.0 those are the names of submodules. Later releases offer new names only in `pgstead` itself.
 """
 
 import ast
@@ -18,6 +19,7 @@ from unittest import mock
 
 import pytest
 
+import pgstead
 from pgstead import _moved
 
 RELEASES = sorted(Path(__file__).with_name("releases").glob("*.txt"))
@@ -108,13 +110,16 @@ def test_every_name_exists_and_takes_the_same_calls(
     assert not broken, "\n".join(broken)
 
 
-def test_the_names_of_the_next_release_can_be_stored(
+def test_the_next_release_promises_only_what_pgstead_exports(
     script: Callable[[str], Any], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     script("scripts/library.py").main()
     release = tmp_path / "next.txt"
     release.write_text(capsys.readouterr().out)
-    assert ("pgstead.operations.up", "up") in {entry[:2] for entry in entries(release)}
+    promised = list(entries(release))
+    assert {entry[:2] for entry in promised} == {("pgstead", name) for name in pgstead.__all__}
+    assert {"restore", "activity.servers"} <= {member for _, _, member, _ in promised}
+    test_every_name_exists_and_takes_the_same_calls(release, script)
 
 
 def test_a_renamed_module_is_the_same_object() -> None:

@@ -1,8 +1,7 @@
-"""The manual's examples run, and the old names of 0.1.0 and 0.2.0 still do what they did."""
+"""The names of 0.1.0 to 0.3.0 still do what they did."""
 
 import dataclasses
-import pkgutil
-import re
+import runpy
 from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from typing import Any
@@ -56,19 +55,13 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "pgstead.yaml"
 
 
-def test_the_examples_of_the_manual(
-    project: Path, file: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    page = (project / "docs" / "library.md").read_text()
-    for row in re.findall(r"^\| \[.*", page, re.MULTILINE):
-        for name in re.findall(r"`([\w.]+)`", row):
-            pkgutil.resolve_name(f"pgstead.{name}")
+def test_the_examples_of_earlier_manuals(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with ExitStack() as patches:
         patched = [
             patches.enter_context(mock.patch(f"pgstead.operations.{name}", autospec=True))
             for name in NEED_SERVERS
         ]
-        exec("".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)), {})
+        runpy.run_path(str(Path(__file__).with_name("releases") / "examples.py"))
     assert all(one.called for one in patched)
     assert "machine.postgres-1 create" in capsys.readouterr().out
 

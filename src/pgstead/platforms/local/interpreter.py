@@ -17,7 +17,6 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
-import pgstead
 from pgstead.errors import PlatformError
 from pgstead.platforms.local.account import Account
 from pgstead.platforms.local.places import ROOT_OF_ROOT
@@ -29,6 +28,7 @@ SCRIPTS = ("patroni", "patronictl")
 MADE_FROM = "pgstead.json"
 """The file in a copy that says what it was made from; written last."""
 
+_PACKAGE = Path(__file__).parents[2]
 _PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 
 
@@ -94,7 +94,7 @@ def _is_current(place: Path) -> bool:
 def _installed() -> dict[str, int | str]:
     """What changes when anything is installed or updated."""
     packages = [path for folder in _site_packages() for path in folder.glob("*.dist-info")]
-    own = Path(pgstead.__file__).parent.rglob("*.py")
+    own = _PACKAGE.rglob("*.py")
     return {
         "python": sys.version,
         "from": sys.prefix,
@@ -116,7 +116,7 @@ def _copy(place: Path) -> None:
     modules.mkdir(parents=True)
     for folder in _site_packages():
         _copy_folder(folder, modules)
-    own = Path(pgstead.__file__).parent
+    own = _PACKAGE
     if not (modules / own.name).exists():  # an editable installation
         _copy_folder(own, modules / own.name)
     programs = made / "bin"

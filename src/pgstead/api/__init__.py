@@ -1,0 +1,31 @@
+"""The library. Programs import these names from `pgstead`, which loads them on demand."""
+
+from pgstead.api.results import Change, Plan, Status
+from pgstead.api.stack import Stack, open  # noqa: A004 - as `tarfile.open`
+from pgstead.clusters.backups.catalog import Backups
+from pgstead.drills.result import Drilled
+from pgstead.operations.backups.restore import Restored
+from pgstead.operations.failover import FailedOver
+from pgstead.operations.imports.run import Imported
+from pgstead.operations.results import Destroyed, MemberStatus, SwitchedOver, Up
+from pgstead.operations.sites.promote import Promoted
+from pgstead.operations.upgrades.major import Upgraded
+
+__all__ = [
+    "Backups",
+    "Change",
+    "Destroyed",
+    "Drilled",
+    "FailedOver",
+    "Imported",
+    "MemberStatus",
+    "Plan",
+    "Promoted",
+    "Restored",
+    "Stack",
+    "Status",
+    "SwitchedOver",
+    "Up",
+    "Upgraded",
+    "open",
+]
