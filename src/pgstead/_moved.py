@@ -162,16 +162,15 @@ _REBUILD = {
 
 NAMES = {
     "alerts.limits": {
-        "agent.alerts.problems": "Filling HOUR=AN_HOUR DAY=A_DAY WINDOW=_GROWTH_WINDOW"
-        " LEAST=_LEAST_GROWTH SOON=_FULL_SOON CALM=_FULL_LATER ROOM=_MUCH_ROOM"
-        " ETCD_SHARE=_ETCD_SHARE",
-        "agent.certificates.presented": "CERTIFICATE=CERTIFICATE_NOTICE",
+        "agent.alerts.limits": "HOUR=AN_HOUR DAY=A_DAY WINDOW=GROWTH_WINDOW LEAST=LEAST_GROWTH"
+        " SOON=FULL_SOON CALM=FULL_LATER ROOM=MUCH_ROOM ETCD_SHARE CERTIFICATE=CERTIFICATE_NOTICE",
+        "agent.alerts.problems": "Filling",
     },
     "alerts.news": {
         "agent.alerts.news": "LEADER=LEADERLESS PATIENCE=ALERT_DELAY LEADERS_PATIENCE=URGENT_DELAY"
         " Kind=AlertKind Known Memory=Remembered Message=Alert remembered messages=due_alerts"
         " told=after_telling",
-        "agent.alerts.problems": "DAY=A_DAY",
+        "agent.alerts.limits": "DAY=A_DAY",
     },
     **{
         module: {
@@ -182,7 +181,8 @@ NAMES = {
     },
     "alerts.sender": {"agent.alerts.delivery": "SECONDS=DELIVERY_SECONDS SHOWN=_SHOWN_ANSWER"},
     "clusters.condition": {
-        "agent.alerts.problems": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY"
+        "agent.alerts.finding": "Problem=Finding about",
+        "agent.alerts.limits": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY",
     },
     "clusters.patroni.slots": {"agent.alerts.problems": "lost_words invalid_words"},
     "cli.arguments": {"cli.app": "Command"},
@@ -255,8 +255,8 @@ NAMES = {
     },
     "clusters.backups.catalog": {
         "_compat": "call=call_backups",
-        "agent.alerts.backups": "MANY=_MANY_WAITING LATE=_LATE_WAL SILENT=_SILENT_SCHEDULE"
-        " STALLED=_STALLED_BACKUP",
+        "agent.alerts.limits": "MANY=MANY_WAITING LATE=LATE_WAL SILENT=SILENT_SCHEDULE"
+        " STALLED=STALLED_BACKUP",
     },
     "modules.backups.pgbackrest": {"_compat": "reading"},
     "operations.addresses": {"operations.session.addresses": "settle"},
@@ -341,6 +341,7 @@ NAMES = {
 """Names that left a module, which may be gone: old module, new module, `name` or `old=new`."""
 
 MEMBERS = {
+    "agent.alerts.finding": {"Finding": "about=subject"},
     "operations.journal": {"Journal": "__call__=entry"},  # `Session.journal` was a method
     "platforms.base": {"Platform": "lower=resources_of"},
     "platforms.hosts.platform": {"HostsPlatform": "lower=resources_of"},

@@ -13,7 +13,7 @@ import pytest
 
 from pgstead.agent.alerts import checks, problems
 from pgstead.agent.alerts.checks_task import AgentChecks
-from pgstead.agent.alerts.findings import CHECKED
+from pgstead.agent.alerts.machine_checks import CHECKED
 from pgstead.agent.alerts.problems import Filling
 from pgstead.agent.daemon.main import load_agent
 from pgstead.alerts import service
@@ -226,7 +226,7 @@ def test_settings_passwords_and_an_invalid_database(cluster: Cluster) -> None:
 
 
 def test_temporary_files(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "_MUCH_TEMPORARY", 2**20)
+    monkeypatch.setattr(checks, "MUCH_TEMPORARY", 2**20)
     app = cluster.connect()
     app.execute("SET work_mem = '64kB'; BEGIN")
     app.execute("DECLARE c CURSOR FOR SELECT * FROM generate_series(1, 300000); FETCH c")

@@ -17,8 +17,9 @@ import pytest
 
 from pgstead.agent.alerts import delivery
 from pgstead.agent.alerts.delivery import Recipient
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.notifier import Teller, request_for_test
-from pgstead.agent.alerts.problems import A_DAY, Problem
 from pgstead.operations.destroy import destroy
 from pgstead.operations.up import up
 from support.alertmanager import PASSWORD, Alertmanager, alertmanager
@@ -27,9 +28,9 @@ from support.prometheus import program
 
 pytestmark = pytest.mark.real
 
-DOWN = Problem("postgres-2: does not answer", "postgres-2")
-FULL = Problem("postgres-1: the disk at /srv is full", "postgres-1 disk /srv")
-ALONE = Problem("etcd has no quorum, as far as postgres-3 can see", "alone")
+DOWN = Finding("postgres-2: does not answer", "postgres-2")
+FULL = Finding("postgres-1: the disk at /srv is full", "postgres-1 disk /srv")
+ALONE = Finding("etcd has no quorum, as far as postgres-3 can see", "alone")
 
 
 @dataclass
@@ -90,7 +91,7 @@ def test_an_incident_outlives_its_sender_and_restarts_and_is_resolved(
     server.start()
     second = senders.new(server.url)
     second.adopt(first.notes)
-    reworded = Problem("postgres-2: stopped", DOWN.about)
+    reworded = Finding("postgres-2: stopped", DOWN.subject)
     senders.look(second, 80, reworded, FULL)
     assert (server.alerts().keys(), second.notes.failure) == (both, "")
     assert server.alerts()["shop:postgres-2"]["annotations"]["summary"].endswith("stopped")

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pgstead.agent.alerts.findings import backup_findings, by_subject
+from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
 from pgstead.agent.metrics.exporter import of_backups
 from pgstead.clusters.backups.calls import Failed
 from pgstead.modules.backups.pgbackrest import PROGRAM, PROGRAM_SETTINGS

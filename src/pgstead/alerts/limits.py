@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.problems import etcd_space, is_subscribers, uncopied_slots
 from pgstead.agent.common.wait import in_time
 from pgstead.clients.http import Https
@@ -19,7 +20,7 @@ SECONDS = 10.0
 """For all machines together; one that has not answered by then is left out."""
 
 
-def running_out(machines: Iterable[Machine], file: object) -> tuple[str, ...]:
+def running_out(machines: Iterable[Machine], file: object) -> tuple[Finding, ...]:
     """Problems with etcd's space. It shows its metrics to those with a certificate."""
     asked = {
         one.name: partial(_etcd_space, one.name, one.membership, file)
@@ -30,14 +31,14 @@ def running_out(machines: Iterable[Machine], file: object) -> tuple[str, ...]:
     return tuple(problem for name in asked for problem in answers.get(name, ()))
 
 
-def _etcd_space(name: str, member: EtcdMember, file: object) -> list[str]:
+def _etcd_space(name: str, member: EtcdMember, file: object) -> list[Finding]:
     with suppress(PgsteadError):
         answer = Https(member.address, member.client_port, member.operator).ask("GET", "/metrics")
         return etcd_space(name, answer.text, file)
     return []
 
 
-def uncopied(groups: Groups, answers: Answers, file: object) -> Iterator[str]:
+def uncopied(groups: Groups, answers: Answers, file: object) -> Iterator[Finding]:
     """Subscribers' slots that only a cluster's leader has."""
     for scope in groups.patroni.values():
         slots: dict[bool, set[str]] = {False: set(), True: set()}

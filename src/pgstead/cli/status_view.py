@@ -12,11 +12,10 @@ from rich.console import Console, Group
 from rich.table import Table
 from rich.text import Text
 
-from pgstead.agent.alerts.problems import Notice
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.common.units import format_size
 from pgstead.agent.services.states import ServiceState
 from pgstead.clusters.condition import Condition
-from pgstead.operations.agents import READY
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 
 SOON = 30
@@ -88,7 +87,7 @@ def _agents(status: Status) -> Iterator[Text]:
     if running:
         yield Text(f"agents run on {', '.join(one.machine for one in running)}", style="dim")
     for sentence in status.fast_failover:
-        yield Text(sentence, style="dim" if sentence.endswith(READY) else "yellow")
+        yield Text(sentence, style="yellow" if isinstance(sentence, Finding) else "dim")
 
 
 def show_versions(sentences: Sequence[str], console: Console) -> None:
@@ -100,7 +99,7 @@ def show_versions(sentences: Sequence[str], console: Console) -> None:
 def _versions(sentences: Sequence[str]) -> Iterator[Text]:
     for sentence in sentences:
         yield Text(sentence, style="yellow")
-    if not all(isinstance(sentence, Notice) for sentence in sentences):
+    if not all(isinstance(sentence, Finding) for sentence in sentences):
         yield Text("`pgstead upgrade --packages` installs newer versions", style="dim")
 
 
@@ -148,6 +147,7 @@ def as_json(status: Status) -> dict[str, Any]:
         "whole": status.whole,
         "problems": list(status.problems),
         "notices": list(status.notices),
+        "findings": [_finding(finding) for finding in status.findings],
         "members": [_json(member) for member in status.members],
         "events": [asdict(event) for event in status.events],
         "agent_events": [asdict(event) for event in status.agent_events],
@@ -162,6 +162,16 @@ def as_json(status: Status) -> dict[str, Any]:
         "imports": list(status.imports),
         "awaited": list(status.awaited),
         "virtual_ips": [asdict(address) for address in status.virtual_ips],
+    }
+
+
+def _finding(finding: Finding) -> dict[str, Any]:
+    return {
+        "check": finding.check,
+        "machine": finding.machine or None,
+        "severity": finding.severity.value,
+        "text": finding.text,
+        "hint": finding.hint or None,
     }
 
 

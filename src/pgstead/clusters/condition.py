@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from pgstead import agent
-from pgstead.agent.alerts.problems import Disk, Memory, Problem, about, shortages
+from pgstead.agent.alerts.finding import CRASH, START, Finding
+from pgstead.agent.alerts.problems import Disk, Memory, disk_warning, shortages
 from pgstead.agent.postgres.log_lines import SESSION_ENDS, fatal_line, working_since
 from pgstead.agent.rebuild.conditions import removed_segment
 from pgstead.agent.services.reasons import plain_line
@@ -26,8 +27,6 @@ __all__ = [
     "Disk",
     "LogLine",
     "Memory",
-    "Problem",
-    "about",
     "ask",
     "last_words",
     "read",
@@ -85,7 +84,7 @@ class Condition:
     discarded_wal: tuple[str, ...] = ()
     archive: str = ""
 
-    def troubles(self, *, healthy: bool) -> Iterator[str]:
+    def troubles(self, *, healthy: bool) -> Iterator[Finding]:
         """The machine's problems, in words; `healthy` tells whether its server serves."""
         yield from shortages(self.disks, self.memory)
         crashes = [line for line in self.log if line.level == "PANIC"]
@@ -94,21 +93,21 @@ class Condition:
             often = f" {len(crashes)} times" if len(crashes) > 1 else ""
             minutes = RECENT.total_seconds() / 60
             words = f"PostgreSQL crashed{often} within {minutes:.0f} minutes: {crashes[-1].text}"
-            yield Problem(words, "crash")
+            yield Finding(words, CRASH)
         elif self.archive and not healthy:
             words = "PostgreSQL is behind, and needs WAL that the leader has removed"
-            yield Problem(f"{words}; {self.archive}", "start")
+            yield Finding(f"{words}; {self.archive}", START)
         elif ends and not healthy:
             text = ends[-1].text
             receives = any(words in text for words in RECEIVING)
             what = "could not follow the leader" if receives else "does not start"
-            yield Problem(f"PostgreSQL {what}: {text}", "start")
+            yield Finding(f"PostgreSQL {what}: {text}", START)
 
-    def warnings(self) -> Iterator[str]:
+    def warnings(self) -> Iterator[Finding]:
         """Warnings of problems that the machine will have soon."""
         for disk in self.disks:
             if disk.filling:
-                yield Problem(disk.filling, f"disk {disk.mount} filling")
+                yield disk_warning(disk, disk.filling)
 
 
 def ask(platform: Platform, machines: Iterable[Machine]) -> dict[str, Question[Condition | None]]:

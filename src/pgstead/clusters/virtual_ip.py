@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from pgstead.agent.alerts.problems import Problem, holders_problem
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.problems import holders_problem
 from pgstead.agent.services.states import next_step
 from pgstead.clusters import services
 from pgstead.deadline import Question
@@ -109,19 +110,20 @@ class Holders:
         what = "the virtual IP to have one holder"
         return latest(ask, _is_settled, deadline=MOVING_SECONDS, interval=(0.5, 0.5), what=what)
 
-    def keepalived_problems(self, healthy: Collection[str], file: Path) -> Iterator[Problem]:
+    def keepalived_problems(self, healthy: Collection[str], file: Path) -> Iterator[Finding]:
         """Load balancers that serve, but could not take the address."""
         for name, question in self._keepalived.items():
             if down := question.answer_or(()) if name in healthy else ():
-                words = f"{name}: {services.in_words(down)}; {next_step(down, file, name)}"
-                yield Problem(words, f"{name} {KEEPALIVED}")
+                yield Finding(services.in_words(down), KEEPALIVED, next_step(down, file, name)).on(
+                    name
+                )
 
 
 def _is_settled(said: Mapping[str, bool | None]) -> bool:
     return sum(map(bool, said.values())) == 1
 
 
-def problems(found: Iterable[VirtualIp]) -> Iterator[Problem]:
+def problems(found: Iterable[VirtualIp]) -> Iterator[Finding]:
     """Addresses that several hold, or certainly nobody."""
     for one in found:
         if one.holders or not one.unchecked:

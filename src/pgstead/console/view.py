@@ -12,10 +12,10 @@ from typing import Any, Literal
 
 from jinja2 import Environment, FunctionLoader, StrictUndefined, select_autoescape
 
+from pgstead.agent.alerts.finding import DOWN, STACK_STOPPED
 from pgstead.agent.common.units import counted, format_size
 from pgstead.clusters.backups import catalog
 from pgstead.clusters.backups.catalog import Backups
-from pgstead.clusters.condition import about
 from pgstead.clusters.inspection import activity, tables
 from pgstead.clusters.inspection.texts import duration, percent
 from pgstead.console.curves import lag, latency, rates
@@ -32,9 +32,6 @@ Tone = Literal["good", "busy", "bad", "none"]
 
 SETTLING = timedelta(seconds=15)
 """After a change of leaders, standbys need so long to follow the new one."""
-
-DOWN = "the stack is stopped"
-"""How the problem begins that all machines are off."""
 
 SHORT = 40
 """Characters of a problem that still is a title."""
@@ -247,7 +244,7 @@ def headline(facts: Facts) -> Headline:
 
 def _trouble(status: Status) -> str:
     """The only problem, if it is short, or how many there are."""
-    first, *others = (str(one).partition(";")[0] for one in status.problems or ("a problem",))
+    first, *others = [problem.text for problem in status.problems] or ["a problem"]
     if others or len(first) > SHORT:
         return f"{len(others) + 1} problem{'s' if others else ''}"
     return _sentence(first).rstrip(".")
@@ -283,8 +280,8 @@ def problems(facts: Facts) -> tuple[str, ...]:
     look = facts.look
     if look is None or look.status is None:
         return ()
-    told = tuple(map(str, look.status.problems))
-    return tuple(one for one in told if not (look.changing and one.startswith(DOWN)))
+    expected = STACK_STOPPED if look.changing else None
+    return tuple(str(problem) for problem in look.status.problems if problem.check != expected)
 
 
 # -- the picture
@@ -376,9 +373,8 @@ def _wrong(member: MemberStatus, status: Status) -> Iterator[str]:
     if member.reason:
         yield redact(member.reason)
     for problem in status.problems:
-        subject = about(problem)
-        if subject.startswith(f"{member.machine} "):
-            yield redact(str(problem).partition(": ")[2] or str(problem))
+        if member.machine in (problem.machine, problem.cluster) and problem.check != DOWN:
+            yield redact(problem.removeprefix(f"{member.machine}: "))
 
 
 def _mark(changes: Iterable[Change]) -> str:

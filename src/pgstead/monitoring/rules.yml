@@ -1,7 +1,7 @@
 # Alert rules for Prometheus; `pgstead metrics --rules` prints them. They hold for all stacks whose
 # metrics come as `pgstead metrics --scrape` says, scraped at least every 30 s.
 #
-# Rules that `pgstead status` checks too have the limits of agent/alerts/checks.py.
+# Rules that `pgstead status` checks too have the limits of agent/alerts/limits.py.
 #
 # `for` is longer than what pgstead does on purpose: a switchover, a fenced leader and a restart of
 # one server after the other are no alerts.
@@ -300,7 +300,7 @@ groups:
         expr: |
           max by (stack, repository) (
             pgstead_backup_schedule_idle_seconds and on (stack, instance) pg_replication_is_replica == 0
-          ) > 600
+          ) > 180
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -310,7 +310,7 @@ groups:
         expr: |
           max by (stack, repository) (
             pgstead_backup_wal_waiting_seconds and on (stack, instance) pg_replication_is_replica == 0
-          ) > 600
+          ) > 150
         for: 5m
         labels: {severity: warning}
         annotations:

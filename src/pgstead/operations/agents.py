@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pgstead.agent.alerts.checks import UNSEEN_COLLATIONS, sorts_differently
-from pgstead.agent.alerts.problems import CHECKS, about
+from pgstead.agent.alerts.checks import COLLATIONS, UNSEEN_COLLATIONS, sorts_differently
+from pgstead.agent.alerts.finding import AGENT_CHECK, NOTICE, Finding
 from pgstead.agent.alerts.succession import takeover_problem
 from pgstead.agent.daemon.keys import ALERTS_TASK
 from pgstead.agent.failover.cluster import FOLLOWS
@@ -18,7 +18,6 @@ from pgstead.agent.failover.decision import TOO_FEW_STANDBYS
 from pgstead.agent.services.states import FAILED, next_step
 from pgstead.clusters import agents, services
 from pgstead.clusters.agents import FAILOVER, AgentEvent, AgentStatus, has_agent, tasks_of
-from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import was_made
 from pgstead.deadline import Question
 from pgstead.engine.plan import MACHINE, RUNNING, Action, Plan
@@ -154,43 +153,44 @@ def added(session: Session, status: Status, seen: Seen, last: int) -> Status:
 
 def _problems(
     session: Session, seen: Seen, machines: Collection[str], down: Mapping[str, services.Down]
-) -> Iterator[str]:
+) -> Iterator[Finding]:
     for name in seen.missing(machines):
-        words = (
-            f"{name}: its agent does not run, or cannot report; `pgstead up {session.file}` starts"
-            f" it, and `pgstead logs {session.file} {name} {AGENT}` shows why"
+        text = "its agent does not run, or cannot report"
+        hint = (
+            f"`pgstead up {session.file}` starts it, and"
+            f" `pgstead logs {session.file} {name} {AGENT}` shows why"
         )
         if failed := [one for one in down.get(name, ()) if one.state == FAILED]:
-            words = f"{name}: its {failed[0]}; {next_step(failed, session.file, name)}"
-        yield Problem(words, f"{name} agent")
+            text, hint = f"its {failed[0]}", next_step(failed, session.file, name)
+        yield Finding(text, AGENT_CHECK, hint).on(name)
     for name, one in seen.agents.items():
         for task, error in one.errors.items() if name in machines else ():
-            yield Problem(f"{name}: the agent's task {task} fails: {error}", f"{name} agent {task}")
+            yield Finding(f"the agent's task {task} fails: {error}", AGENT_CHECK).on(name)
         if one.takeover_problems:  # on a member that is down, they may be the cause
             yield takeover_problem(name, one.takeover_problems)
 
 
-def _unseen_collations(session: Session, seen: Seen, status: Status) -> Iterator[str]:
+def _unseen_collations(session: Session, seen: Seen, status: Status) -> Iterator[Finding]:
     """An agent knows all databases of its server, also those for which `status` had no time."""
-    told = set(map(about, (*status.problems, *status.notices)))
-    for name, one in seen.agents.items():
-        if one.sorts_differently and f"{name} {CHECKS} {UNSEEN_COLLATIONS}" in told:
-            problem = sorts_differently(name, session.file)
-            if about(problem) not in told:
-                yield problem
+    for name, agent in seen.agents.items():
+        keys = {finding.key for finding in status.findings if finding.machine == name}
+        if agent.sorts_differently and UNSEEN_COLLATIONS in keys and COLLATIONS not in keys:
+            yield sorts_differently(name, session.file)
 
 
 def _readiness(session: Session, seen: Seen, status: Status) -> Iterator[str]:
+    """A sentence for each cluster; a `Finding` unless its fast failover is ready."""
+    notice = partial(Finding, check="fast_failover", severity=NOTICE)
     clusters = session.blueprint.timings if _may_fail_over(session) else ()
     for cluster in clusters:
         name = f"{cluster.scope}: " if len(clusters) > 1 else ""
         members = session.groups.patroni[cluster.scope].members
         if why := FOLLOWS if status.follows else obstacle(cluster.settings):
-            yield f"{name}no fast failover: {why}"
+            yield notice(f"{name}no fast failover: {why}")
         elif not any(one in seen.agents for one in members):
-            yield f"{name}no fast failover yet: `pgstead up {session.file}` adds the agents"
+            yield notice(f"{name}no fast failover yet: `pgstead up {session.file}` adds the agents")
         elif why := _unready(seen, members) or ("there is no leader" if status.leaderless else ""):
-            yield f"{name}fast failover is not ready: {why}"
+            yield notice(f"{name}fast failover is not ready: {why}")
         else:
             yield f"{name}{READY}"
 

@@ -20,9 +20,25 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from pgstead.agent.alerts.finding import (
+    CRASH,
+    DISK,
+    DOWN,
+    LOST,
+    MEMORY,
+    NOTICE,
+    START,
+    Finding,
+    stored_finding,
+)
 from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.alerts.notifier import Teller, Turn, log_line
-from pgstead.agent.alerts.problems import CHECKS, NO_SERVER, Filling, Notice, about, lost_words
+from pgstead.agent.alerts.problems import (
+    NO_SERVER,
+    Filling,
+    lost_slot,
+    rollback_problem,
+)
 from pgstead.agent.alerts.succession import ask_awaited, read_view, waiting_problems
 from pgstead.agent.daemon.keys import ALERT_TEST, COMMAND_EVENTS
 from pgstead.agent.daemon.member import member_from
@@ -31,7 +47,7 @@ from pgstead.agent.patroni import lost_slots
 from pgstead.alerts import limits, service
 from pgstead.alerts.sender import send
 from pgstead.alerts.senders import senders
-from pgstead.clusters.condition import Condition, Problem
+from pgstead.clusters.condition import Condition
 from pgstead.clusters.groups import EtcdCluster, Groups, group, never
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.patroni import view as patroni_view
@@ -107,7 +123,7 @@ def watch(view: Looking, teller: Teller, agents: Agents | None = None) -> None:
 def _tell(view: StackView, conditions: Conditions, teller: Teller, agents: Agents | None) -> None:
     problems = of_members(view)
     groups = group(view.machines)
-    down = {LEADERLESS, WHOLE, *groups.standalone}.intersection(map(about, problems))
+    down = {LEADERLESS, WHOLE, *groups.standalone} & {problem.subject for problem in problems}
     leads = bool(groups.patroni or groups.standalone) and not down
     problems += conditions.latest() if teller.recipient.listens else ()
     if agents is not None and agents.send(view, teller):
@@ -142,39 +158,49 @@ class Agents:
             if self.sending:
                 log("the agents send the alerts; this process adds only what they cannot see")
                 known = teller.notes.known.items()
-                own = {key: one for key, one in known if one.told or not self._is_theirs(view, key)}
+                own = {
+                    subject: note
+                    for subject, note in known
+                    if note.told or not self._agents_see(view, stored_finding(subject, note.text))
+                }
                 teller.notes = replace(teller.notes, known=own)
         return self.sending
 
     def left_over(
-        self, view: StackView, problems: Sequence[str], told: Container[str] = ()
-    ) -> list[str]:
+        self, view: StackView, problems: Sequence[Finding], told: Container[str] = ()
+    ) -> list[Finding]:
         """Problems that no agent can see or that this process has `told` of, and lost clusters."""
         found = [
-            one for one in problems if about(one) in told or not self._is_theirs(view, about(one))
+            problem
+            for problem in problems
+            if problem.subject in told or not self._agents_see(view, problem)
         ]
-        down = set(map(about, problems))
+        down = {problem.machine for problem in problems if problem.check == DOWN}
         clusters = [tuple(one.members) for one in self.groups.patroni.values()]
         for machines in (*clusters, *((one,) for one in self.groups.standalone)):
             if down.issuperset(machines) and all(_is_lost(view, one) for one in machines):
                 words = f"{', '.join(machines)} cannot be reached, so no agent can send alerts"
-                found.append(Problem(words, f"lost {machines[0]}"))
+                found.append(Finding(words, LOST, key=f"{LOST} {machines[0]}"))
         return found
 
-    def _is_theirs(self, view: StackView, subject: str) -> bool:
+    def _agents_see(self, view: StackView, problem: Finding) -> bool:
+        """Whether an agent finds this problem too. Agents read no logs, and only nearby disks."""
         servers = [one for one in view.machines if _is_server(one)]
         watched = {each.name for one in servers for each in watched_by(one, view.machines)}
         names = {one.name for one in view.machines}
-        unwatched = {*names - watched, *(one.name for one in self._unused_etcd(watched)), "lost"}
-        first, what, *_ = (*subject.split(), "", "")
-        if first in unwatched or (first in names and what in ("crash", "start")):
+        unwatched = {*names - watched, *(one.name for one in self._unused_etcd(watched))}
+        if (problem.machine or problem.cluster) in unwatched or problem.check in (
+            CRASH,
+            START,
+            LOST,
+        ):
             return False
-        if what == CHECKS:
+        if problem.in_server:
             return any(map(has_checks, self.groups.machines.values()))
         beside = {
             one.name for one in view.machines if one.address in {at.address for at in servers}
         }
-        return not (first in names - beside and what in ("disk", "memory"))
+        return not (problem.machine in names - beside and problem.check in (DISK, MEMORY))
 
     def _unused_etcd(self, watched: set[str]) -> Iterator[EtcdCluster]:
         return (one for one in self.groups.etcd.values() if watched.isdisjoint(one.members))
@@ -198,13 +224,13 @@ def log(text: str) -> None:
     log_line(redact(text))
 
 
-def of_members(view: StackView) -> tuple[str, ...]:
+def of_members(view: StackView) -> tuple[Finding, ...]:
     """Problems that the members tell of."""
     groups = _groups(view)
     seen = look(view, groups, conditions=False)
     if groups.patroni and seen.patroni is None:
-        return (*seen.problems, Problem(NO_SERVER, LEADERLESS))
-    if view.platform.kind == "local" and LEADERLESS in map(about, seen.problems):
+        return (*seen.problems, Finding(NO_SERVER, LEADERLESS))
+    if view.platform.kind == "local" and seen.has(LEADERLESS):
         return (*seen.problems, *waiting_problems(tuple(_awaited(view, groups)), view.file))
     return seen.problems
 
@@ -222,16 +248,16 @@ def _awaited(view: StackView, groups: Groups) -> Iterator[str]:
 
 def of_conditions(
     view: StackView, filling: Filling, readers: Readers | None = None
-) -> tuple[str, ...]:
+) -> tuple[Finding, ...]:
     """Problems with disks, memory and backups, inside the servers, and with what runs out."""
     groups = _groups(view)
     seen = look(view, groups)
     readers, running = readers or Readers(), [one.machine for one in seen.members if one.healthy]
     answers = readers.again(readers.read(groups, never), groups, never, running)
     shared, now = view.platform.kind == "local", time.monotonic()
-    warned: dict[tuple[str, str], list[str]] = {}
+    warned: dict[tuple[str, str], list[Finding]] = {}
 
-    def warnings(one: MemberStatus, found: Condition) -> Iterator[str]:
+    def warnings(one: MemberStatus, found: Condition) -> Iterator[Finding]:
         for disk in found.disks:
             key = ("" if shared else one.machine, disk.mount)
             if key not in warned:
@@ -244,7 +270,7 @@ def of_conditions(
         *seen.overdue,
         *seen.expiring,
         *site_links.look(groups, seen.patroni, view.file)[1],
-        *(one for one in checked(seen.members, answers, view.file) if not isinstance(one, Notice)),
+        *(one for one in checked(seen.members, answers, view.file) if one.severity is not NOTICE),
         *limits.running_out(view.machines, view.file),
         *limits.uncopied(groups, answers, view.file),
         *_lost_slots(groups),
@@ -252,21 +278,21 @@ def of_conditions(
     )
 
 
-def _ways_back(view: StackView, groups: Groups) -> Iterator[str]:
+def _ways_back(view: StackView, groups: Groups) -> Iterator[Finding]:
     """Ways back after a major upgrade that can no longer be taken."""
     for scope in groups.patroni.values():
         services = groups.machines[next(iter(scope.members))].software.services
         if any(one.name == upgrades.SERVICE for one in services):
             seen = fallback.look(view.platform, scope.members)
             if seen and seen.ended:
-                yield Problem(str(seen), f"{scope.name} way back")
+                yield rollback_problem(scope.name, seen.way.old, seen.ended)
 
 
-def _lost_slots(groups: Groups) -> Iterator[str]:
+def _lost_slots(groups: Groups) -> Iterator[Finding]:
     for scope in groups.patroni.values():
         if slots.possible(scope.first.settings):
             for name, reason in lost_slots.noted(patroni_view.config(scope) or {}).items():
-                yield Problem(lost_words(name, reason), f"{scope.name} slot {name}")
+                yield lost_slot(scope.name, name, reason)
 
 
 def _groups(view: StackView) -> Groups:
@@ -282,13 +308,13 @@ class Conditions:
     """
 
     view: Looking
-    problems: tuple[str, ...]
+    problems: tuple[Finding, ...]
     filling: Filling = field(default_factory=Filling)
     _readers: Readers = field(default_factory=Readers, init=False)
     _began: float = field(default=-SELDOM, init=False)
     _thread: threading.Thread | None = field(default=None, init=False)
 
-    def latest(self) -> tuple[str, ...]:
+    def latest(self) -> tuple[Finding, ...]:
         """What was seen last; begins another look when it is time."""
         running = self._thread is not None and self._thread.is_alive()
         if not running and time.monotonic() - self._began >= SELDOM:

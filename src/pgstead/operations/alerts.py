@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pgstead.agent.alerts.delivery import DELIVERY_SECONDS, Recipient, resolve_listed
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import trial_alert
 from pgstead.agent.alerts.notifier import Notes, request_for_test
 from pgstead.agent.common.wait import ask_all
@@ -176,7 +177,7 @@ def resolve_destroyed(session: Session) -> tuple[str, ...]:
     )
 
 
-def condition(session: Session) -> tuple[str, tuple[str, ...]]:
+def condition(session: Session) -> tuple[str, tuple[Finding, ...]]:
     """When the last alert was sent, in words, and why none can be sent now."""
     there, each = recipient(session), _senders(session)
     found = [notes for one in each if _is_set_up(session, one) and (notes := one.notes())]
@@ -203,4 +204,5 @@ def condition(session: Session) -> tuple[str, tuple[str, ...]]:
         ),
         *(f"the heartbeat is not accepted: {one.heartbeat}" for one in found if one.heartbeat),
     )
-    return last if there.listens else "only a heartbeat is sent", tuple(map(redact, problems))
+    sending = last if there.listens else "only a heartbeat is sent"
+    return sending, tuple(Finding(redact(text), "alerts") for text in problems)

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
+from pgstead.agent.alerts.finding import DOWN, Finding
 from pgstead.errors import PgsteadError, Refused
 from pgstead.machine import Machine
 from pgstead.operations.session import Session
@@ -28,12 +29,12 @@ def missing_disks(session: Session, names: Collection[str] | None = None) -> dic
     return {name: words for name, words in found.items() if words}
 
 
-def disk_problems(missing: Mapping[str, str]) -> dict[str, str]:
-    """A sentence for each missing disk, by the first of the machines on it."""
+def disk_problems(missing: Mapping[str, str]) -> dict[str, Finding]:
+    """A problem for each missing disk, by the first of the machines on it."""
     machines: dict[str, list[str]] = {}
     for name, words in missing.items():
         machines.setdefault(words, []).append(name)
-    return {names[0]: f"{', '.join(names)}: {words}" for words, names in machines.items()}
+    return {names[0]: Finding(words, DOWN, key="").on(*names) for words, names in machines.items()}
 
 
 def refuse_missing(missing: Mapping[str, str]) -> None:

@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 
+from pgstead.agent.alerts.finding import NOTICE, Finding, as_finding
 from pgstead.agent.alerts.news import LEADERLESS
 from pgstead.agent.services.states import ServiceState
 from pgstead.clients.pgbouncer import Pools
 from pgstead.clusters.agents import AgentEvent, AgentStatus
-from pgstead.clusters.condition import Condition, about
+from pgstead.clusters.condition import Condition
 from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.clusters.virtual_ip import VirtualIp
 from pgstead.sentinel.events import Event
@@ -29,6 +30,7 @@ class MemberStatus:
     `primaries` is the number of servers to which a load balancer sends writes, if it tells.
     `agent` is None for a machine without one, and `pools` for one without a pooler that answers.
     `host` is empty where machines have none. `services_down` explain a member that is not healthy.
+    `is_silent` tells that its server or its pooler did not answer.
     """
 
     machine: str
@@ -48,6 +50,7 @@ class MemberStatus:
     pools: Pools | None = None
     host: str = ""
     services_down: tuple[ServiceState, ...] = ()
+    is_silent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ class Status:
     write, since no standby could have it too. `upgrade` are sentences about a major upgrade that
     is at work, or can be rolled back. `postgresql` are the versions that its servers say they run.
     `agent_events` are the last of its agents', the oldest first. `fast_failover` is a sentence for
-    each cluster whose agents have that task. `notices` are worth knowing, and no problems.
+    each cluster whose agents have that task. `notices` are the findings that are no problems.
     `sites` are the one that it follows, or those that follow it. `imports` are sentences about
     an import that goes well. `awaited` are the members without which no standby is promoted.
     `virtual_ips` are the addresses that load balancers share.
@@ -71,22 +74,32 @@ class Status:
     name: str
     platform: str
     members: tuple[MemberStatus, ...]
-    problems: tuple[str, ...] = ()
+    problems: tuple[Finding, ...] = ()
     events: tuple[Event, ...] = ()
     backups: tuple[str, ...] = ()
     alerts: str = ""
     versions: tuple[str, ...] = ()
-    lasting: tuple[str, ...] = ()
+    lasting: tuple[Finding, ...] = ()
     writes_wait: bool = False
     upgrade: tuple[str, ...] = ()
     postgresql: tuple[str, ...] = ()
     agent_events: tuple[AgentEvent, ...] = ()
     fast_failover: tuple[str, ...] = ()
-    notices: tuple[str, ...] = ()
+    notices: tuple[Finding, ...] = ()
     sites: tuple[SiteLink, ...] = ()
     imports: tuple[str, ...] = ()
     awaited: tuple[str, ...] = ()
     virtual_ips: tuple[VirtualIp, ...] = ()
+
+    def __post_init__(self) -> None:
+        notices = tuple(as_finding(notice, NOTICE) for notice in self.notices)
+        object.__setattr__(self, "problems", tuple(map(as_finding, self.problems)))
+        object.__setattr__(self, "notices", notices)
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """Its problems, and then its notices."""
+        return (*self.problems, *self.notices)
 
     @property
     def follows(self) -> bool:
@@ -96,7 +109,7 @@ class Status:
     @property
     def leaderless(self) -> bool:
         """Whether its cluster has no leader, or only a member that waits for its promotion."""
-        return LEADERLESS in map(about, self.problems)
+        return any(problem.check == LEADERLESS for problem in self.problems)
 
     @property
     def title(self) -> str:

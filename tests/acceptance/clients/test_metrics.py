@@ -22,8 +22,8 @@ import yaml
 
 from pgstead import monitoring
 from pgstead.agent.alerts import problems
+from pgstead.agent.alerts.finding import about
 from pgstead.alerts import limits
-from pgstead.clusters.condition import about
 from pgstead.membership import SITE_SLOT
 from pgstead.monitoring.pages import samples
 from pgstead.operations.session import open_session
@@ -252,7 +252,7 @@ def test_the_space_of_etcd_is_seen_without_a_login(
 ) -> None:
     """With a limit that everything exceeds."""
     monkeypatch.setenv("HOME", str(stack.folder / "home"))
-    monkeypatch.setattr(problems, "_ETCD_SHARE", 0.0)
+    monkeypatch.setattr(problems, "ETCD_SHARE", 0.0)
     with open_session(stack.file) as session:
         found = limits.running_out(session.machines, stack.file)
     assert [about(one) for one in found] == ["etcd-1 space"]

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from pgstead.agent.alerts.finding import about
 from pgstead.agent.alerts.news import LEADERLESS, SUCCESSION
-from pgstead.agent.alerts.problems import about
 from pgstead.agent.alerts.succession import read_view
 from pgstead.agent.daemon.member import member_from
 from pgstead.agent.failover.readiness import trial_problems

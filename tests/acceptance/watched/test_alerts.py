@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import yaml
 
-from pgstead.agent.alerts import findings, news, problems
+from pgstead.agent.alerts import machine_checks, news, problems
 from pgstead.agent.alerts.checks_task import AgentChecks
+from pgstead.agent.alerts.finding import about
 from pgstead.agent.alerts.notifier import request_for_test
 from pgstead.agent.alerts.probes import ending_soon, probe_machines
-from pgstead.agent.alerts.problems import about
 from pgstead.agent.alerts.task import ClusterAlerts, ServerAlerts
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.main import load_agent
@@ -139,7 +139,7 @@ def an_agent_sees_the_cluster_and_is_asked_through_etcd(
         assert [name for name, one in probed.items() if one.leads] == [cluster.leader()]
         certificates: dict[str, Any] = {}
         with monkeypatch.context() as strict:
-            strict.setattr(problems, "_ETCD_SHARE", 0.0)
+            strict.setattr(problems, "ETCD_SHARE", 0.0)
             (found,) = ending_soon(agent.member, settings, certificates)
         assert (about(found), certificates.keys()) == ("etcd-1 space", machines)
         (scope,) = groups.patroni.values()
@@ -172,7 +172,7 @@ def test_the_agent_of_a_standalone_server_finds_its_problems_and_tells_its_repai
     monkeypatch.setattr(problems, "UNREAD", 0)
     monkeypatch.setattr(problems, "FILLING", 2.0)
     monkeypatch.setattr(news, "LONGEST_DELAY", 0.0)
-    monkeypatch.setattr(findings, "_SELDOM_SECONDS", 2.0)
+    monkeypatch.setattr(machine_checks, "_SELDOM_SECONDS", 2.0)
     with webhook() as hook, open_session(server.file) as session:
         agent, settings = task_of(server, session, "db", hook)
         with closing(SqlSession(agent.member)) as sql:

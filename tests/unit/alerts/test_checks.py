@@ -18,8 +18,8 @@ from pgstead.agent.alerts.checks import (
     server_findings,
     shown_name,
 )
+from pgstead.agent.alerts.finding import NOTICE, about
 from pgstead.agent.alerts.news import Known, remembered
-from pgstead.agent.alerts.problems import Notice, about
 from pgstead.agent.alerts.queries import ServerReader, SqlAsker
 
 GB, MILLION = 2**30, 10**6
@@ -81,7 +81,7 @@ def facts(**other: Any) -> dict[str, Any]:
 
 def found(**other: Any) -> list[str]:
     said = server_findings(CheckedServer("db", facts(**other), "shop.yaml", free=10 * GB))
-    return [f"{'note' if isinstance(one, Notice) else 'problem'} {one}" for one in said]
+    return [f"{'note' if one.severity is NOTICE else 'problem'} {one}" for one in said]
 
 
 LAGGING = {"standby": True, "replay": {"behind": GB, "seconds": 600}}

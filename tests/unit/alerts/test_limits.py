@@ -7,11 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from pgstead.agent.alerts.problems import AN_HOUR, Filling
+from pgstead.agent.alerts.finding import about
+from pgstead.agent.alerts.limits import AN_HOUR
+from pgstead.agent.alerts.problems import Filling
 from pgstead.agent.common.units import rough_span
 from pgstead.alerts.limits import running_out, uncopied
 from pgstead.clients.http import Answer, Https
-from pgstead.clusters.condition import Disk, about
+from pgstead.clusters.condition import Disk
 from pgstead.clusters.groups import group
 from pgstead.machine import Machine, Software
 from pgstead.membership import EtcdMember, PatroniMember, PostgresAccess, TlsClient

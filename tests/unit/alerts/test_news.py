@@ -1,5 +1,7 @@
 """What is told when: not what passes soon, once at the beginning, once a day, once at the end."""
 
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.news import (
     ALERT_DELAY,
     LEADERLESS,
@@ -11,14 +13,14 @@ from pgstead.agent.alerts.news import (
     problem_key,
     remembered,
 )
-from pgstead.agent.alerts.problems import A_DAY, IS_PAUSED, NO_STANDBY, Problem
+from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
 
-DOWN = Problem("postgres-2: does not answer", "postgres-2")
-LEADERLESS = Problem("Patroni has no leader", LEADERLESS)
-FULL = Problem("postgres-2: the disk at /srv is full", "postgres-2 disk /srv")
+DOWN = Finding("postgres-2: does not answer", "postgres-2")
+LEADERLESS = Finding("Patroni has no leader", LEADERLESS)
+FULL = Finding("postgres-2: the disk at /srv is full", "postgres-2 disk /srv")
 
 
-def after(looks: list[tuple[float, list[Problem]]], memory: Remembered | None = None) -> Remembered:
+def after(looks: list[tuple[float, list[Finding]]], memory: Remembered | None = None) -> Remembered:
     """The memory after looks at those times."""
     known = dict(memory or {})
     for at, problems in looks:
@@ -77,8 +79,8 @@ def test_a_problem_that_comes_and_goes_is_one() -> None:
 
 
 def test_other_figures_are_no_other_problem() -> None:
-    first = Problem("the disk at /srv is nearly full: 9 MB are free", "db disk /srv")
-    later = Problem("the disk at /srv is full: 3 MB are free", "db disk /srv")
+    first = Finding("the disk at /srv is nearly full: 9 MB are free", "db disk /srv")
+    later = Finding("the disk at /srv is full: 3 MB are free", "db disk /srv")
     memory = all_told(after([(1000, [first]), (1100, [first])]), 1100)
     memory = after([(1200, [later])], memory)
     assert lines(memory, 1300) == []
@@ -88,7 +90,7 @@ def test_other_figures_are_no_other_problem() -> None:
 
 def test_a_key_stays_while_the_words_change() -> None:
     memory, keys = after([(1000, [FULL]), (1100, [FULL])]), []
-    reworded = Problem("postgres-2: the disk at /srv is nearly full", FULL.about)
+    reworded = Finding("postgres-2: the disk at /srv is nearly full", FULL.subject)
     for now, problems in ((1100, [FULL]), (A_DAY * 2, [reworded]), (A_DAY * 3, [])):
         memory = after([(now, problems)], memory)
         (message,) = due_alerts("shop", memory, now + ALERT_DELAY)

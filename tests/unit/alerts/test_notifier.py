@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import Alert
 from pgstead.agent.alerts.notifier import FIRST_RETRY, Notes, Teller
 from pgstead.alerts.sender import Recipient
-from pgstead.clusters.condition import Problem
 from pgstead.errors import NotReady
 
-DOWN = Problem("postgres-2: does not answer", "postgres-2")
+DOWN = Finding("postgres-2: does not answer", "postgres-2")
 
 
 @dataclass
@@ -107,7 +107,7 @@ def test_only_the_one_whose_turn_it_is_sends(world: World) -> None:
     world.turn = True
     look(world, teller, 100, DOWN)
     assert world.accepted == []
-    other = Problem("etcd-1: unhealthy", "etcd-1")
+    other = Finding("etcd-1: unhealthy", "etcd-1")
     world.turn = None
     look(world, teller, 100, DOWN, other)
     assert world.accepted == []

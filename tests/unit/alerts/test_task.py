@@ -15,7 +15,7 @@ import pytest
 
 from pgstead.agent.alerts import notifier, task
 from pgstead.agent.alerts.delivery import Recipient, Undelivered
-from pgstead.agent.alerts.findings import CHECKED
+from pgstead.agent.alerts.machine_checks import CHECKED
 from pgstead.agent.alerts.news import Alert
 from pgstead.agent.alerts.notifier import Notes, request_for_test
 from pgstead.agent.alerts.probes import Probed

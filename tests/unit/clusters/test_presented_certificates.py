@@ -12,10 +12,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from pgstead.agent.alerts.finding import about
 from pgstead.agent.certificates.presented import SSL_REQUEST, Validity, expiry_problems
 from pgstead.certificates import CertificateRequest, KeyPair, issue, make_authority, read
 from pgstead.clusters import certificates
-from pgstead.clusters.condition import about
 from pgstead.machine import Machine, Software
 from pgstead.membership import PatroniMember, PostgresAccess, TlsClient
 from pgstead.pem_files import pem_file

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from pgstead import redaction
+from pgstead.agent.alerts.finding import STACK_STOPPED, Finding
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.clusters.backups.catalog import Backups, Verified
 from pgstead.clusters.backups.timelines import Hole, TakenBackup
-from pgstead.clusters.condition import Problem
 from pgstead.clusters.postgres.site_links import SiteLink
 from pgstead.clusters.virtual_ip import VirtualIp
 from pgstead.console import view
@@ -134,7 +134,7 @@ def test_the_picture_has_hosts_and_the_holder_of_the_virtual_ip() -> None:
 
 
 def test_what_is_wrong_is_said_in_words_and_at_its_machine() -> None:
-    full = Problem("pg-2: the disk at /data is full", "pg-2 disk /data")
+    full = Finding("the disk at /data is full", "disk").on("pg-2")
     down = server("pg-1", "patroni", "does not answer", healthy=False)
     seen = facts(down, server("pg-2"), problems=(full, "pg-1: does not answer"))
     assert view.headline(seen).title == "2 problems"
@@ -153,7 +153,7 @@ def test_the_way_back_is_shown() -> None:
 
 
 def test_a_short_problem_is_the_title() -> None:
-    stopped = "the stack is stopped; start it with `pgstead start shop.yaml`"
+    stopped = Finding("the stack is stopped", STACK_STOPPED, "start it with `pgstead start`")
     assert view.headline(facts(problems=(stopped,))).title == "The stack is stopped"
     assert view.headline(facts(problems=("x" * 80,))).title == "1 problem"
 
@@ -176,7 +176,7 @@ def test_a_member_that_restarts_during_a_switchover_is_no_failure() -> None:
 
 
 def test_a_stack_that_is_being_started_is_not_told_to_be_stopped() -> None:
-    stopped = "the stack is stopped; start it with `pgstead start shop.yaml`"
+    stopped = Finding("the stack is stopped", STACK_STOPPED, "start it with `pgstead start`")
     down = facts(server("pg-1", "patroni", "stopped", healthy=False), problems=(stopped,))
     assert "What is wrong" in text(down, "aside")
     assert down.look

@@ -17,8 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from pgstead.agent.alerts.checks import NEARLY_ALL, OLD_IDS, OLD_TRANSACTION, STANDBY_LAG
-from pgstead.agent.alerts.problems import UNREAD
+from pgstead.agent.alerts import limits
 from pgstead.membership import SITE_SLOT
 from support import prometheus
 
@@ -498,19 +497,26 @@ def test_one_failure_is_one_alert(series: Series, alert: str, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(
-    ("alert", "limit"),
+    ("alert", "wanted"),
     [
-        ("ConnectionsAlmostUsedUp", NEARLY_ALL),
-        ("MultixactIdsRunOut", OLD_IDS),
-        ("SlotNotRead", UNREAD),
-        ("StandbyLags", STANDBY_LAG),
-        ("TransactionIdle", OLD_TRANSACTION),
-        ("TransactionIdsRunOut", OLD_IDS),
+        ("ArchiveLate", [limits.LATE_WAL]),
+        ("BackupsNotScheduled", [limits.SILENT_SCHEDULE]),
+        ("CertificateEnds", [limits.CERTIFICATE_NOTICE]),
+        ("ConnectionsAlmostUsedUp", [limits.NEARLY_ALL]),
+        ("DiskAlmostFull", [limits.FILLING]),
+        ("DiskFullSoon", [limits.FULL_SOON, limits.MUCH_ROOM]),
+        ("EtcdAlmostFull", [limits.ETCD_SHARE]),
+        ("MultixactIdsRunOut", [limits.OLD_IDS]),
+        ("SiteFallsBehind", [limits.SITE_LAG_SECONDS]),
+        ("SlotNotRead", [limits.UNREAD]),
+        ("StandbyLags", [limits.STANDBY_LAG]),
+        ("TransactionIdle", [limits.OLD_TRANSACTION]),
+        ("TransactionIdsRunOut", [limits.OLD_IDS]),
     ],
 )
-def test_a_rule_has_the_limit_that_status_has(alert: str, limit: float) -> None:
-    (factors,) = re.findall(r">=? ([\d.e* ]+\d)", ALERTS[alert]["expr"])
-    assert math.prod(map(float, factors.split("*"))) == limit
+def test_a_rule_has_the_limits_that_status_and_alerts_have(alert: str, wanted: list[float]) -> None:
+    products = re.findall(r"(?:[<>]=?|\],) ([\d.e* ]+\d)", ALERTS[alert]["expr"])
+    assert [math.prod(map(float, factors.split("*"))) for factors in products] == wanted
 
 
 def test_what_a_former_leader_noted_of_backups_is_no_alert(tmp_path: Path) -> None:

@@ -10,8 +10,9 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.problems import NO_LEADER, Problem
+from pgstead.agent.alerts.problems import NO_LEADER
 from pgstead.cli import status_view
 from pgstead.cli.app import app
 from pgstead.clusters.agents import AgentStatus, events_from, status_from, tasks_of
@@ -96,7 +97,7 @@ def test_fast_failover_is_not_ready_beside_a_member_that_could_not_take_over(
 
 def test_fast_failover_is_not_ready_without_a_leader(tmp_path: Path) -> None:
     members = tuple(MemberStatus(name, "replica", "", "") for name in NAMES)
-    leaderless = Status("unit", "hosts", members, (Problem(NO_LEADER, LEADERLESS),))
+    leaderless = Status("unit", "hosts", members, (Finding(NO_LEADER, LEADERLESS),))
     with open_session(write(tmp_path)) as session:
         found = agents.added(session, leaderless, agents.Seen(dict.fromkeys(NAMES, READY)), 5)
     assert found.fast_failover == ("fast failover is not ready: there is no leader",)

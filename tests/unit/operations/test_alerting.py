@@ -7,10 +7,11 @@ from typing import Any, cast
 
 import pytest
 
+from pgstead.agent.alerts.finding import about, stored_finding
 from pgstead.agent.alerts.notifier import Notes, Teller
 from pgstead.agent.alerts.problems import Filling
 from pgstead.alerts.service import Watched
-from pgstead.clusters.condition import Condition, Disk, Problem, about
+from pgstead.clusters.condition import Condition, Disk
 from pgstead.clusters.groups import group
 from pgstead.errors import ClientError, PlatformError
 from pgstead.machine import Machine, Software
@@ -70,9 +71,9 @@ def view() -> View:
 def test_a_cluster_that_is_silent_has_no_leader(
     view: View, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seen = Seen((), None, ("db: does not answer",))
+    seen = Seen((), None, (stored_finding("db", "db: does not answer"),))
     monkeypatch.setattr(alerting, "look", lambda *_, **__: seen)
-    assert [about(one) for one in alerting.of_members(view)] == ["db: does not answer", "leader"]
+    assert [about(one) for one in alerting.of_members(view)] == ["db", "leader"]
 
 
 def test_a_disk_is_told_of_before_it_is_full(view: View, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -155,7 +156,7 @@ def test_a_sentinel_adds_only_what_no_agent_can_see(view: View) -> None:
     view = View(replace(view.stack, machines=machines), platform)
     theirs = ("leader", "db", "db disk /", "apart", "apart space", "beside disk /", "shop backups")
     own = ["db crash", "apart disk /", "unused", "keys backups late"]
-    problems = [Problem("words", one) for one in (*theirs, *own)]
+    problems = [stored_finding(one, "words") for one in (*theirs, *own)]
     agents = Agents(group(machines))
     assert [about(one) for one in agents.left_over(view, problems)] == own
     assert [about(one) for one in agents.left_over(view, problems, {"db"})] == ["db", *own]

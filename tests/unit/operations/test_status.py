@@ -75,15 +75,13 @@ def test_a_program_is_told_too(told: Status) -> None:
     }
 
 
-def test_a_full_disk_is_a_problem_once_and_has_figures(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Also where each member says of itself that it serves."""
+def with_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, disk: Disk) -> Path:
+    """The file of a stack whose members serve, and share that disk."""
     monkeypatch.setenv("HOME", str(tmp_path))
     file = tmp_path / "stack.yaml"
     file.write_text(STACK)
     up(file, ASKING)
-    full = Condition((Disk("/data", 2**30, 4096, 5, 2**29),), Memory(2**30, 2**29))
+    found = Condition((disk,), Memory(2**30, 2**29))
     monkeypatch.setattr(survey, "_patroni_view", lambda machines: None)
     monkeypatch.setattr(survey, "_etcd_roles", lambda machines: {})
     monkeypatch.setattr(
@@ -95,15 +93,43 @@ def test_a_full_disk_is_a_problem_once_and_has_figures(
         condition,
         "ask",
         lambda _, machines: {
-            m.name: Question(lambda: full) for m in machines if m.name.startswith("postgres")
+            m.name: Question(lambda: found) for m in machines if m.name.startswith("postgres")
         },
     )
+    return file
+
+
+def test_a_disk_that_alerts_warn_of_is_a_notice_and_fails_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = with_disk(tmp_path, monkeypatch, Disk("/data", 100 * 2**30, 8 * 2**30))
+    with open_session(file) as session:
+        document = status_view.as_json(module.status(session))
+    text = "postgres-1, postgres-2: the disk at /data is filling up: 8 GB of 100 GB are free"
+    assert (document["whole"], document["notices"]) == (True, [text])
+    assert document["findings"] == [
+        {
+            "check": "disk",
+            "machine": "postgres-1",
+            "severity": "warning",
+            "text": text,
+            "hint": None,
+        }
+    ]
+
+
+def test_a_full_disk_is_a_problem_once_and_has_figures(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also where each member says of itself that it serves."""
+    file = with_disk(tmp_path, monkeypatch, Disk("/data", 2**30, 4096, 5, 2**29))
     with open_session(file) as session:
         told, serving = module.status(session), module.status(session, conditions=False)
     assert told.problems == (
         "postgres-1, postgres-2: the disk at /data is full: 4 kB of 1 GB are free",
     )
     assert not told.whole
+    assert not told.notices
     assert serving.whole
     member = next(one for one in status_view.as_json(told)["members"] if one["disks"])
     figures = {"size": 2**30, "free": 4096, "inodes": 5, "used": 2**29}

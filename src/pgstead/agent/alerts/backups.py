@@ -9,21 +9,22 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.problems import A_DAY
+from pgstead.agent.alerts.finding import BACKUPS, Finding
+from pgstead.agent.alerts.limits import (
+    A_DAY,
+    LATE_WAL,
+    MANY_WAITING,
+    SILENT_SCHEDULE,
+    STALLED_BACKUP,
+)
+from pgstead.agent.backups.repository_names import SECOND
 from pgstead.agent.common.units import format_size
 
-_MANY_WAITING = 8
-"""Files of WAL that may wait for a minute before it is reported. A bulk load makes more, briefly.
-With a small `queue`, half of it is reported at once."""
 
-_LATE_WAL = 150
-"""Seconds that a file of WAL may wait: after three failures, PostgreSQL tries again in a minute."""
-
-_SILENT_SCHEDULE = 180
-"""Seconds that the schedule may be silent. It looks twice a minute, and a look may take one."""
-
-_STALLED_BACKUP = 900
-"""Seconds that a backup may go without progress."""
+def backup_finding(target: str, repository: str, text: str, what: str = "") -> Finding:
+    """A problem of a cluster's or server's backups. Adding a second repository changes no key."""
+    key = f"{BACKUPS}-{SECOND}" if repository == SECOND else BACKUPS
+    return Finding(text, BACKUPS, key=f"{key} {what}".rstrip(), cluster=target)
 
 
 def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
@@ -37,7 +38,7 @@ def backup_facts(answer: Mapping[str, Any], queue: int) -> dict[str, Any]:
         "verified": answer["check"] or None,
         "waiting_seconds": waited,
         "holes": answer["holes"],
-        "behind": waiting > queue // 32 or waited > (60 if waiting > _MANY_WAITING else _LATE_WAL),
+        "behind": waiting > queue // 32 or waited > (60 if waiting > MANY_WAITING else LATE_WAL),
         "damaged": answer["damaged"],
         "listed": not answer["listing"]["unlisted"],
         "schedule_idle_seconds": answer["schedule_idle"],
@@ -111,13 +112,13 @@ def backup_warnings(found: Mapping[str, Any]) -> dict[str, str]:
         )
     if found["leader_error"]:
         said["leader"] = f"only a standby can list them; {found['leader_error']}"
-    if found["schedule_idle_seconds"] > _SILENT_SCHEDULE:
+    if found["schedule_idle_seconds"] > SILENT_SCHEDULE:
         said["schedule"] = (
             "no backup is being scheduled: the leader's agent has not looked for"
             f" {found['schedule_idle_seconds'] // 60} minutes. `pgstead logs MACHINE agent` may"
             " say why, and `pgstead backup` takes one now"
         )
-    if found["backup_idle_seconds"] > _STALLED_BACKUP:
+    if found["backup_idle_seconds"] > STALLED_BACKUP:
         minutes = found["backup_idle_seconds"] // 60
         said["stalled"] = f"the running backup has made no progress for {minutes} minutes"
     return said

@@ -1,8 +1,7 @@
-"""Whether a PostgreSQL server that runs also serves its applications: the limits and the words.
+"""Whether a PostgreSQL server that runs also serves its applications.
 
 This is the one list for `status`, the console, alerts and `pgstead-host`. A check is a pure
-function of the facts of `queries.py`. It yields problems, and a `Notice` for what is merely worth
-knowing. The words are `WHAT; NEXT STEP`.
+function of the facts of `queries.py`. Its limits are in `limits.py`.
 """
 
 from __future__ import annotations
@@ -12,55 +11,45 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pgstead.agent.alerts.problems import (
+from pgstead.agent.alerts.finding import NOTICE, PASSWORD, PROBLEM, UNCHECKED, Finding
+from pgstead.agent.alerts.limits import (
     A_DAY,
-    AN_HOUR,
-    CHECKS,
-    Notice,
-    Problem,
-    about,
-    how_to_drop,
-    slot_findings,
+    BLOCKED_SECONDS,
+    FORGOTTEN_SECONDS,
+    LEAST_TEMPORARY,
+    MANY_MEMBERS,
+    MUCH_TEMPORARY,
+    NEARLY_ALL,
+    OLD_IDS,
+    OLD_TRANSACTION,
+    PASSWORD_NOTICE,
+    POOLER_SECONDS,
+    STANDBY_LAG,
 )
+from pgstead.agent.alerts.problems import how_to_drop, slot_findings
 from pgstead.agent.common.sql import quote_ident, quote_literal
 from pgstead.agent.common.units import counted, format_size, rough_span, some
 
 Row = Mapping[str, Any]
 
-NEARLY_ALL = 0.9
-"""The share of connections, or of a sequence's values, from which they are nearly used up."""
-
-BLOCKED_SECONDS = 60.0
-"""How long a session may wait for a lock, or a commit for a standby."""
-
-POOLER_SECONDS = 10.0
-"""How long a client may wait at the pooler."""
-
-FORGOTTEN_SECONDS = 300.0
-"""A transaction that is prepared or idle for so long, or a standby's replay, is not just busy."""
-
-OLD_TRANSACTION = AN_HOUR
-
-OLD_IDS, ALL_IDS = 1_000_000_000, 2**31 - 3_000_000
-"""The age of transaction or multixact ids that is a problem, and that at which writes end."""
+ALL_IDS = 2**31 - 3_000_000
+"""The age of transaction or multixact ids at which writes end."""
 
 _OLD_HOLDER = 50_000_000
 """What has seen fewer transactions begin does not keep vacuum from freezing."""
 
-_ALL_MEMBER_FILES, _MANY_MEMBERS = 82040, 0.75
-"""Files in pg_multixact/members for 2^32 members (multixact.c). Autovacuum begins at half."""
+_ALL_MEMBER_FILES = 82040
+"""Files in pg_multixact/members for 2^32 members (multixact.c)."""
 
-STANDBY_LAG = 256 * 2**20
-_MUCH_TEMPORARY, _LEAST_TEMPORARY = 2**30, 64 * 2**20
-_PASSWORD_NOTICE = 14 * A_DAY
 _NO_WORKER = "cannot connect or keeps failing, and its publisher keeps WAL for it"
+_NO_TIME = "it is locked, or there was no time"
 _UNREPLICATED = ("off", "local", "false", "no", "0")
 """Values of synchronous_commit that wait for no standby."""
 _INVALID_DATABASE = -2
 """In pg_database.datconnlimit."""
 
 COLLATIONS, UNSEEN_COLLATIONS = "collations", "unseen collations"
-"""Subjects: a server sorts differently from the indexes; not all of its databases were asked."""
+"""Keys: a server sorts differently from the indexes; not all of its databases were asked."""
 
 _SORTS_DIFFERENTLY = "it sorts text differently from the indexes, so queries may miss rows"
 
@@ -111,22 +100,23 @@ def _is_on(setting: str | None) -> bool:
     return (setting or "").lower().startswith(("on", "t", "y", "1"))
 
 
-def _check_connections(server: CheckedServer) -> Iterator[Problem]:
+def _check_connections(server: CheckedServer) -> Iterator[Finding]:
     settings, users = server.facts["settings"], server.facts["users"]
     reserved = sum(int(settings[f"{one}reserved_connections"]) for one in ("", "superuser_"))
     used, most = sum(one["count"] for one in users), int(settings["max_connections"]) - reserved
     if used >= NEARLY_ALL * most:
         top = max(users, key=lambda one: one["count"])
         level = f"all {most}" if used >= most else f"{used} of {most}"
-        yield Problem(
+        yield Finding(
             f"{level} connections are in use, {top['count']} of them by role"
-            f" {shown_name(top['role'] or '')} ({top['idle']} idle); {server.inspect('activity')}"
-            " lists them: make the applications' pools smaller, or raise max_connections",
+            f" {shown_name(top['role'] or '')} ({top['idle']} idle)",
             "connections",
+            f"{server.inspect('activity')} lists them: make the applications' pools smaller, or"
+            " raise max_connections",
         )
 
 
-def _check_connection_limits(server: CheckedServer) -> Iterator[Problem]:
+def _check_connection_limits(server: CheckedServer) -> Iterator[Finding]:
     for kind in ("role", "database"):
         used: Counter[str] = Counter()
         for one in server.facts["users"]:
@@ -135,15 +125,17 @@ def _check_connection_limits(server: CheckedServer) -> Iterator[Problem]:
             count, most = used[one["name"]], one["most"]
             if most > 0 and count >= NEARLY_ALL * most:
                 # A limit of one is there to keep a job from running twice.
-                yield (Problem if count >= most > 1 else Notice)(
+                yield Finding(
                     f"{kind} {shown_name(one['name'])} uses {count} of the"
-                    f" {counted(most, 'connection')} that it may have, and more are refused;"
-                    " raise its connection limit, or make the applications' pools smaller",
-                    f"limit of {kind} {shown_name(one['name'])}",
+                    f" {counted(most, 'connection')} that it may have, and more are refused",
+                    "connection_limit",
+                    "raise its connection limit, or make the applications' pools smaller",
+                    key=f"limit of {kind} {shown_name(one['name'])}",
+                    severity=PROBLEM if count >= most > 1 else NOTICE,
                 )
 
 
-def _check_locks(server: CheckedServer) -> Iterator[Problem]:
+def _check_locks(server: CheckedServer) -> Iterator[Finding]:
     """Some waits are normal: for advisory locks, and those of CREATE INDEX CONCURRENTLY."""
     waits = {one["pid"]: one for one in server.facts["waits"]}
     long = [one for one in waits.values() if one["seconds"] >= BLOCKED_SECONDS]
@@ -169,8 +161,8 @@ def _check_locks(server: CheckedServer) -> Iterator[Problem]:
     if logins := sum(one["login"] for one in told):
         by += f", {logins} of them" if told[1:] else ","
         by += " while logging in"
-    words = f"{who} blocked for {'up to ' if told[1:] else ''}{longest}{by}; {step}"
-    yield (Problem if stuck else Notice)(words, "locks")
+    words = f"{who} blocked for {'up to ' if told[1:] else ''}{longest}{by}"
+    yield Finding(words, "locks", step, severity=PROBLEM if stuck else NOTICE)
 
 
 def _root_blockers(pid: int, waits: Mapping[int, Row]) -> set[int]:
@@ -183,17 +175,17 @@ def _root_blockers(pid: int, waits: Mapping[int, Row]) -> set[int]:
     return {one for one in seen - {pid} if not waits.get(one, {}).get("blockers")}
 
 
-def _check_commits(server: CheckedServer) -> Iterator[Problem]:
+def _check_commits(server: CheckedServer) -> Iterator[Finding]:
     waiting = [one["since"] for one in server.facts["sessions"] if one["wait_event"] == "SyncRep"]
     if waiting and max(waiting) >= BLOCKED_SECONDS:
-        yield Problem(
-            f"commits wait for a synchronous standby, the oldest for {rough_span(max(waiting))};"
-            " bring a standby back, or see to its disk and network",
+        yield Finding(
+            f"commits wait for a synchronous standby, the oldest for {rough_span(max(waiting))}",
             "commits",
+            "bring a standby back, or see to its disk and network",
         )
 
 
-def _check_transactions(server: CheckedServer) -> Iterator[Problem]:
+def _check_transactions(server: CheckedServer) -> Iterator[Finding]:
     """The first session of a parallel pg_dump is idle for as long as the others work."""
     sessions = [one for one in server.facts["sessions"] if one["client"] and one["open"]]
     sessions.sort(key=lambda one: -one["open"])
@@ -212,21 +204,25 @@ def _check_transactions(server: CheckedServer) -> Iterator[Problem]:
     )
     if told:
         pid, others = told[0]["pid"], f", as do {len(told) - 1} more" if told[1:] else ""
-        yield (Problem if forgotten else Notice)(
+        yield Finding(
             f"{server.session(pid)} keeps a transaction open for {rough_span(told[0]['open'])}"
-            f"{others}, which holds its locks and holds vacuum back; {server.end(pid)}",
+            f"{others}, which holds its locks and holds vacuum back",
             "transactions",
+            server.end(pid),
+            severity=PROBLEM if forgotten else NOTICE,
         )
 
 
-def _check_prepared(server: CheckedServer) -> Iterator[Problem]:
+def _check_prepared(server: CheckedServer) -> Iterator[Finding]:
     old = [one for one in server.facts["prepared"] if one["seconds"] >= BLOCKED_SECONDS]
     if old:
         first, others = old[0], f", as are {len(old) - 1} more" if old[1:] else ""
-        yield (Problem if first["seconds"] >= FORGOTTEN_SECONDS else Notice)(
+        yield Finding(
             f"a transaction is prepared for {rough_span(first['seconds'])}{others}, which holds"
-            f" its locks and holds vacuum back; {_end_prepared(first)}",
+            " its locks and holds vacuum back",
             "prepared",
+            _end_prepared(first),
+            severity=PROBLEM if first["seconds"] >= FORGOTTEN_SECONDS else NOTICE,
         )
 
 
@@ -235,7 +231,7 @@ def _end_prepared(one: Row) -> str:
     return f"run COMMIT or ROLLBACK PREPARED {name} in database {shown_name(one['database'])}"
 
 
-def _check_wraparound(server: CheckedServer) -> Iterator[Problem]:
+def _check_wraparound(server: CheckedServer) -> Iterator[Finding]:
     """Autovacuum lets ids get as old as its settings say, which may be more than `OLD_IDS`."""
     facts = server.facts
     valid = [one for one in facts["databases"] if one["most"] != _INVALID_DATABASE]
@@ -248,17 +244,22 @@ def _check_wraparound(server: CheckedServer) -> Iterator[Problem]:
         is_problem = age >= min(max(OLD_IDS, 1.2 * usual), 0.95 * ALL_IDS)
         if is_problem or age >= max(OLD_IDS / 2, 1.2 * usual):
             end = "refuses writes" if age >= ALL_IDS else "will refuse writes at 100 %"
-            yield (Problem if is_problem else Notice)(
+            yield Finding(
                 f"database {shown_name(name)} has used {min(age * 100 // ALL_IDS, 100)} % of its"
-                f" {ids} ids, and PostgreSQL {end} to avoid wraparound; {_to_freeze(server)}",
-                f"{ids} ids",
+                f" {ids} ids, and PostgreSQL {end} to avoid wraparound",
+                "wraparound",
+                _to_freeze(server),
+                key=f"{ids} ids",
+                severity=PROBLEM if is_problem else NOTICE,
             )
     share = facts["member_files"] / _ALL_MEMBER_FILES
-    if share >= _MANY_MEMBERS:
-        yield Problem(
+    if share >= MANY_MEMBERS:
+        yield Finding(
             f"multixacts use {share * 100:.0f} % of the space for their members, and at 100 %"
-            f" PostgreSQL refuses to lock rows; {_to_freeze(server)}",
-            "multixact members",
+            " PostgreSQL refuses to lock rows",
+            "wraparound",
+            _to_freeze(server),
+            key="multixact members",
         )
 
 
@@ -287,73 +288,83 @@ def _release_slot(slot: Row) -> str:
     return "end the old transactions on its standby, or drop the slot"
 
 
-def _check_settings(server: CheckedServer) -> Iterator[Problem]:
+def _check_settings(server: CheckedServer) -> Iterator[Finding]:
     facts = server.facts
     if _is_on(facts["read_only"]):
-        yield Problem(
-            "writes fail, since default_transaction_read_only is on; take it out of `parameters`,"
-            f" if it is there, and run `pgstead up {server.file}`",
-            "read-only",
+        yield Finding(
+            "writes fail, since default_transaction_read_only is on",
+            "read_only",
+            f"take it out of `parameters`, if it is there, and run `pgstead up {server.file}`",
+            key="read-only",
         )
     databases = (one for one in facts["databases"] if one["used"] and _is_on(one["read_only"]))
     if names := [shown_name(one["name"]) for one in databases]:
-        yield Notice(
+        yield Finding(
             f"writes to database {some(names, 3)} fail, since default_transaction_read_only is"
-            " set for it or its owner; ALTER DATABASE or ALTER ROLE ... RESET ends that",
-            "read-only databases",
+            " set for it or its owner",
+            "read_only",
+            "ALTER DATABASE or ALTER ROLE ... RESET ends that",
+            key="read-only databases",
+            severity=NOTICE,
         )
     for name in ("autovacuum", "track_counts"):
         if not _is_on(facts["settings"][name]):
-            words = f"{name} is off, so tables grow and plans get worse; turn it on in `parameters`"
-            yield Notice(words, name)
+            words = f"{name} is off, so tables grow and plans get worse"
+            yield Finding(words, name, "turn it on in `parameters`", severity=NOTICE)
 
 
-def _check_passwords(server: CheckedServer) -> Iterator[Problem]:
+def _check_passwords(server: CheckedServer) -> Iterator[Finding]:
     """Letting a password expire is also a way to close an account, so the role must be in use."""
     facts = server.facts
     used = {one["role"] for one in facts["users"]} | {one["owner"] for one in facts["databases"]}
     for role in facts["roles"]:
         left, name = role["valid"], shown_name(role["name"])
-        if left is not None and left < _PASSWORD_NOTICE and role["name"] in used:
+        if left is not None and left < PASSWORD_NOTICE and role["name"] in used:
             when = f"expires in {rough_span(left)}" if left > 0 else "has expired"
-            yield (Notice if left > 0 else Problem)(
-                f"the password of role {name} {when}; ALTER ROLE {name} VALID UNTIL extends it",
-                f"password of {name}",
+            yield Finding(
+                f"the password of role {name} {when}",
+                PASSWORD,
+                f"ALTER ROLE {name} VALID UNTIL extends it",
+                key=f"password of {name}",
+                severity=NOTICE if left > 0 else PROBLEM,
             )
 
 
-def invalid_database(name: str) -> str:
-    """What is said of such a database."""
-    why = "since a DROP DATABASE was interrupted"
-    return f"database {shown_name(name)} is invalid, {why}; drop it again"
+def invalid_database(name: str) -> Finding:
+    """The problem of a database that is neither there nor gone."""
+    key = f"database {shown_name(name)}"
+    text = f"{key} is invalid, since a DROP DATABASE was interrupted"
+    return Finding(text, "database", "drop it again", key=key)
 
 
-def _check_databases(server: CheckedServer) -> Iterator[Problem]:
+def _check_databases(server: CheckedServer) -> Iterator[Finding]:
     for one in server.facts["databases"]:
         if one["most"] == _INVALID_DATABASE:
-            yield Problem(invalid_database(one["name"]), f"database {shown_name(one['name'])}")
+            yield invalid_database(one["name"])
     contents, unusable = server.facts["contents"], server.facts.get("unusable", {})
     for name, why in unusable.items():
-        subject = f"database {shown_name(name)}"
-        words = f"{subject} cannot be used: {harmless(why)}; `pgstead plan` shows what is missing"
-        yield Problem(f"{words}, if pgstead has installed it", subject)
+        key = f"database {shown_name(name)}"
+        hint = "`pgstead plan` shows what is missing, if pgstead has installed it"
+        yield Finding(f"{key} cannot be used: {harmless(why)}", "database", hint, key=key)
     unvisited = (name for name, one in contents.items() if one is None and name not in unusable)
     if unseen := [shown_name(name) for name in unvisited]:
         words = f"indexes and sequences were not checked in database {some(unseen, 3)}"
-        yield Notice(f"{words}: it is locked, or there was no time", "contents")
+        yield Finding(f"{words}: {_NO_TIME}", UNCHECKED, key="contents", severity=NOTICE)
     for name, one in contents.items():
         if one is not None:
             yield from _check_contents(shown_name(name), one)
 
 
-def _check_contents(database: str, contents: Row) -> Iterator[Problem]:
+def _check_contents(database: str, contents: Row) -> Iterator[Finding]:
     """REINDEX would fail for the same reason as the build, and leave a second invalid index."""
     if indexes := [harmless(one) for one in contents["indexes"]]:
-        yield Problem(
+        yield Finding(
             f"database {database} has {counted(len(indexes), 'invalid index', 'es')}, which no"
-            f" query uses: {some(indexes, 3)}; run DROP INDEX CONCURRENTLY, and create again"
-            " what is needed (for a unique one, remove the duplicates first)",
-            f"indexes of {database}",
+            f" query uses: {some(indexes, 3)}",
+            "indexes",
+            "run DROP INDEX CONCURRENTLY, and create again what is needed (for a unique one, remove"
+            " the duplicates first)",
+            key=f"indexes of {database}",
         )
     if ending := sorted(contents["sequences"], key=lambda one: -one["share"]):
         names = [
@@ -361,53 +372,61 @@ def _check_contents(database: str, contents: Row) -> Iterator[Problem]:
             + (f" in column {harmless(sequence['column'])}" if sequence.get("column") else "")
             for sequence in ending
         ]
-        yield (Problem if ending[0]["share"] >= NEARLY_ALL else Notice)(
+        yield Finding(
             f"database {database} has {counted(len(names), 'sequence')} near the last value, after"
-            f" which inserts fail: {some(names, 3)}; change the sequence and its column to"
-            " bigint, or move its MAXVALUE or MINVALUE",
-            f"sequences of {database}",
+            f" which inserts fail: {some(names, 3)}",
+            "sequences",
+            "change the sequence and its column to bigint, or move its MAXVALUE or MINVALUE",
+            key=f"sequences of {database}",
+            severity=PROBLEM if ending[0]["share"] >= NEARLY_ALL else NOTICE,
         )
     if exposed := [harmless(name) for name in contents.get("exposed", ())]:
-        yield Problem(
+        yield Finding(
             f"roles with `grants` in database {database} can bypass row-level security through"
-            f" {some(exposed, 3)}; `pgstead up` closes that",
-            f"row-level security of {database}",
+            f" {some(exposed, 3)}",
+            "row_security",
+            "`pgstead up` closes that",
+            key=f"row-level security of {database}",
         )
     if uninstalled := [harmless(name) for name in contents.get("uninstalled", ())]:
-        yield Problem(
+        yield Finding(
             f"database {database} has {counted(len(uninstalled), 'extension')} whose files are"
-            f" gone: {some(uninstalled, 3)}; install the package again, which `pgstead up` does"
-            " for those in the stack file",
-            f"extensions of {database}",
+            f" gone: {some(uninstalled, 3)}",
+            "extensions",
+            "install the package again, which `pgstead up` does for those in the stack file",
+            key=f"extensions of {database}",
         )
 
 
-def _check_subscriptions(server: CheckedServer) -> Iterator[Problem]:
+def _check_subscriptions(server: CheckedServer) -> Iterator[Finding]:
     """A publisher never sends again what was confirmed to it, even if no standby here has it."""
     for one in server.facts["subscriptions"]:
         name = shown_name(one["name"])
         who = f"subscription {name} of database {shown_name(one['database'])}"
         if one["name"].startswith("pgstead_"):  # the command that made it compares the rows
             if one["name"].startswith("pgstead_import") and not one["receives"]:
-                yield Problem(f"{who} {_NO_WORKER}; `pgstead import {server.file}` shows why", who)
+                hint = f"`pgstead import {server.file}` shows why"
+                yield Finding(f"{who} {_NO_WORKER}", "subscription", hint, key=who)
             continue
         if one["failed_over"]:
-            yield Problem(
-                f"{who} may have lost rows in a failover or restore; compare its tables with the"
-                " publisher's, or copy them again, then run"
+            yield Finding(
+                f"{who} may have lost rows in a failover or restore",
+                "subscription",
+                "compare its tables with the publisher's, or copy them again, then run"
                 f" SELECT pg_replication_origin_drop({quote_literal(one['mark'])})",
-                f"rows of {who}",
+                key=f"rows of {who}",
             )
         if one["enabled"] and one["synchronous"] and one["commit"].lower() in _UNREPLICATED:
-            yield Problem(
-                f"{who} confirms rows before a standby has them, so a failover loses some; run"
-                f" ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)",
-                f"commits of {who}",
+            yield Finding(
+                f"{who} confirms rows before a standby has them, so a failover loses some",
+                "subscription",
+                f"run ALTER SUBSCRIPTION {name} SET (synchronous_commit = on)",
+                key=f"commits of {who}",
             )
         yield from _check_progress(server, one, who)
 
 
-def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Problem]:
+def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Finding]:
     """A worker that fails is started again every few seconds, and lives for a moment."""
     errors = one["errors"] or {}
     log = f"`pgstead logs {server.file} {server.machine}` shows why"
@@ -420,79 +439,90 @@ def _check_progress(server: CheckedServer, one: Row, who: str) -> Iterator[Probl
     if not one["enabled"]:
         if one["slot"]:
             after = f" after an error ({log})" if any(errors.values()) else ""
-            yield (Problem if after else Notice)(
-                f"{who} is disabled{after}, and its publisher keeps WAL for it; enable or drop it",
-                who,
+            yield Finding(
+                f"{who} is disabled{after}, and its publisher keeps WAL for it",
+                "subscription",
+                "enable or drop it",
+                key=who,
+                severity=PROBLEM if after else NOTICE,
             )
     elif not one["receives"]:
-        yield Problem(f"{who} {_NO_WORKER}; {log}", who)
+        yield Finding(f"{who} {_NO_WORKER}", "subscription", log, key=who)
     elif tables and errors.get("copy"):
-        yield Problem(f"{who} has failed to copy {some(tables, 3)}; {log}", who)
+        yield Finding(f"{who} has failed to copy {some(tables, 3)}", "subscription", log, key=who)
 
 
-def _check_import(server: CheckedServer) -> Iterator[Problem]:
+def _check_import(server: CheckedServer) -> Iterator[Finding]:
     seconds = server.facts["import_outage"]
     if seconds is not None and seconds >= BLOCKED_SECONDS:
-        yield Problem(
+        yield Finding(
             f"an import closed its databases {rough_span(seconds)} ago, and neither side may take"
-            f" writes; unless it is still running, `pgstead status {server.file}` names the command"
-            " that completes it",
+            " writes",
             "import",
+            f"unless it is still running, `pgstead status {server.file}` names the command that"
+            " completes it",
         )
 
 
-def _check_checksums(server: CheckedServer) -> Iterator[Problem]:
+def _check_checksums(server: CheckedServer) -> Iterator[Finding]:
     """The count stays after a repair, so only recent failures are a problem."""
     step = "restore the table from a backup, or switch over and rebuild this server"
     if server.facts["standby"]:
         step = f"`pgstead rebuild {server.file} {server.machine}` copies its data again"
     for one in server.facts["checksums"]:
         where = f"database {shown_name(one['database'])}" if one["database"] else "shared catalogs"
-        yield (Problem if one["seconds"] < A_DAY else Notice)(
+        yield Finding(
             f"data is damaged: {counted(one['count'], 'checksum failure')} in {where}, the last"
-            f" {rough_span(one['seconds'])} ago; check the disk, and {step}",
-            f"checksums in {where}",
+            f" {rough_span(one['seconds'])} ago",
+            "checksums",
+            f"check the disk, and {step}",
+            key=f"checksums in {where}",
+            severity=PROBLEM if one["seconds"] < A_DAY else NOTICE,
         )
 
 
-def _check_temporary_files(server: CheckedServer) -> Iterator[Problem]:
+def _check_temporary_files(server: CheckedServer) -> Iterator[Finding]:
     """They are a problem once they have taken half of the room that there was."""
     if error := server.facts.get("temporary_error"):
-        yield Notice(f"temporary files were not checked: {harmless(error)}", "temporary files")
+        text = f"temporary files were not checked: {harmless(error)}"
+        yield Finding(text, UNCHECKED, key="temporary files", severity=NOTICE)
     files = server.facts["temporary"]
     size = sum(one["size"] for one in files)
-    fills = server.free is not None and size >= max(server.free, _LEAST_TEMPORARY)
-    if fills or size >= _MUCH_TEMPORARY:
+    fills = server.free is not None and size >= max(server.free, LEAST_TEMPORARY)
+    if fills or size >= MUCH_TEMPORARY:
         pid = files[0]["pid"]
         left = (
             "" if server.free is None else f", and {format_size(server.free)} of the disk are free"
         )
-        yield (Problem if fills else Notice)(
-            f"temporary files take {format_size(size)}{left}; most are of {server.session(pid)}:"
-            f" {server.end(pid, 'cancel')}, and temp_file_limit in `parameters` sets a limit",
-            "temporary files",
+        yield Finding(
+            f"temporary files take {format_size(size)}{left}",
+            "temporary_files",
+            f"most are of {server.session(pid)}: {server.end(pid, 'cancel')}, and temp_file_limit"
+            " in `parameters` sets a limit",
+            key="temporary files",
+            severity=PROBLEM if fills else NOTICE,
         )
 
 
-def _check_replay(server: CheckedServer) -> Iterator[Problem]:
+def _check_replay(server: CheckedServer) -> Iterator[Finding]:
     """To Patroni, a standby is streaming as long as it receives WAL."""
     replay = server.facts["replay"]
     if replay is None:  # it was promoted while it answered: no snapshot holds pg_is_in_recovery()
         return
     delayed = server.facts["settings"]["recovery_min_apply_delay"] != "0"
     if replay["behind"] >= STANDBY_LAG and replay["seconds"] >= FORGOTTEN_SECONDS and not delayed:
-        yield Problem(
-            f"its replay of WAL is {rough_span(replay['seconds'])} behind, so readers get old data;"
-            f" {server.inspect('activity')} shows whether a query holds it up",
+        yield Finding(
+            f"its replay of WAL is {rough_span(replay['seconds'])} behind, so readers get old data",
             "replay",
+            f"{server.inspect('activity')} shows whether a query holds it up",
         )
 
 
-def _check_collations(server: CheckedServer) -> Iterator[Problem]:
+def _check_collations(server: CheckedServer) -> Iterator[Finding]:
     found = server.facts["collations"]
     if unseen := [shown_name(name) for name in found["unseen"]]:
         words = f"collations were not checked in database {some(unseen, 3)}"
-        yield Notice(f"{words}: it is locked, or there was no time", UNSEEN_COLLATIONS)
+        yield Finding(f"{words}: {_NO_TIME}", UNCHECKED, key=UNSEEN_COLLATIONS, severity=NOTICE)
     if not found["differing"]:
         return
     standby = server.facts["standby"]
@@ -505,7 +535,7 @@ def _check_collations(server: CheckedServer) -> Iterator[Problem]:
     ):
         step = f"its libc was upgraded while it ran, so restart its PostgreSQL first; {step}"
     risk = "" if standby else " and unique indexes may take duplicates"
-    yield Problem(f"{_SORTS_DIFFERENTLY}{risk}: {some(places, 3)}; {step}", COLLATIONS)
+    yield Finding(f"{_SORTS_DIFFERENTLY}{risk}: {some(places, 3)}", COLLATIONS, step)
 
 
 def collation_words(database: str, differing: Sequence[Row], *, in_full: bool = True) -> str:
@@ -526,13 +556,12 @@ def _to_sort_alike(file: object) -> str:
     return f"give all members the same release of the system, then run `pgstead reindex {file}`"
 
 
-def sorts_differently(machine: str, file: object) -> Problem:
+def sorts_differently(machine: str, file: object) -> Finding:
     """What a member's agent has found, for those that have not asked all of its databases."""
-    found = Problem(f"{_SORTS_DIFFERENTLY}; {_to_sort_alike(file)}", COLLATIONS)
-    return _on_machine(machine, found)
+    return Finding(_SORTS_DIFFERENTLY, COLLATIONS, _to_sort_alike(file)).on(machine, in_server=True)
 
 
-Check = Callable[[CheckedServer], Iterable[Problem]]
+Check = Callable[[CheckedServer], Iterable[Finding]]
 
 _OF_ALL: Sequence[Check] = (
     _check_connections,
@@ -556,52 +585,49 @@ _OF_A_PRIMARY: Sequence[Check] = (
 _OF_A_STANDBY: Sequence[Check] = (_check_replay,)
 
 
-def server_findings(server: CheckedServer) -> list[Problem]:
+def server_findings(server: CheckedServer) -> list[Finding]:
     """Its problems and notices."""
     standby = server.facts["standby"]
     checks = (*(_OF_A_STANDBY if standby else _OF_A_PRIMARY), *_OF_ALL)
-    found = [_on_machine(server.machine, one) for check in checks for one in check(server)]
+    inside = (finding for check in checks for finding in check(server))
+    found = [finding.on(server.machine, in_server=True) for finding in inside]
     slots = () if standby else server.facts["slots"]
     return [*found, *slot_findings(server.machine, slots, server.free)]
 
 
-def _on_machine(machine: str, found: Problem) -> Problem:
-    return type(found)(f"{machine}: {found}", f"{machine} {CHECKS} {about(found)}")
-
-
-def checks_failed(machine: str, why: str, file: object) -> Problem:
+def checks_failed(machine: str, why: str, file: object) -> Finding:
     """Of a server that runs. Its subject keeps what was found before from counting as over."""
     words = f"PostgreSQL runs, but does not answer a new session ({harmless(why)})"
     step = f"see `pgstead logs {file} {machine}`"
-    return Problem(f"{machine}: {words}; {step}", f"{machine} {CHECKS}")
+    return Finding(words, UNCHECKED, step, key="").on(machine, in_server=True)
 
 
 def pooler_findings(
     machine: str, pools: Sequence[Mapping[str, str]], most: int, file: object, former: float = 0
-) -> list[Problem]:
+) -> list[Finding]:
     """By PgBouncer's SHOW POOLS; it takes at `most` so many clients.
 
     `former` is the longest wait in the processes that it has replaced, in seconds.
     """
     found, pools = [], [one for one in pools if one["database"] != "pgbouncer"]
+    activity = f"`pgstead inspect activity {file}` shows what keeps its connections"
     if late := [one for one in pools if int(one["maxwait"]) >= POOLER_SECONDS]:
         worst = max(late, key=lambda one: int(one["maxwait"]))
         count = int(worst["cl_waiting"])
         words = (
             f"{counted(count, 'client')} of role {shown_name(worst['user'])} and database"
             f" {shown_name(worst['database'])} wait{'s' if count == 1 else ''} at the pooler, the"
-            f" first for {worst['maxwait']} s; `pgstead inspect activity {file}` shows what keeps"
-            " its connections: end that, or raise pooler.pool_size"
+            f" first for {worst['maxwait']} s"
         )
-        found.append(Problem(words, "pooler queue"))
+        hint = f"{activity}: end that, or raise pooler.pool_size"
+        found.append(Finding(words, "pooler_queue", hint, key="pooler queue"))
     elif former >= POOLER_SECONDS:
-        words = (
-            f"a client waits at a former process of the pooler for {former:.0f} s;"
-            f" `pgstead inspect activity {file}` shows what keeps its connections"
-        )
-        found.append(Problem(words, "pooler queue"))
+        words = f"a client waits at a former process of the pooler for {former:.0f} s"
+        found.append(Finding(words, "pooler_queue", activity, key="pooler queue"))
     clients = sum(int(one["cl_active"]) + int(one["cl_waiting"]) for one in pools)
     if clients >= NEARLY_ALL * most:
         words = f"the pooler has {clients} of the {most} clients that it takes"
-        found.append(Problem(f"{words}; raise pooler.max_clients", "pooler clients"))
-    return [_on_machine(machine, one) for one in found]
+        found.append(
+            Finding(words, "pooler_clients", "raise pooler.max_clients", key="pooler clients")
+        )
+    return [finding.on(machine, in_server=True) for finding in found]

@@ -16,8 +16,9 @@ from pgstead.agent.alerts.checks import (
     pooler_findings,
     server_findings,
 )
-from pgstead.agent.alerts.findings import CHECKED, by_subject, least_free
-from pgstead.agent.alerts.problems import ANY_FILE, Notice, Problem
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.machine_checks import CHECKED, by_subject, least_free
+from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.alerts.queries import ServerReader, member_opener
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
 from pgstead.agent.daemon.tasks import Agent, task
@@ -64,9 +65,9 @@ class AgentChecks:
                 if pooler["machine"] not in self.unseen:
                     self.log(f"cannot see the queue at the pooler of {pooler['machine']}: {error}")
                 self.unseen.add(pooler["machine"])
-        CHECKED[self.me] = by_subject(one for one in found if not isinstance(one, Notice))
+        CHECKED[self.me] = by_subject(found)
 
-    def _of_pooler(self, pooler: Mapping[str, Any]) -> list[Problem]:
+    def _of_pooler(self, pooler: Mapping[str, Any]) -> list[Finding]:
         login = {**pooler["login"], "dbname": "pgbouncer", "options": ""}
         with closing(SqlSession(self.member, **login)) as console:
             pools = [dict(zip(console.columns, row)) for row in console.rows("SHOW POOLS")]

@@ -1,6 +1,6 @@
 """Decides which alerts are due: when a problem begins, once a day, and when it is resolved. Pure.
 
-A problem is known by what it is about (`problems.about`), since the figures in its words
+A problem is known by what it is about (`Finding.subject`), since the figures in its words
 change. Those that pass soon are never told.
 """
 
@@ -13,7 +13,9 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from urllib.parse import quote
 
-from pgstead.agent.alerts.problems import A_DAY, IS_PAUSED, NO_STANDBY, about
+from pgstead.agent.alerts.finding import about
+from pgstead.agent.alerts.limits import A_DAY
+from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
 
 LEADERLESS, NO_QUORUM, CUT_OFF = "leader", "quorum", "alone"
 """What the urgent problems are about. A member is `CUT_OFF` if it reaches too few of the others."""
@@ -33,7 +35,7 @@ TEST_WORDS = "this is a test of pgstead's alerts"
 _LONGEST_KEY = 200
 """Characters. PagerDuty takes 255 as the key of an incident."""
 
-_SHORT_SUBJECTS = {IS_PAUSED: "paused", NO_STANDBY: "synchronous-standby"}
+_SHORT_SUBJECTS = {IS_PAUSED.subject: "paused", NO_STANDBY.subject: "synchronous-standby"}
 """For keys. In stored notes, these problems have their words as their subject."""
 
 

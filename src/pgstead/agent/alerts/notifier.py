@@ -21,6 +21,8 @@ from pgstead.agent.alerts.delivery import (
     call_heartbeat,
     deliver,
 )
+from pgstead.agent.alerts.finding import Finding, stored_finding
+from pgstead.agent.alerts.limits import A_DAY
 from pgstead.agent.alerts.news import (
     Alert,
     AlertKind,
@@ -33,7 +35,6 @@ from pgstead.agent.alerts.news import (
     remembered,
     trial_alert,
 )
-from pgstead.agent.alerts.problems import A_DAY, Problem
 from pgstead.agent.common.files import write_durably
 from pgstead.agent.common.wait import ask_all
 
@@ -175,10 +176,10 @@ class Teller:
         return RESEND_SECONDS if self.recipient.alertmanagers else LONGEST_RETRY
 
     @property
-    def lasting(self) -> tuple[str, ...]:
+    def lasting(self) -> tuple[Finding, ...]:
         """The problems that were there at the last look."""
         known = self.notes.known.items()
-        return tuple(Problem(one.text, subject) for subject, one in known if not one.gone)
+        return tuple(stored_finding(subject, one.text) for subject, one in known if not one.gone)
 
     def adopt(self, notes: Notes) -> None:
         """Go on with notes to which others have added; after their failure, wait as they would."""

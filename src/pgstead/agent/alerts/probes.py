@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.problems import ANY_FILE, etcd_space
 from pgstead.agent.certificates.presented import (
     Validity,
@@ -152,12 +153,12 @@ def _knock(address: str, port: int) -> None:
 
 def ending_soon(
     member: LocalMember, settings: Mapping[str, Any], known: dict[str, Validity]
-) -> list[str]:
+) -> list[Finding]:
     """Problems with certificates and with etcd's space.
 
     `known` keeps each machine's certificate, so that it still counts while the machine is down.
     """
-    found: list[str] = []
+    found: list[Finding] = []
 
     def look(machine: Mapping[str, Any], context: ssl.SSLContext) -> None:
         shown = []

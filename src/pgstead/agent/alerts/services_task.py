@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from pgstead.agent.alerts.findings import CAUSES
+from pgstead.agent.alerts.machine_checks import CAUSES
 from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.daemon.libpq import SqlSession
 from pgstead.agent.daemon.member import LocalMember

@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pgstead.agent.alerts.problems import WAL_FILE, Problem
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.limits import SITE_LAG_SECONDS, STANDBY_LAG, WAL_FILE
 from pgstead.agent.common.units import format_size, rough_span
-
-FAR_BEHIND, LONG_BEHIND = 256 * 2**20, 300
-"""Bytes and seconds from which a site is behind. After a quiet time the seconds count from the last
-commit before it, so they need some bytes too."""
 
 SITES_QUERY = """
 SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
@@ -30,46 +27,51 @@ SELECT to_json(facts) FROM (SELECT pg_is_in_recovery() AS standby,
 
 def lag_words(one: Mapping[str, Any]) -> str:
     """How far a site is behind."""
-    long = one["lag"] >= 2 * WAL_FILE and one["seconds"] >= LONG_BEHIND
+    long = one["lag"] >= 2 * WAL_FILE and one["seconds"] >= SITE_LAG_SECONDS
     return f"{format_size(one['lag'])}{' and ' + rough_span(one['seconds']) if long else ''} behind"
 
 
 def _is_behind(one: Mapping[str, Any]) -> bool:
-    least = 2 * WAL_FILE if one["seconds"] >= LONG_BEHIND else FAR_BEHIND
+    least = 2 * WAL_FILE if one["seconds"] >= SITE_LAG_SECONDS else STANDBY_LAG
     return bool(one["lag"] >= least)
 
 
 def source_problems(
     cluster: str, machine: str, facts: Mapping[str, Any], file: object, other: str
-) -> Iterator[Problem]:
+) -> Iterator[Finding]:
     """Those of a cluster that follows the `other` site, by the facts of its standby leader."""
     source = facts["source"]
     if facts["standby"] and not source:
-        yield Problem(
-            f"{cluster} no longer follows {other}: {machine} receives no WAL;"
-            f" `pgstead logs {file} {machine}` says why. If {other} is lost,"
+        yield Finding(
+            f"{cluster} no longer follows {other}: {machine} receives no WAL",
+            "source",
+            f"`pgstead logs {file} {machine}` says why. If {other} is lost,"
             f" `pgstead promote {file}` lets this site take writes",
-            f"{cluster} source",
+            cluster=cluster,
         )
     elif source and _is_behind(source) and not facts["delayed"]:
-        yield Problem(
-            f"{cluster} is {lag_words(source)} {other}; look for a slow network between the sites,"
-            f" or a slow disk or long queries on {machine}",
-            f"{cluster} source lag",
+        yield Finding(
+            f"{cluster} is {lag_words(source)} {other}",
+            "source_lag",
+            "look for a slow network between the sites, or a slow disk or long queries on"
+            f" {machine}",
+            key="source lag",
+            cluster=cluster,
         )
 
 
-def follower_problems(cluster: str, facts: Mapping[str, Any], other: str) -> Iterator[Problem]:
+def follower_problems(cluster: str, facts: Mapping[str, Any], other: str) -> Iterator[Finding]:
     """Those of the `other` site, which is to follow a cluster, by the facts of its primary."""
-    one, see = facts["follower"], f"see `pgstead status` of {other}"
+    one, hint = facts["follower"], f"see `pgstead status` of {other}"
     if not one:
         return
     if one["lost"]:
-        words = "cannot follow any more: the WAL that it needs is gone; destroy and recreate it"
+        words = "cannot follow any more: the WAL that it needs is gone"
+        hint = "destroy and recreate it"
     elif not one["active"]:
-        words = f"does not follow, and {format_size(one['lag'])} of WAL are kept for it; {see}"
+        words = f"does not follow, and {format_size(one['lag'])} of WAL are kept for it"
     elif _is_behind(one):
-        words = f"is {lag_words(one)}; {see}"
+        words = f"is {lag_words(one)}"
     else:
         return
-    yield Problem(f"the site {other} {words}", f"{cluster} follower")
+    yield Finding(f"the site {other} {words}", "follower", hint, cluster=cluster)

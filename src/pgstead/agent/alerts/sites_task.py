@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Any
 
-from pgstead.agent.alerts.findings import backup_findings, by_subject
+from pgstead.agent.alerts.machine_checks import backup_findings, by_subject
 from pgstead.agent.alerts.problems import ANY_FILE
 from pgstead.agent.alerts.sites import SITES_QUERY, follower_problems, source_problems
 from pgstead.agent.alerts.task import ClusterAlerts, keep_looking

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
+from pgstead.agent.alerts.finding import TAKEOVER, Finding
 from pgstead.agent.alerts.news import LEADERLESS, SUCCESSION
-from pgstead.agent.alerts.problems import NO_LEADER, Problem
+from pgstead.agent.alerts.problems import NO_LEADER
 from pgstead.agent.daemon.etcd import Etcd
 from pgstead.agent.daemon.member import LocalMember
 from pgstead.agent.failover.observation import EtcdView, etcd_view
@@ -15,26 +16,26 @@ from pgstead.agent.failover.succession import awaited_members, lacks_leader
 from pgstead.agent.failover.wal_reports import read_wal_reports
 
 
-def leaderless_problem(without_watchdog: Sequence[str], words: str = NO_LEADER) -> Problem:
+def leaderless_problem(without_watchdog: Sequence[str], words: str = NO_LEADER) -> Finding:
     """It names the members whose Patroni says `watchdog_failed`; their agents add the cause."""
     if without_watchdog:
         words += f": the watchdog does not work on {', '.join(without_watchdog)}"
-    return Problem(words, LEADERLESS)
+    return Finding(words, LEADERLESS)
 
 
-def waiting_problems(awaited: Sequence[str], file: object) -> list[str]:
+def waiting_problems(awaited: Sequence[str], file: object) -> list[Finding]:
     """For whom the cluster waits, and the two ways on; nothing if it waits for nobody."""
-    words = (
-        f"no member can be promoted: {awaited_words(awaited)}; bring"
-        f" {awaited[0] if len(awaited) == 1 else 'them'} back, or run `pgstead failover {file}`,"
-        " which shows what may be lost"
+    text = f"no member can be promoted: {awaited_words(awaited)}"
+    hint = (
+        f"bring {awaited[0] if len(awaited) == 1 else 'them'} back, or run"
+        f" `pgstead failover {file}`, which shows what may be lost"
     )
-    return [Problem(words, SUCCESSION)] if awaited else []
+    return [Finding(text, SUCCESSION, hint)] if awaited else []
 
 
-def takeover_problem(machine: str, reasons: Sequence[str]) -> Problem:
+def takeover_problem(machine: str, reasons: Sequence[str]) -> Finding:
     words = f"{machine} could not take over as the leader: {'; '.join(reasons)}"
-    return Problem(words, f"{machine} takeover")
+    return Finding(words, TAKEOVER, machine=machine)
 
 
 def read_view(member: LocalMember) -> EtcdView | None:

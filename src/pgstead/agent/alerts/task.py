@@ -15,7 +15,8 @@ from dataclasses import replace
 from typing import Any
 
 from pgstead.agent.alerts.delivery import Recipient
-from pgstead.agent.alerts.findings import (
+from pgstead.agent.alerts.finding import AGENT_CHECK, BACKUPS, TAKEOVER, Finding, about
+from pgstead.agent.alerts.machine_checks import (
     CAUSES,
     Seldom,
     machine_findings,
@@ -46,12 +47,9 @@ from pgstead.agent.alerts.problems import (
     NO_SERVER,
     NO_STANDBY,
     Filling,
-    Problem,
-    about,
-    is_checked,
-    lost_words,
+    lost_slot,
     rollback_ended,
-    rollback_words,
+    rollback_problem,
     uncopied_slots,
 )
 from pgstead.agent.alerts.succession import leaderless_problem, takeover_problem, waiting_problems
@@ -127,7 +125,7 @@ class _AgentAlerts:
 
     def tell(
         self,
-        problems: Sequence[str],
+        problems: Sequence[Finding],
         events: Mapping[str, Any],
         checked: set[str],
         *,
@@ -179,7 +177,7 @@ class ServerAlerts(_AgentAlerts):
             problems += problems_in(own if wrong else with_checked(own, self.me))
             problems += problems_in(leading)
             if leading is None:  # they cannot be seen yet, so they are not over
-                problems += (one for one in self.teller.lasting if " backups" in about(one))
+                problems += (one for one in self.teller.lasting if one.check == BACKUPS)
         self.teller.beat(leads=not wrong)
         self.tell(problems, events, {self.me})
         with suppress(OSError), open(f"{self.agent.folder}/{ALERT_TEST}", encoding="utf-8") as file:
@@ -304,8 +302,8 @@ class ClusterAlerts(_AgentAlerts):
             *self._agent_problems(),
         ]
         agents = {f"{one} agent" for one in self.members}
-        checked = {*probed, *agents, LEADERLESS, NO_STANDBY, NO_QUORUM, CUT_OFF, SUCCESSION}
-        self.tell(problems, self._events(), checked)
+        of_cluster = (LEADERLESS, NO_STANDBY.subject, NO_QUORUM, CUT_OFF, SUCCESSION)
+        self.tell(problems, self._events(), {*probed, *agents, *of_cluster})
         if ALERT_TEST_KEY in self.keys:
             self.teller.test(self.keys[ALERT_TEST_KEY].value, self.me, leads=leads)
         if self.teller.notes.tried != tried and self.me in present:  # another host may get through
@@ -347,14 +345,14 @@ class ClusterAlerts(_AgentAlerts):
         refuses = any(not probed[one].wrong for one, kind in self.kinds.items() if kind == "etcd")
         words = f"etcd cannot be used ({error})" if refuses else "etcd has no quorum"
         # That the other hosts answer again is no news while etcd still has no quorum.
-        told = [one for one in self.teller.lasting if about(one) == CUT_OFF]
+        told = [one for one in self.teller.lasting if one.subject == CUT_OFF]
         told = told if told and self.teller.notes.known[CUT_OFF].told else []
         problems = [
-            *(told or [Problem(f"{words}: no failover will happen", NO_QUORUM)]),
+            *(told or [Finding(f"{words}: no failover will happen", NO_QUORUM)]),
             *self._problems(probed, led=leads),
             # Only etcd has the agents' reports, so what they told of is not over.
-            *(one for one in self.teller.lasting if about(one).endswith((" agent", " takeover"))),
-            *(one for one in self.teller.lasting if about(one) == SUCCESSION and not leads),
+            *(one for one in self.teller.lasting if one.check in (AGENT_CHECK, TAKEOVER)),
+            *(one for one in self.teller.lasting if one.subject == SUCCESSION and not leads),
         ]
         self.tell(problems, self._events(), {*probed, LEADERLESS, NO_QUORUM})
 
@@ -368,7 +366,7 @@ class ClusterAlerts(_AgentAlerts):
         rest = {subject: one for subject, one in known.items() if subject != CUT_OFF and one.due}
         own = {CUT_OFF: known[CUT_OFF]} if CUT_OFF in known else {}
         self.teller.notes = replace(self.teller.notes, known=own)
-        self.tell([Problem(words, CUT_OFF)], {}, {CUT_OFF}, sees_all=False)
+        self.tell([Finding(words, CUT_OFF)], {}, {CUT_OFF}, sees_all=False)
         self.teller.notes = replace(self.teller.notes, known={**rest, **self.teller.notes.known})
 
     def _reports(self, machine: str) -> Mapping[str, Mapping[str, Any]]:
@@ -413,7 +411,7 @@ class ClusterAlerts(_AgentAlerts):
             with suppress(OSError):
                 self.etcd.write(delete=[MAINTENANCE_KEY], unchanged=unchanged)
 
-    def _problems(self, probed: Mapping[str, Probed], *, led: bool) -> Iterator[str]:
+    def _problems(self, probed: Mapping[str, Probed], *, led: bool) -> Iterator[Finding]:
         if not self.teller.recipient.listens:
             return
         resting, config = self._resting(), self._json("config")
@@ -427,7 +425,7 @@ class ClusterAlerts(_AgentAlerts):
             if machine not in resting and not follows:
                 yield from with_cause(machine, one.wrong, causes.get(machine, {}))
         if not any(probed[one].answers for one in self.members):
-            yield Problem(NO_SERVER, LEADERLESS)
+            yield Finding(NO_SERVER, LEADERLESS)
         elif not led:
             yield leaderless_problem([one for one in self.members if probed[one].watchdog_failed])
         if config.get("pause"):
@@ -444,34 +442,34 @@ class ClusterAlerts(_AgentAlerts):
         yield from self._found(config, away={*resting, *silent})
         # What was told of a machine before its maintenance is not over.
         told = {subject for subject, one in self.teller.notes.known.items() if one.told}
-        yield from (one for one in self.teller.lasting if about(one) in told.intersection(resting))
+        yield from (one for one in self.teller.lasting if one.subject in told.intersection(resting))
 
-    def _found(self, config: Mapping[str, Any], away: set[str]) -> Iterator[str]:
+    def _found(self, config: Mapping[str, Any], away: set[str]) -> Iterator[Finding]:
         """The problems in the members' findings. The checks of those `away` are out of date."""
         found = {machine: self._json(FINDING_KEYS + name) for machine, name in self.members.items()}
         leading, scope = self._json(LEADER_FINDINGS_KEY), self.agent.member.cluster
         for machine, one in found.items():
             current = machine not in away
-            yield from (each for each in problems_in(one) if current or not is_checked(each))
+            yield from (each for each in problems_in(one) if current or not each.in_server)
         yield from problems_in(leading)
         standbys = [one for machine, one in found.items() if machine != leading.get("machine")]
         if standbys:
             copied = {slot for one in standbys for slot in one.get("slots", ())}
             yield from uncopied_slots(set(leading.get("subscribers", ())) - copied, ANY_FILE)
         for slot, reason in (config.get(self.settings["lost_slots"]) or {}).items():
-            yield Problem(lost_words(slot, reason), f"{scope} slot {slot}")
+            yield lost_slot(scope, slot, reason)
         ways = {machine: one["rollback"] for machine, one in found.items() if one.get("rollback")}
         if why := rollback_ended(ways, time.time()):
             old = next(iter(ways.values()))["way"]["old"]
-            yield Problem(rollback_words(old, why), f"{scope} way back")
+            yield rollback_problem(scope, old, why)
 
-    def _waiting_problems(self) -> list[str]:
+    def _waiting_problems(self) -> list[Finding]:
         """For whom the cluster waits, as the first agent that says so."""
         reports = (self._reports(machine).get(SUCCESSION, {}) for machine in self.members)
         awaited = next((report["awaits"] for report in reports if report.get("awaits")), ())
         return [] if self._leader() else waiting_problems(awaited, ANY_FILE)
 
-    def _agent_problems(self) -> Iterator[str]:
+    def _agent_problems(self) -> Iterator[Finding]:
         resting = self._resting()
         for machine in self.members:
             reports = self._reports(machine)
@@ -483,8 +481,8 @@ class ClusterAlerts(_AgentAlerts):
             if reasons := takeover_problems(reports):
                 yield takeover_problem(machine, reasons)
             if not reports:
-                words = f"its agent does not run; see `pgstead logs {ANY_FILE} {machine} agent`"
-                yield Problem(f"{machine}: {words}", f"{machine} agent")
+                hint = f"see `pgstead logs {ANY_FILE} {machine} agent`"
+                yield Finding("its agent does not run", AGENT_CHECK, hint).on(machine)
             elif errors:
                 words = f"a task of its agent keeps failing ({'; '.join(errors)})"
-                yield Problem(f"{machine}: {words}", f"{machine} agent")
+                yield Finding(words, AGENT_CHECK).on(machine)

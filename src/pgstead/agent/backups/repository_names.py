@@ -14,8 +14,3 @@ IN_OTHER_REPOSITORY = " of the other repository"
 def backups_title(target: str, repository: str) -> str:
     """What messages call a target's backups. `repository` is empty where the stack has one."""
     return f"{target} in the {repository} repository" if repository else target
-
-
-def backups_subject(target: str, repository: str) -> str:
-    """How the subjects of their problems begin. Adding a second repository changes none."""
-    return f"{target} backups-{SECOND}" if repository == SECOND else f"{target} backups"

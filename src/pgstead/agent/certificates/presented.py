@@ -12,16 +12,14 @@ from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
 
-from pgstead.agent.alerts.problems import Problem
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.limits import CERTIFICATE_NOTICE
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 """Asks PostgreSQL or PgBouncer to begin TLS (PostgreSQL's manual, "Message Formats")."""
 
 CERTIFICATE_TIMES = re.compile(rb"(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z" * 2)
 """When a certificate begins and ends (RFC 5280, 4.1.2.5): years have four digits from 2050 on."""
-
-CERTIFICATE_NOTICE = 14 * 86400.0
-"""Seconds before its end from which a certificate is a problem. `up` renews it earlier."""
 
 
 class Validity(NamedTuple):
@@ -76,7 +74,7 @@ def _certificate_time(digits: bytes) -> float:
     return datetime.strptime(f"{text}+0000", "%Y%m%d%H%M%S%z").timestamp()
 
 
-def expiry_problems(found: Mapping[str, Validity], file: object) -> Iterator[Problem]:
+def expiry_problems(found: Mapping[str, Validity], file: object) -> Iterator[Finding]:
     """Certificates that expire soon or have expired; once for all that end on the same day."""
     now = time.time()
     alike: dict[tuple[str, bool], list[str]] = {}
@@ -86,8 +84,9 @@ def expiry_problems(found: Mapping[str, Validity], file: object) -> Iterator[Pro
             alike.setdefault((day, one.ends > now), []).append(machine)
     for (day, is_valid), machines in alike.items():
         words = f"expires on {day}" if is_valid else f"expired on {day}"
-        yield Problem(
-            f"{', '.join(machines)}: a certificate {words}; `pgstead up {file}` renews those that"
-            " pgstead issued",
-            f"certificate expires on {day}",  # also afterwards, since that does not resolve it
+        yield Finding(
+            f"{', '.join(machines)}: a certificate {words}",
+            "certificate",
+            f"`pgstead up {file}` renews those that pgstead issued",
+            key=f"certificate expires on {day}",  # also afterwards, since that does not resolve it
         )

@@ -16,7 +16,16 @@ from functools import partial
 from typing import Any
 
 from pgstead.agent.alerts.checks import CheckedServer, server_findings, sorts_differently
-from pgstead.agent.alerts.problems import ANY_FILE, Notice, disk_of, holders_problem
+from pgstead.agent.alerts.finding import BACKUPS, DISK, DOWN, NOTICE, UNCHECKED, Finding
+from pgstead.agent.alerts.limits import A_DAY, ETCD_SHARE, LATE_WAL
+from pgstead.agent.alerts.problems import (
+    ANY_FILE,
+    IS_PAUSED,
+    NO_STANDBY,
+    disk_of,
+    holders_problem,
+    shortages,
+)
 from pgstead.agent.alerts.queries import ServerReader
 from pgstead.agent.alerts.succession import (
     ask_awaited,
@@ -53,22 +62,22 @@ BACKUP_SECONDS = 10.0
 STATUS_SECONDS = 13.0
 """For all sections together, so that the command answers within 15 s."""
 
-FULL_DISK = 0.9
-LATE_WAL_SECONDS = 300
-DAY_SECONDS = 86400
-
 
 @dataclass
 class Section:
     """Rows of a table, and what is wrong."""
 
     rows: list[Sequence[str]] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)
+    problems: list[Finding] = field(default_factory=list)
+
+    def add(self, check: str, text: str, hint: str = "") -> None:
+        """Add a problem."""
+        self.problems.append(Finding(text, check, hint))
 
 
 def _ago(moment: float) -> str:
     seconds = max(0, int(time.time() - moment))
-    for size, unit in ((DAY_SECONDS, "days"), (3600, "h"), (60, "min")):
+    for size, unit in ((int(A_DAY), "days"), (3600, "h"), (60, "min")):
         if seconds >= 2 * size:
             return f"{seconds // size} {unit} ago"
     return f"{seconds} s ago"
@@ -107,17 +116,17 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
         unable = [name for name, one in told.items() if one.get("watchdog_failed")]
         found.problems.append(leaderless_problem(unable, "no member that answers is the leader"))
     elif len(leaders) > 1:
-        found.problems.append(f"several members take writes: {', '.join(leaders)}")
+        found.add("writers", f"several members take writes: {', '.join(leaders)}")
     elif follows and leader.get("replication_state") != "streaming":
-        found.problems.append(f"{leaders[0]} receives no WAL from the site that it follows")
+        found.add("source", f"{leaders[0]} receives no WAL from the site that it follows")
     elif card.strict and not (confirming or follows):
-        found.problems.append("no standby confirms writes, so commits wait")
+        found.add(NO_STANDBY.check, "no standby confirms writes, so commits wait")
     if any(one.get("pause") for one in told.values()):
-        found.problems.append("Patroni is paused, so there is no failover")
+        found.add(IS_PAUSED.check, "Patroni is paused, so there is no failover")
     for peer, said in pairs:
         if isinstance(said, Exception):
             found.rows.append((peer.name, card.where(peer), "-", "no answer"))
-            found.problems.append(f"Patroni of {peer.name} does not answer: {why_not(said)}")
+            found.add(DOWN, f"Patroni of {peer.name} does not answer: {why_not(said)}")
             continue
         leads = peer.name in leaders
         role = (
@@ -134,9 +143,9 @@ def members_section(card: Card, answers: Sequence[Mapping[str, Any] | Exception]
         role = role if running else "-"
         found.rows.append((peer.name, card.where(peer), role, state, timeline, lag))
         if not running:
-            found.problems.append(f"PostgreSQL of {peer.name} does not run: {state}")
+            found.add(DOWN, f"PostgreSQL of {peer.name} does not run: {state}")
         elif not leads and leader and peer.name not in streams:
-            found.problems.append(f"{peer.name} does not stream from the leader")
+            found.add(DOWN, f"{peer.name} does not stream from the leader")
     tags = {name: (one.get("tags") or {}).get(COLLATIONS_TAG) for name, one in told.items()}
     found.problems += [sorts_differently(one, ANY_FILE) for one in tags if tags[one] == DIFFERENT]
     return found
@@ -179,7 +188,7 @@ def _standalone(card: Card) -> Section:
     try:
         version = _sql(card, "postgres", "SHOW server_version")
     except OSError as error:
-        problem = f"PostgreSQL of {card.own.name} does not answer: {error}"
+        problem = Finding(f"PostgreSQL of {card.own.name} does not answer: {error}", DOWN)
         return Section([(*own, "no answer")], [problem])
     return Section([(*own, "running", f"version {version.split()[0]}")])
 
@@ -199,9 +208,8 @@ def _checks(card: Card) -> Section:
         return Section([(f"not checked: {error}",)])
     free = min((shutil.disk_usage(one).free for one in card.folders), default=None)
     found = server_findings(CheckedServer(card.own.name, facts, ANY_FILE, free))
-    notices = [one for one in found if isinstance(one, Notice)]
-    problems: list[str] = [one for one in found if one not in notices]
-    return Section([("note:", one) for one in notices], problems)
+    notes: list[Sequence[str]] = [("note:", one) for one in found if one.severity is NOTICE]
+    return Section(notes, [finding for finding in found if finding.severity is not NOTICE])
 
 
 def _etcd(card: Card) -> Section:
@@ -217,16 +225,16 @@ def _etcd(card: Card) -> Section:
         name, address = names.get(place, (place, ""))
         if isinstance(state, Exception):
             found.rows.append((name, address, "no answer"))
-            found.problems.append(f"{name} does not answer: {why_not(state)}")
+            found.add(DOWN, f"{name} does not answer: {why_not(state)}")
             continue
         serving += state.has_leader
         role = "leader" if state.leads else "follower" if state.has_leader else "no leader"
         found.rows.append((name, address, role, format_size(state.size)))
-        if state.size > FULL_DISK * state.quota > 0:
+        if state.size > ETCD_SHARE * state.quota > 0:
             used = f"{format_size(state.size)} of {format_size(state.quota)}"
-            found.problems.append(f"{name} uses {used}")
+            found.add("etcd_space", f"{name} uses {used}")
     if not serving:
-        found.problems.insert(0, "etcd has no quorum, so there is no failover")
+        found.problems.insert(0, Finding("etcd has no quorum, so there is no failover", "quorum"))
     return found
 
 
@@ -249,7 +257,7 @@ def _balancers(cards: list[Card]) -> Section:
         found.rows.append((peer.name, cards[0].where(peer), f"no answer: {why_not(said)}"))
         if peer.name in here or isinstance(said, ConnectionRefusedError):
             why = "" if peer.name in here else ": it is down, or has no leader to lead them to"
-            found.problems.append(f"{peer.name} takes no connections{why}")
+            found.add(DOWN, f"{peer.name} takes no connections{why}")
     return found
 
 
@@ -264,7 +272,7 @@ def balancer_section(peer: Peer, rows: Sequence[Mapping[str, str]]) -> Section:
             up = [name for name, row in used.items() if row["status"].startswith("UP")]
             parts.append(f"{what} to {', '.join(up) or 'no server'} ({sessions} open)")
             if proxy == "primary" and not up:
-                problems.append(f"{peer.name} has no server for writes")
+                problems.append(Finding(f"{peer.name} has no server for writes", DOWN))
     return Section([(peer.name, peer.address, "; ".join(parts))], problems)
 
 
@@ -294,27 +302,27 @@ def backups_section(survey: Mapping[str, Any], *, leads: bool) -> Section:
     found, stanza = Section(), survey["stanza"] or {}
     if error := survey["error"] or stanza.get("unreadable"):
         found.rows.append(("the repository is unavailable",))
-        found.problems.append(f"the backup repository is unavailable: {error}")
+        found.add(BACKUPS, f"the backup repository is unavailable: {error}")
     elif stanza["taken"]:
         newest = stanza["taken"][-1]
         made = f"the newest is {newest['label']}, {_ago(newest['end'])}"
         found.rows.append((f"{len(stanza['taken'])} in the repository; {made}",))
     else:
         found.rows.append(("none yet",))
-        found.problems.append("there is no backup yet")
-    if leads and survey["waiting_seconds"] > LATE_WAL_SECONDS:
+        found.add(BACKUPS, "there is no backup yet")
+    if leads and survey["waiting_seconds"] > LATE_WAL:
         since = _ago(time.time() - survey["waiting_seconds"])
-        found.problems.append(f"{survey['waiting']} WAL files are not archived, the oldest {since}")
+        found.add(BACKUPS, f"{survey['waiting']} WAL files are not archived, the oldest {since}")
     if any(one["end"] is None for one in survey["holes"]):
-        found.problems.append("the WAL archive has a gap after the newest backup")
+        found.add(BACKUPS, "the WAL archive has a gap after the newest backup")
     if survey["failed"]:
-        found.problems.append(f"the last backup failed: {survey['failed']['said']}")
+        found.add(BACKUPS, f"the last backup failed: {survey['failed']['said']}")
     if expiry := survey.get("expiry"):
-        found.problems.append(f"old backups cannot be removed: {expiry['said']}")
+        found.add(BACKUPS, f"old backups cannot be removed: {expiry['said']}")
     if skipped := survey.get("not_checked"):
         found.rows.append((f"not checked {_ago(skipped['at'])}: {skipped['said']}",))
     if survey["check"] and (not survey["check"]["ok"] or survey["check"].get("damaged")):
-        found.problems.append(f"the last check of a backup failed: {survey['check']['said']}")
+        found.add(BACKUPS, f"the last check of a backup failed: {survey['check']['said']}")
     return found
 
 
@@ -326,13 +334,14 @@ def _services(cards: list[Card]) -> Section:
             if service.state == RUNNING:
                 remarks.append(f"started {_ago(time.time() - service.uptime)}")
             elif service.is_disabled:
-                found.problems.append(
+                found.add(
+                    DOWN,
                     f"{unit} was stopped on purpose, as by `pgstead stop` or `pgstead maintenance`:"
-                    " ask before you start it"
+                    " ask before you start it",
                 )
             else:
                 see = f"see `pgstead-host logs {service.name}`"
-                found.problems.append(f"{card.own.name}: {service}; {see}")
+                found.add(DOWN, f"{card.own.name}: {service}", see)
             if service.restarts:
                 remarks.append(f"restarts: {service.restarts}")
             found.rows.append((service.name, service.state, unit, ", ".join(remarks)))
@@ -368,12 +377,14 @@ def _disks(cards: list[Card]) -> Section:
     for folder, disk in zip(folders, ask_all(os.statvfs, folders, ASK_SECONDS)):
         if isinstance(disk, Exception):
             found.rows.append((folder, why_not(disk)))
-            found.problems.append(f"cannot read {folder}: {why_not(disk)}")
+            found.add(DISK, f"cannot read {folder}: {why_not(disk)}")
             continue
         seen = disk_of(folder, disk)
         found.rows.append((folder, f"{seen.percent}% used", f"{format_size(seen.free)} free"))
         if seen.filling:
-            found.problems.append(f"the disk of {folder} is {seen.percent}% full")
+            found.add(DISK, f"the disk of {folder} is {seen.percent}% full")
+        else:  # it may have run out of inodes
+            found.problems += shortages([seen], None)
         if folder != "/":
             for old in (f"{glob.escape(folder)}.kept-*", f"{glob.escape(folder)}/*.kept-*"):
                 found.rows += [(one, "old data") for one in sorted(glob.glob(old))]
@@ -385,7 +396,7 @@ def _disks(cards: list[Card]) -> Section:
 def _events(card: Card) -> Section:
     """What this host's agent saw and did in the last day."""
     events = json.loads(read_text(card.files["events"]) or "[]")
-    recent = [one for one in events if time.time() - one["at"] < DAY_SECONDS]
+    recent = [one for one in events if time.time() - one["at"] < A_DAY]
     return Section([(_ago(one["at"]), one["text"]) for one in recent[-5:]])
 
 
@@ -441,7 +452,7 @@ def _rows_and_problems(title: str, look: Callable[[], Section]) -> tuple[object,
     try:
         section = look()
     except Exception as error:  # noqa: BLE001 - the other sections still count
-        section = Section([("unknown",)], [f"{title}: {why_not(error)}"])
+        section = Section([("unknown",)], [Finding(f"{title}: {why_not(error)}", UNCHECKED)])
     return section.rows, section.problems
 
 
@@ -451,7 +462,7 @@ def show_status(cards: list[Card]) -> int:
     print(f"Stack {cards[0].stack}, seen from {socket.gethostname()}", flush=True)
     questions = [partial(_rows_and_problems, title, look) for title, look in looks]
     for (title, _), answer in zip(looks, ask_isolated(questions, STATUS_SECONDS)):
-        late = f"{title}: no answer within {STATUS_SECONDS:g} s"
+        late = Finding(f"{title}: no answer within {STATUS_SECONDS:g} s", UNCHECKED)
         section = Section(*answer) if answer else Section([("unknown",)], [late])
         if section.rows:
             print("", title, *_table(section.rows), sep="\n", flush=True)

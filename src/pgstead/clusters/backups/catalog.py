@@ -8,10 +8,16 @@ from functools import partial
 from typing import Any, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.backups import backup_facts, backup_problems, backup_warnings
+from pgstead.agent.alerts.backups import (
+    backup_facts,
+    backup_finding,
+    backup_problems,
+    backup_warnings,
+)
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.backups.damaged_pages import DamagedFile
 from pgstead.agent.backups.listing import INFO_SECONDS
-from pgstead.agent.backups.repository_names import backups_subject, backups_title
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clusters.backups import calls, etcd_snapshots
 from pgstead.clusters.backups.full_wal import has_backups
 from pgstead.clusters.backups.repositories import repositories_of
@@ -23,7 +29,6 @@ from pgstead.clusters.backups.timelines import (
     timelines_of,
     window,
 )
-from pgstead.clusters.condition import Problem
 from pgstead.clusters.groups import EtcdCluster
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.servers import Servers, StackView, every_server, follows
@@ -312,26 +317,25 @@ def _best_first(target: Servers) -> Sequence[str]:
     return sorted(target.machines, key=lambda machine: machine != first)
 
 
-def condition(session: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def condition(session: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
     """How the backups are, a sentence for each target and repository, and what is wrong."""
     settings = session.stack.backup
     assert settings is not None  # noqa: S101 - the caller looked
     sentences: list[str] = []
-    problems: list[str] = []
+    problems: list[Finding] = []
     for target in servers(session):
         for found in _look_at_each(session, target, thorough=False):
             name = f"backups of {found.title}"
-            subject = backups_subject(found.target, found.repository)
+            problem = partial(backup_finding, found.target, found.repository)
             if found.error:
-                problems.append(Problem(found.error, subject))
+                problems.append(problem(found.error))
             elif found.follows:
                 earlier = f"; {restorable(found)}" if found.taken else ""
                 sentences.append(f"{name}: {NONE_WHILE_FOLLOWING}{earlier}")
             else:
                 sentences.append(f"{name}: {_in_words(found)}")
             problems += (
-                Problem(f"{name}: {words}", f"{subject} {what}")
-                for what, words in _wrong(found, settings)
+                problem(f"{name}: {words}", what) for what, words in _wrong(found, settings)
             )
     etcd = etcd_snapshots.condition(session, settings)
     return (*sentences, *etcd[0]), (*problems, *etcd[1])

@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 
-from pgstead.agent.backups.repository_names import backups_subject, backups_title
+from pgstead.agent.alerts.backups import backup_finding
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.backups.repository_names import backups_title
 from pgstead.clusters.backups.repositories import repositories_of
 from pgstead.clusters.backups.timelines import shown
-from pgstead.clusters.condition import Problem
 from pgstead.clusters.etcd.view import roles
 from pgstead.clusters.groups import EtcdCluster, Previous, group, never
 from pgstead.clusters.servers import StackView
@@ -164,26 +166,23 @@ def parse(text: str) -> tuple[Snapshot, ...]:
     )
 
 
-def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tuple[Problem, ...]]:
+def condition(session: StackView, settings: Backup) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
     """How the snapshots are, a sentence for each cluster, and what is wrong with them."""
     sentences: list[str] = []
-    problems: list[Problem] = []
+    problems: list[Finding] = []
     for cluster in clusters(session):
         for found in _look_at_each(session, cluster, None):
             name = f"backups of {backups_title(cluster.name, found.repository)}"
-            subject = backups_subject(cluster.name, found.repository)
+            problem = partial(backup_finding, cluster.name, found.repository)
             if found.error:
-                problems.append(Problem(found.error, subject))
+                problems.append(problem(found.error))
                 continue
             sentences.append(f"{name}: {_in_words(found)}")
             own = settings.of_each_repository().get(found.repository, settings)
-            problems += (
-                Problem(f"{name}: {words}", f"{subject} {what}")
-                for what, words in _wrong(found, own)
-            )
+            problems += (problem(f"{name}: {words}", what) for what, words in _wrong(found, own))
             if not (found.taken or found.failed) and _age(session, cluster) > FIRST:
                 words = "there is none, although etcd has data; `pgstead backup` shows why"
-                problems.append(Problem(f"{name}: {words}", f"{subject} late"))
+                problems.append(problem(f"{name}: {words}", "late"))
     return tuple(sentences), tuple(problems)
 
 

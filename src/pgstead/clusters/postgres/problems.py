@@ -8,7 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from pgstead.agent.alerts.problems import lost_words
+from pgstead.agent.alerts.finding import Finding
+from pgstead.agent.alerts.problems import lost_slot
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
 from pgstead.clusters.etcd.view import Previous
@@ -33,7 +34,7 @@ class Problems(NamedTuple):
     """
 
     shut_out: Mapping[str, str]
-    others: tuple[str, ...]
+    others: tuple[Finding, ...]
     late: tuple[str, ...] = ()
     lacks_settings: bool = False
 
@@ -71,36 +72,40 @@ def look(target: Target, previous: Previous) -> Problems:
 
 def _of_primary(target: Target, server: PostgresClient, previous: Previous) -> Problems:
     shut_out: dict[str, str] = {}
-    others: list[str] = []
+    others: list[Finding] = []
     with suppress(ClientError):
         earlier = partial(earlier_passwords, target, previous)
         shut_out.update(content.hindered(server, target.access, earlier))
-        others += obstacles.without_database(target.access, server.roles())
+        homeless = obstacles.without_database(target.access, server.roles())
+        others += (Finding(text, "role") for text in homeless)
     return Problems(shut_out, tuple(others))
 
 
 def _not_in_effect(
     target: Target, seen: Mapping[str, Configuration], given: Mapping[str, object] | None
-) -> Iterator[str]:
+) -> Iterator[Finding]:
     """Settings that servers were given and do not use, without pending changes."""
     for key, has in content.in_use(seen, target.parameters, given, target.own_parameters):
         name = key.removeprefix(content.runs_key(""))
         if key == content.REFUSED and has != content.NONE:
-            yield f"PostgreSQL refuses a part of its configuration: {has}"
+            yield Finding(f"PostgreSQL refuses a part of its configuration: {has}", "settings")
         elif key != content.REFUSED and has != str(target.parameters[name]):
-            yield f"{name} is {has}, not {target.parameters[name]} as the stack file says"
+            text = f"{name} is {has}, not {target.parameters[name]} as the stack file says"
+            yield Finding(text, "settings")
 
 
-def _unsafe(target: Target, previous: Previous) -> list[str]:
+def _unsafe(target: Target, previous: Previous) -> list[Finding]:
     """Slots that a failover would lose, and those that are lost."""
     if target.scope is None or not target.logical:
         return []
     found = slots.look(replace(target.scope, previous=previous))
     lost = lost_slots.noted(found.config)
     return [
-        *(lost_words(name, reason) for name, reason in lost.items()),
+        *(lost_slot(target.scope.name, name, reason) for name, reason in lost.items()),
         *(
-            f"replication slot {name} is not safe from a failover yet: run `pgstead up`"
+            Finding(
+                f"replication slot {name} is not safe from a failover yet: run `pgstead up`", "slot"
+            )
             for name in found.unsafe
             if name not in lost
         ),

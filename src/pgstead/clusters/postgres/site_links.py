@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from pgstead.agent.alerts.problems import Problem
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.sites import (
     SITES_QUERY,
     follower_problems,
@@ -51,7 +51,7 @@ class SiteLink:
 
 def look(
     groups: Groups, view: ClusterView | None, file: Path
-) -> tuple[tuple[SiteLink, ...], tuple[str, ...]]:
+) -> tuple[tuple[SiteLink, ...], tuple[Finding, ...]]:
     """The link to the other site, if there is one, and its problems.
 
     A leader that does not answer gives none: that is told elsewhere.
@@ -89,7 +89,7 @@ def _with_lag(link: SiteLink, said: Mapping[str, Any]) -> SiteLink:
 
 def _not_one_writer(
     scope: PatroniScope, other: OtherSite, file: Path, *, follows: bool
-) -> Iterator[Problem]:
+) -> Iterator[Finding]:
     """The problem if both sites take writes, or neither, as the other's servers say."""
     role = scope.access.superuser
 
@@ -102,14 +102,16 @@ def _not_one_writer(
     answers = together(writes, {host: host for host in other.hosts})
     writer = next((host for host, one in answers.items() if one), None)
     if writer and not follows:
-        yield Problem(
-            f"two sites take writes: {scope.name}, and {other.name} at {writer}; run"
-            " `pgstead promote` with the stack file of the one that is to lead",
-            f"{scope.name} writers",
+        yield Finding(
+            f"two sites take writes: {scope.name}, and {other.name} at {writer}",
+            "writers",
+            "run `pgstead promote` with the stack file of the one that is to lead",
+            cluster=scope.name,
         )
     elif follows and all(one is False for one in answers.values()):
-        yield Problem(
-            f"no site takes writes: the servers of {other.name} are standbys, too;"
-            f" `pgstead promote {file}` lets {scope.name} lead",
-            f"{scope.name} writers",
+        yield Finding(
+            f"no site takes writes: the servers of {other.name} are standbys, too",
+            "writers",
+            f"`pgstead promote {file}` lets {scope.name} lead",
+            cluster=scope.name,
         )

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from pgstead import agent
-from pgstead.agent.alerts.problems import Notice
+from pgstead.agent.alerts.finding import NOTICE, UNCHECKED, Finding
 from pgstead.clients.etcd import EtcdClient
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters.backups.full_wal import has_backups
@@ -144,7 +144,7 @@ def ask(
 
 def answers(
     asked: Asked, running: Collection[str]
-) -> tuple[dict[str, tuple[Program, ...]], tuple[Notice, ...]]:
+) -> tuple[dict[str, tuple[Program, ...]], tuple[Finding, ...]]:
     """The programs by machine, and what could not be checked on those that are `running`.
 
     Other machines are not waited for.
@@ -161,7 +161,11 @@ def answers(
         if why and name in running:
             unchecked.setdefault(why, []).append(name)
     return found, tuple(
-        Notice(f"the versions on {', '.join(names)} were not checked: {why}", "unchecked versions")
+        Finding(
+            f"the versions on {', '.join(names)} were not checked: {why}",
+            UNCHECKED,
+            severity=NOTICE,
+        )
         for why, names in unchecked.items()
     )
 

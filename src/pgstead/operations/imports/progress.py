@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from pgstead.agent.alerts.problems import Problem
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.common.units import format_size, some
 from pgstead.clusters.imports import catalog, fence, replication, roles
 from pgstead.clusters.imports.sides import Database, ServerError, literal
@@ -44,12 +44,12 @@ _INTERRUPTED = {
 
 
 def progress(session: Session) -> tuple[str, ...]:
-    """Sentences; those that need the user are a `Problem`."""
+    """Sentences; those that need the user are a `Finding`."""
     record = Record.read(session)
     if record is None:
         return ()
     if record.stage not in (Stage.COPYING, Stage.MOVED):
-        interrupted = Problem(f"import: {_INTERRUPTED[record.stage]}", "import")
+        interrupted = Finding(f"import: {_INTERRUPTED[record.stage]}", "import")
         return (interrupted if session.is_idle else "import: the sides are being changed",)
     try:
         ends = Ends(session, None, Patience(ANSWER_SECONDS, work=True))
@@ -62,11 +62,11 @@ def progress(session: Session) -> tuple[str, ...]:
             lines = [line for one in record.databases for line in _of(ends, source, one)]
         return (*lines, *_passwords(ends, record))
     except PgsteadError as error:
-        return (Problem(f"import: {error.message}", "import source"),)
+        return (Finding(f"import: {error.message}", "import"),)
 
 
 def _after_cut_over(ends: Ends, record: Record) -> list[str]:
-    """None of these is a `Problem`: the stack serves, and its user may not mean to return."""
+    """None of these is a `Finding`: the stack serves, and its user may not mean to return."""
     found = [f"there may be no way back: {reason}" for reason in record.no_way_back]
     found += (*_of_closed_source(ends, record), *_since_cut_over(ends, record))
     but = ", but see the next lines" if found else ""
@@ -122,38 +122,40 @@ def _new_tables(ends: Ends, one: Moving) -> list[str]:
 
 
 def _of(ends: Ends, source: Database, one: Moving) -> Iterator[str]:
-    title, about = f"import of {one.source}", f"import {one.own}"
+    title = f"import of {one.source}"
     slot = replication.slot(source, one.own) if one.follows else None
     keeps = f"; the source keeps {format_size(slot.kept)} of WAL for it" if slot else ""
     if not one.copied and ends.session.is_idle:
         ways = "`pgstead import` continues it, and `pgstead import --back` undoes it"
-        yield Problem(f"{title} was interrupted{keeps}: {ways}", about)
+        yield Finding(f"{title} was interrupted{keeps}: {ways}", "import")
     elif not one.copied:
         yield f"{title}: copying{_share(ends, source, one)}"
     elif new := _new_tables(ends, one):
-        yield Problem(
+        yield Finding(
             f"{title} lacks the source's new tables {some(new)}{keeps}: `pgstead import` copies it"
             " again",
-            about,
+            "import",
         )
     elif not one.follows:
         yield f"{title}: copied; `pgstead import --cut-over` copies what has changed since"
     elif slot is None or slot.lost:
-        yield Problem(f"{title} has lost its slot: `pgstead import` copies it again", about)
+        yield Finding(f"{title} has lost its slot: `pgstead import` copies it again", "import")
     elif not _has_leader(ends):
-        yield Problem(
+        yield Finding(
             f"{title} waits for the stack to have a leader{keeps}; `pgstead import --back` frees"
             " the source",
-            about,
+            "import",
         )
     elif ends.session.is_idle and not _is_read(source, one):
-        yield Problem(
+        yield Finding(
             f"{title} has stalled{keeps}: `pgstead import` repairs it or says why not, and"
             " `pgstead import --back` frees the source",
-            about,
+            "import",
         )
     elif slot.behind > FAR_BEHIND:
-        yield Problem(f"{title} is {format_size(slot.behind)} behind{keeps}: watch its disk", about)
+        yield Finding(
+            f"{title} is {format_size(slot.behind)} behind{keeps}: watch its disk", "import"
+        )
     else:
         yield f"{title}: following, {format_size(slot.behind)} behind{keeps}"
 

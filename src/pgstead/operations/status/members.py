@@ -45,6 +45,7 @@ _TIMEOUT_SECONDS = 2.0
 """A question that took so long to fail has timed out; a refusal comes at once."""
 
 SILENT = "does not answer"
+_POOLER_IS_SILENT = "its connection pooler does not answer"
 SHUT_OUT = "allow_from shuts this computer out"
 STOPPED = "stopped"
 MAINTENANCE = "in maintenance"
@@ -117,6 +118,7 @@ def _patroni(machine: Machine, member: PatroniMember, view: ClusterView | None) 
         host_port(member.address, member.port),
         lag=seen.lag if seen else None,
         timeline=seen.timeline if seen else None,
+        is_silent=not (seen or own),
         pending_restart=bool(seen and seen.pending_restart),
         healthy=bool(seen and seen.serves),
         reason="it does not stream" if seen and seen.state == "running" and not seen.serves else "",
@@ -128,7 +130,7 @@ def _balancer(
     machine: Machine, member: LoadBalancer, view: StackView, leader: str = "leader"
 ) -> MemberStatus:
     """A load balancer; where its `allow_from` shuts us out, it is asked on its machine."""
-    state, healthy, up, pools = "running", True, 0, None
+    state, healthy, is_silent, up, pools = "running", True, False, 0, None
     closed = balancer.shut_out(member) is not None
     if member.statistics_port:
         proxy = HaproxyClient(member.address, member.statistics_port, member.operator)
@@ -138,7 +140,7 @@ def _balancer(
             servers = balancer.servers(view.platform, machine.name) if member.allow_from else ()
             closed = closed or bool(servers)
         up = sum(server.up for server in servers if server.proxy == PRIMARY)
-        healthy = up == 1
+        healthy, is_silent = up == 1, not servers
         state = (
             f"to the {leader}" if healthy else f"{up} servers take writes" if servers else SILENT
         )
@@ -149,7 +151,7 @@ def _balancer(
             state = f"{state}; {pools}"
         except ClientError:
             if not closed:
-                state, healthy = "its connection pooler does not answer", False
+                state, healthy, is_silent = _POOLER_IS_SILENT, False, True
     if closed and healthy:
         state = f"{state}; {SHUT_OUT}"
     address = host_port(member.address, member.port)
@@ -161,6 +163,7 @@ def _balancer(
         healthy=healthy,
         reason=SHUT_OUT if closed and not healthy else "",
         primaries=up,
+        is_silent=is_silent,
         pools=pools,
     )
 
@@ -175,7 +178,7 @@ def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
             pools = pgbouncer.pools(login)
             state = f"{state}; {pools}"
         except ClientError:
-            state, healthy = "its connection pooler does not answer", False
+            state, healthy = _POOLER_IS_SILENT, False
     return MemberStatus(
         machine.name,
         "standalone",
@@ -183,6 +186,7 @@ def _standalone(machine: Machine, member: StandaloneServer) -> MemberStatus:
         host_port(member.address, member.port),
         healthy=healthy,
         pools=pools,
+        is_silent=not healthy,
     )
 
 
@@ -197,7 +201,7 @@ def silent_member(machine: Machine) -> MemberStatus:
             roles.get(type(member), "standalone"),
             host_port(member.address, member.port),
         )
-    return MemberStatus(machine.name, role, SILENT, address, healthy=False)
+    return MemberStatus(machine.name, role, SILENT, address, healthy=False, is_silent=True)
 
 
 def with_power(
@@ -231,6 +235,6 @@ def with_cause(seen: MemberStatus, down: services.Down, waited: float) -> Member
     if down:  # a service that keeps failing has no process most of the time
         state = SILENT if seen.state == STOPPED else seen.state
         return replace(seen, state=state, reason=services.in_words(down), services_down=down)
-    if SILENT in seen.state and not seen.reason and waited >= _TIMEOUT_SECONDS:
+    if seen.is_silent and not seen.reason and waited >= _TIMEOUT_SECONDS:
         return replace(seen, reason=f"no answer within {waited:.0f} s")
     return seen

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from pgstead import deadline
+from pgstead.agent.alerts.finding import Finding
 from pgstead.engine.state.lock import Holder, holder_of
 from pgstead.errors import PgsteadError, SpecError
 from pgstead.operations.results import Status
@@ -240,8 +241,8 @@ class Watcher:
         seen = status(opened.session, conditions=False, earlier=earlier)
         opened.usable = True
         if opened.mistake:
-            words = f"the stack file has a mistake; {opened.mistake.message}"
-            seen = replace(seen, problems=(*seen.problems, words))
+            mistake = Finding("the stack file has a mistake", "stack_file", opened.mistake.message)
+            seen = replace(seen, problems=(*seen.problems, mistake))
         opened.complete(changing, seen)  # not before: it would delay the first look
         return Look(
             number,

@@ -13,11 +13,12 @@ from pgstead.agent.alerts.checks import (
     pooler_findings,
     server_findings,
 )
+from pgstead.agent.alerts.finding import DOWN, STACK_STOPPED, UNCHECKED, Finding, as_finding
 from pgstead.agent.alerts.problems import IS_PAUSED, NO_STANDBY
 from pgstead.agent.alerts.succession import leaderless_problem
 from pgstead.agent.services.states import next_step
 from pgstead.clients.patroni import ClusterView
-from pgstead.clusters.condition import Condition, Problem, about
+from pgstead.clusters.condition import Condition
 from pgstead.clusters.groups import group, status_of
 from pgstead.clusters.postgres.checks import Answers
 from pgstead.clusters.servers import StackView
@@ -49,22 +50,22 @@ def stack_problems(
     members: tuple[MemberStatus, ...],
     trouble: str,
     without_watchdog: Sequence[str],
-) -> Iterable[str]:
+) -> Iterable[Finding]:
     if all(member.state == STOPPED for member in members):
-        yield Problem(f"the stack is stopped; start it with `pgstead start {view.file}`", WHOLE)
+        hint = f"start it with `pgstead start {view.file}`"
+        yield Finding("the stack is stopped", STACK_STOPPED, hint, key=WHOLE)
         return
     if trouble:
-        yield Problem(f"{trouble}; `pgstead up {view.file}` repairs this", "platform")
+        yield Finding(trouble, "platform", f"`pgstead up {view.file}` repairs this")
     missing = {member.machine: member.reason for member in members if member.state == NO_DISK}
-    yield from (Problem(text, first) for first, text in disk_problems(missing).items())
+    yield from disk_problems(missing).values()
     stranded = _without_quorum(view.machines, members)
     for member in members:
         if not member.healthy and member.state != NO_DISK:
             why = member.reason or (NO_QUORUM if member.machine in stranded else "")
-            reason = f" ({why})" if why else ""
-            if member.services_down:
-                reason += f"; {next_step(member.services_down, view.file, member.machine)}"
-            yield Problem(f"{member.machine}: {member.state}{reason}", member.machine)
+            text, down = f"{member.state} ({why})" if why else member.state, member.services_down
+            hint = next_step(down, view.file, member.machine) if down else ""
+            yield Finding(text, DOWN, hint, key="").on(member.machine)
     yield from alike(members, lambda member, seen: seen.troubles(healthy=member.healthy))
     if patroni is None:
         return
@@ -112,21 +113,21 @@ def _without_quorum(machines: Iterable[Machine], seen: Iterable[MemberStatus]) -
 
 
 def alike(
-    members: Iterable[MemberStatus], troubles: Callable[[MemberStatus, Condition], Iterable[str]]
-) -> Iterable[str]:
-    """The problems of disks, memory and servers; only once for machines that share a disk."""
-    affected: dict[str, list[str]] = {}
+    members: Iterable[MemberStatus],
+    troubles: Callable[[MemberStatus, Condition], Iterable[Finding]],
+) -> Iterable[Finding]:
+    """The findings about disks, memory and servers; only once for machines that share a disk."""
+    affected: dict[Finding, list[str]] = {}
     for member in members:
         if member.condition and member.state not in (STOPPED, NO_DISK):
             for trouble in troubles(member, member.condition):
-                affected.setdefault(trouble, []).append(member.machine)
-    for trouble, machines in affected.items():
-        yield Problem(f"{', '.join(machines)}: {trouble}", f"{machines[0]} {about(trouble)}")
+                affected.setdefault(as_finding(trouble), []).append(member.machine)
+    return (trouble.on(*machines) for trouble, machines in affected.items())
 
 
-def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> list[Problem]:
+def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> list[Finding]:
     """The problems and notices of the servers that gave these `answers`, and of the poolers."""
-    findings: list[Problem] = []
+    findings: list[Finding] = []
     for member in members:
         name, facts = member.machine, answers.get(member.machine)
         if isinstance(facts, str):
@@ -140,15 +141,15 @@ def checked(members: Iterable[MemberStatus], answers: Answers, file: Path) -> li
     return findings
 
 
-def unanswered_problems(parts: Mapping[str, Question[Any] | None]) -> tuple[Problem, ...]:
+def unanswered_problems(parts: Mapping[str, Question[Any] | None]) -> tuple[Finding, ...]:
     """A problem for each of these questions that was asked, and is not answered in time."""
     return tuple(
         unchecked_problem(what) for what, part in parts.items() if part and not part.is_answered()
     )
 
 
-def unchecked_problem(what: str) -> Problem:
-    return Problem(f"{what} could not be checked: no answer in time", f"unchecked {what}")
+def unchecked_problem(what: str) -> Finding:
+    return Finding(f"{what} could not be checked: no answer in time", UNCHECKED)
 
 
 def writes_are_waiting(

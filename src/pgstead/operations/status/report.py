@@ -11,14 +11,12 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from pgstead import deadline
-from pgstead.agent.alerts.checks import (
-    shown_name,
-)
+from pgstead.agent.alerts.checks import shown_name
+from pgstead.agent.alerts.finding import DOWN, PASSWORD, PROBLEM, STACK_STOPPED, UNCHECKED, Finding
 from pgstead.agent.alerts.news import LEADERLESS
-from pgstead.agent.alerts.problems import CHECKS, Notice
 from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.clusters import virtual_ip
-from pgstead.clusters.condition import Problem, about
+from pgstead.clusters.condition import Condition
 from pgstead.clusters.groups import Groups, those_made, was_made
 from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.clusters.postgres import problems as postgres_problems
@@ -29,23 +27,15 @@ from pgstead.clusters.servers import StackSummary, StackView
 from pgstead.clusters.upgrades import versions
 from pgstead.deadline import Question
 from pgstead.machine import Machine
-from pgstead.membership import (
-    LoadBalancer,
-    StandaloneServer,
-)
+from pgstead.membership import LoadBalancer, StandaloneServer
 from pgstead.operations import agents
 from pgstead.operations.journal import Unreadable
 from pgstead.operations.results import STANDBY_LEADER, MemberStatus, Status
 from pgstead.operations.session import Session, state_is_silent
 from pgstead.operations.status import sentinel_events
-from pgstead.operations.status.members import (
-    AWAY,
-    HOST_IS_LATE,
-    MAINTENANCE,
-    STOPPED,
-)
+from pgstead.operations.status.members import AWAY, HOST_IS_LATE, MAINTENANCE, STOPPED
 from pgstead.operations.status.problems import (
-    WHOLE,
+    alike,
     checked,
     unanswered_problems,
     unchecked_problem,
@@ -90,9 +80,8 @@ def _status(
     patroni = ask_patroni(session.machines)
     own = ask("the state", lambda: tuple(_state_problems(session)))
     events = ask("the sentinel's events", partial(sentinel_events.events, session, SHOWN_EVENTS))
-    server_facts = cut_off = agent_reports = importing = sites = upgrade = settings = alerts = (
-        installed
-    ) = None
+    server_facts = cut_off = importing = sites = settings = None
+    reported = upgrade = alerts = installed = None
     if real:
         server_facts = ask("the servers' checks", partial(readers.read, groups, previous))
         cut_off = ask("the sentinel", partial(sentinel_events.without_etcd, session))
@@ -103,7 +92,7 @@ def _status(
         )
         settings = ask("roles and settings", partial(_settings_problems, session, groups))
     if conditions:
-        agent_reports = ask("the agents", partial(agents.look, session))
+        reported = ask("the agents", partial(agents.look, session))
         upgrade = ask("the way back from the upgrade", partial(_upgrade_progress, session, groups))
         alerts = ask("the alerts", partial(_alerts, session))
         installed = Question(partial(_ask_versions, session))
@@ -118,10 +107,10 @@ def _status(
     )
     running = [member.machine for member in seen.members if member.healthy]
     of_settings = () if conditions else _why_nobody_leads(session, groups, seen)
-    findings: list[Problem] = []
+    findings = list(alike(seen.members, _disk_warnings)) if conditions else []
     if server_facts:
         answers = readers.again(server_facts.answer_or({}), groups, previous, running)
-        findings = checked(seen.members, answers, session.file)
+        findings += checked(seen.members, answers, session.file)
     if settings:
         of_settings, late = settings.answer_or(((), ()))
         findings += _late_servers(
@@ -132,7 +121,6 @@ def _status(
     sending, unsent = alerts.answer_or(("", ())) if alerts else ("", ())
     links, of_sites = sites.answer_or(((), ())) if sites else ((), ())
     imports = importing.answer_or(()) if importing else ()
-    stuck = (line for line in imports if isinstance(line, Problem))
     virtual_ips, misplaced = _virtual_ips(holders, seen, session.file)
     lasting = (
         *of_sites,
@@ -141,8 +129,11 @@ def _status(
         *of_settings,
         *seen.overdue,
         *unsent,
+        *misplaced,
+        *(line for line in imports if isinstance(line, Finding)),
+        *seen.unanswered,
+        *unanswered_problems(parts),
     )
-    lasting += (*misplaced, *stuck, *seen.unanswered, *unanswered_problems(parts))
     programs, unchecked = versions.answers(installed.answer_or({}) if installed else {}, running)
     awaited = _awaited(seen, succession, earlier)
     report = Status(
@@ -158,15 +149,20 @@ def _status(
         writes_wait.answer_or(late=False),
         upgrade.answer_or(()) if upgrade else (),
         _postgresql_versions(programs),
-        notices=(*(finding for finding in findings if isinstance(finding, Notice)), *unchecked),
+        notices=(*(found for found in findings if found.severity is not PROBLEM), *unchecked),
         sites=links,
-        imports=tuple(line for line in imports if not isinstance(line, Problem)),
+        imports=tuple(line for line in imports if not isinstance(line, Finding)),
         awaited=awaited,
         virtual_ips=virtual_ips,
     )
-    if agent_reports and agent_reports.is_answered():
-        report = _with_agents(session, report, agent_reports.answer(), began)
+    if reported and reported.is_answered():
+        report = _with_agents(session, report, reported.answer(), began)
     return report if earlier is None else _with_earlier(report, earlier)
+
+
+def _disk_warnings(_: MemberStatus, found: Condition) -> Iterable[Finding]:
+    """The warnings that alerts send too, unless a disk is a problem already."""
+    return () if any(disk.trouble for disk in found.disks) else found.warnings()
 
 
 class _CreatedStack(NamedTuple):
@@ -198,6 +194,10 @@ def _as_created(session: Session) -> StackView:
     )
 
 
+def _is_down(problem: Finding, machines: Collection[str]) -> bool:
+    return problem.check == DOWN and problem.machine in machines
+
+
 def _with_maintenance(seen: Seen, machines: Mapping[str, str]) -> Seen:
     """Mark the machines in maintenance, and drop their problems: their host has one instead."""
     off = {
@@ -211,7 +211,7 @@ def _with_maintenance(seen: Seen, machines: Mapping[str, str]) -> Seen:
         else member
         for member in seen.members
     )
-    others = tuple(problem for problem in seen.problems if about(problem) not in off)
+    others = tuple(problem for problem in seen.problems if not _is_down(problem, off))
     return replace(seen, members=members, problems=others)
 
 
@@ -221,9 +221,9 @@ def _with_uncreated(seen: Seen, session: Session) -> Seen:
         return seen
     recorded = session.state.recorded()
     new = {member.machine for member in seen.members if f"machine.{member.machine}" not in recorded}
-    words = f"not created yet; `pgstead up {session.file}` does that"
+    uncreated = Finding("not created yet", DOWN, f"`pgstead up {session.file}` does that", key="")
     problems = (
-        Problem(f"{about(problem)}: {words}", about(problem)) if about(problem) in new else problem
+        uncreated.on(problem.machine) if _is_down(problem, new) else problem
         for problem in seen.problems
     )
     return replace(seen, problems=tuple(problems))
@@ -285,9 +285,9 @@ def _with_earlier(now: Status, earlier: Status) -> Status:
 
 def _virtual_ips(
     holders: virtual_ip.Holders, seen: Seen, file: Path
-) -> tuple[tuple[virtual_ip.VirtualIp, ...], tuple[str, ...]]:
+) -> tuple[tuple[virtual_ip.VirtualIp, ...], tuple[Finding, ...]]:
     """The holders of each virtual IP, and their problems. A stopped stack has neither."""
-    if WHOLE in map(about, seen.problems):
+    if seen.has(STACK_STOPPED):
         return (), ()
     addresses = holders.answer(
         {member.machine: member.host for member in seen.members if member.host},
@@ -298,73 +298,72 @@ def _virtual_ips(
     return addresses, (*virtual_ip.problems(addresses), *holders.keepalived_problems(healthy, file))
 
 
-def _failing(found: Iterable[Problem], wrong: Iterable[str]) -> list[Problem]:
-    """The problems among the findings, without those that the settings' check reports too."""
-    told = set(map(about, wrong))  # a role of the stack file, whose password `up` repairs
-    return [
-        finding
-        for finding in found
-        if not isinstance(finding, Notice) and about(finding).split(" ", 2)[-1] not in told
-    ]
+def _failing(findings: Iterable[Finding], of_settings: Iterable[Finding]) -> list[Finding]:
+    """The problems among the findings, without the passwords that `up` repairs anyway."""
+    repaired = {problem.key for problem in of_settings if problem.check == PASSWORD}
+    return [found for found in findings if found.severity is PROBLEM and found.key not in repaired]
 
 
-def _late_servers(machines: Iterable[str], found: Iterable[Problem], file: Path) -> list[Problem]:
+def _late_servers(
+    machines: Iterable[str], findings: Iterable[Finding], file: Path
+) -> list[Finding]:
     """Problems of running servers that hang in a query, unless their checks failed too."""
-    told = set(map(about, found))
-    return [
-        Problem(
-            f"{name}: PostgreSQL runs, but did not answer a query in time; see"
-            f" `pgstead logs {file} {name}`",
-            f"{name} {CHECKS}",
+    failed = {finding.subject for finding in findings}
+    text = "PostgreSQL runs, but did not answer a query in time"
+    late = (
+        Finding(text, UNCHECKED, f"see `pgstead logs {file} {name}`", key="").on(
+            name, in_server=True
         )
         for name in machines
-        if f"{name} {CHECKS}" not in told
-    ]
+    )
+    return [problem for problem in late if problem.subject not in failed]
 
 
 def _awaited(
     seen: Seen, succession: Question[tuple[str, ...]] | None, earlier: Status | None
 ) -> tuple[str, ...]:
     """The members that a cluster without a leader waits for."""
-    if LEADERLESS not in map(about, seen.problems):
+    if not seen.has(LEADERLESS):
         return ()
     return succession.answer_or(()) if succession else earlier.awaited if earlier else ()
 
 
 def _cut_off_sentinels(
     reasons: Mapping[str, str], members: Collection[MemberStatus], file: Path
-) -> Iterable[Problem]:
+) -> Iterable[Finding]:
     """Sentinels that cannot use etcd although all members are healthy, etcd's among them."""
     for name, reason in reasons.items() if all(member.healthy for member in members) else ():
         words = f"{name} runs, but cannot use etcd, so it would replace no leader: {reason}"
-        yield Problem(f"{words}; see `pgstead plan {file}`", f"{name} etcd")
+        yield Finding(words, "sentinel", f"see `pgstead plan {file}`", machine=name)
 
 
-def _state_problems(session: Session) -> Iterable[str]:
+def _state_problems(session: Session) -> Iterable[Finding]:
     """Problems that only the state knows."""
     for host, noted in session.state.maintenance().items():
-        yield (
-            f"host {host} is in maintenance since {noted['since']}; when it is done, run"
-            f" `pgstead maintenance {session.file} {host} --end`"
-        )
-    yield from session.ownership.copy_warnings
+        text = f"host {host} is in maintenance since {noted['since']}"
+        hint = f"when it is done, run `pgstead maintenance {session.file} {host} --end`"
+        yield Finding(text, "maintenance", hint)
+    yield from (Finding(text, "state") for text in session.ownership.copy_warnings)
     if session.journal.has_damage and session.is_idle:
-        yield f"a killed drill left something broken; `pgstead up {session.file}` repairs it"
+        hint = f"`pgstead up {session.file}` repairs it"
+        yield Finding("a killed drill left something broken", "drill", hint)
     for refused in session.journal.unfinished.values():
         if isinstance(refused, Unreadable) or session.is_idle:
-            yield f"{refused.message}; {refused.hint}"
+            yield Finding(refused.message, "unfinished", refused.hint or "")
     if session.journal.filling.exists() and session.is_idle:
         words = f"{session.stack.name} does not have all of its data from the backups yet"
-        yield f"{words}; `pgstead restore {session.file}` brings it"
+        yield Finding(words, "unfinished", f"`pgstead restore {session.file}` brings it")
 
 
-def _settings_problems(session: Session, groups: Groups) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _settings_problems(
+    session: Session, groups: Groups
+) -> tuple[tuple[Finding, ...], tuple[str, ...]]:
     """Roles that are shut out, refused settings, and lost slots.
 
     It also gives the machines whose server did not answer in time.
     """
     previous = session.materials.server_passwords
-    problems: list[str] = []
+    problems: list[Finding] = []
     late: list[str] = []
     asked = {
         address: Question(partial(postgres_problems.look, target, previous))
@@ -378,31 +377,35 @@ def _settings_problems(session: Session, groups: Groups) -> tuple[tuple[str, ...
             problems.append(
                 unchecked_problem(f"the settings and slots of {address.partition('.')[2]}")
             )
-    return (*problems, *session.journal.lost_slots), tuple(late)
+    problems += (Finding(text, "slot") for text in session.journal.lost_slots)
+    return tuple(problems), tuple(late)
 
 
-def _why_nobody_leads(session: Session, groups: Groups, seen: Seen) -> tuple[str, ...]:
+def _why_nobody_leads(session: Session, groups: Groups, seen: Seen) -> tuple[Finding, ...]:
     if seen.patroni is None or seen.patroni.leader is not None:
         return ()
     return Question(lambda: tuple(_refused_logins(session, groups))).answer_or(())
 
 
-def _refused_logins(session: Session, groups: Groups) -> Iterable[str]:
+def _refused_logins(session: Session, groups: Groups) -> Iterable[Finding]:
     """The superuser's logins that are refused. Patroni then cannot elect a leader."""
     for address, target in postgres.targets(groups).items():
         if denied := postgres.shut_out(target, session.materials.server_passwords):
             yield from _shut_out(session, address, {target.access.superuser.name: denied.message})
 
 
-def _shut_out(session: Session, address: str, reasons: Mapping[str, str]) -> Iterable[str]:
+def _shut_out(session: Session, address: str, reasons: Mapping[str, str]) -> Iterable[Finding]:
     """Problems of roles that cannot log in, except on servers that are still being created."""
     if reasons and was_made(session.state.recorded().get(address)):
         for role, why in reasons.items():
-            words = f"role {role}: {why}; `pgstead up {session.file}` repairs this"
-            yield Problem(words, f"password of {shown_name(role)}")
+            hint, key = (
+                f"`pgstead up {session.file}` repairs this",
+                f"password of {shown_name(role)}",
+            )
+            yield Finding(f"role {role}: {why}", PASSWORD, hint, key=key)
 
 
-def _alerts(session: Session) -> tuple[str, tuple[str, ...]]:
+def _alerts(session: Session) -> tuple[str, tuple[Finding, ...]]:
     """A sentence about the last alert, and the problems that keep alerts from being sent."""
     if session.stack.alerts is None or not session.platform.has_servers:
         return "", ()

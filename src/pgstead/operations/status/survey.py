@@ -11,6 +11,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.certificates.presented import expiry_problems
 from pgstead.clients.patroni import ClusterView
 from pgstead.clusters import certificates, condition, services
@@ -65,11 +66,15 @@ class Seen:
 
     members: tuple[MemberStatus, ...]
     patroni: ClusterView | None
-    problems: tuple[str, ...]
+    problems: tuple[Finding, ...]
     backups: tuple[str, ...] = ()
-    overdue: tuple[str, ...] = ()
-    expiring: tuple[str, ...] = ()
-    unanswered: tuple[str, ...] = ()
+    overdue: tuple[Finding, ...] = ()
+    expiring: tuple[Finding, ...] = ()
+    unanswered: tuple[Finding, ...] = ()
+
+    def has(self, check: str) -> bool:
+        """Whether that check has found one of its `problems`."""
+        return any(problem.check == check for problem in self.problems)
 
 
 def look(
@@ -193,7 +198,7 @@ def _etcd_roles(groups: Groups) -> dict[str, str]:
     return by_machine
 
 
-def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _backups(view: StackView) -> tuple[tuple[str, ...], tuple[Finding, ...]]:
     """A sentence about each backup repository, and the backups' problems."""
     if view.stack.backup is None or not view.platform.has_servers:
         return (), ()

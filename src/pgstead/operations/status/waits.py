@@ -6,9 +6,9 @@ import time
 from collections.abc import Collection
 
 from pgstead import deadline
+from pgstead.agent.alerts.finding import DOWN
 from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.clusters import condition, services, work
-from pgstead.clusters.condition import about
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.succession import read_awaited
 from pgstead.membership import (
@@ -91,7 +91,7 @@ def _causes(session: Session, seen: Collection[Status]) -> str:
     causes = services.down_in(session.platform, unhealthy)
     problems = [
         f"{problem} ({services.in_words(causes[name])})"
-        if (name := about(problem)) in causes
+        if problem.check == DOWN and (name := problem.machine) in causes
         else problem
         for report in seen
         for problem in report.problems

@@ -15,20 +15,18 @@ from contextlib import closing, suppress
 from glob import escape, glob
 from typing import Any
 
-from pgstead.agent.alerts.backups import backup_facts, backup_problems
+from pgstead.agent.alerts.backups import backup_facts, backup_finding, backup_problems
+from pgstead.agent.alerts.finding import DOWN, NOTICE, Finding, stored_finding
 from pgstead.agent.alerts.problems import (
     Disk,
     Filling,
     Memory,
-    Notice,
-    Problem,
-    about,
     disk_of,
     is_subscribers,
     shortages,
     slot_findings,
 )
-from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_subject, backups_title
+from pgstead.agent.backups.repository_names import FIRST, SECOND, backups_title
 from pgstead.agent.common.mounts import mount_of
 from pgstead.agent.common.process import run_program, time_limited
 from pgstead.agent.daemon.libpq import SqlError, SqlSession
@@ -73,13 +71,14 @@ class Seldom:
             self._log(f"a check failed: {type(error).__name__}: {error}")
 
 
-def by_subject(problems: Iterable[str]) -> dict[str, str]:
-    return {about(one): str(one) for one in problems}
+def by_subject(findings: Iterable[Finding]) -> dict[str, str]:
+    """Findings as agents exchange them, without the notices."""
+    return {found.subject: str(found) for found in findings if found.severity is not NOTICE}
 
 
-def problems_in(findings: Mapping[str, Any] | None) -> list[str]:
+def problems_in(findings: Mapping[str, Any] | None) -> list[Finding]:
     found = (findings or {}).get("problems", {})
-    return [Problem(text, subject) for subject, text in found.items()]
+    return [stored_finding(subject, text) for subject, text in found.items()]
 
 
 def machine_findings(agent: Agent, settings: Mapping[str, Any], filling: Filling) -> dict[str, Any]:
@@ -97,7 +96,7 @@ def machine_findings(agent: Agent, settings: Mapping[str, Any], filling: Filling
         with suppress(OSError, ValueError):
             said = _answer_of(settings["rollback"], 20)
             rollback = {key: said[key] for key in ("way", "ended", "large") if key in said}
-    problems = {f"{name} {about(one)}": f"{name}: {one}" for one in found}
+    problems = by_subject(finding.on(name) for finding in found)
     return {"problems": problems, "slots": slots, "rollback": rollback}
 
 
@@ -107,11 +106,11 @@ def with_checked(findings: Mapping[str, Any] | None, machine: str) -> dict[str, 
     return {**findings, "problems": {**findings.get("problems", {}), **CHECKED.get(machine, {})}}
 
 
-def with_cause(machine: str, wrong: str, cause: Mapping[str, Any]) -> list[str]:
+def with_cause(machine: str, wrong: str, cause: Mapping[str, Any]) -> list[Finding]:
     """A machine's problem, if it has one. No probe of a load balancer shows keepalived."""
     words = "; ".join(filter(None, (wrong, cause.get("words"))))
     is_down = wrong or "keepalived" in cause.get("down", ())
-    return [Problem(f"{machine}: {words}", machine)] if is_down else []
+    return [Finding(words, DOWN, key="").on(machine)] if is_down else []
 
 
 def least_free(member: LocalMember) -> int | None:
@@ -149,21 +148,20 @@ def primary_findings(agent: Agent, settings: Mapping[str, Any]) -> dict[str, Any
     found = list(backup_findings(agent, settings["backups"]))
     # Also where there is no room for the task `checks`.
     found += slot_findings(name, slots, least_free(member))
-    problems = by_subject(one for one in found if not isinstance(one, Notice))
     logical = [one["name"] for one in slots if one["logical"] and is_subscribers(one["name"])]
-    return {"machine": name, "problems": problems, "subscribers": logical}
+    return {"machine": name, "problems": by_subject(found), "subscribers": logical}
 
 
 def backup_findings(
     agent: Agent, backups: Mapping[str, Any] | None, *, follows: bool = False
-) -> Iterator[str]:
+) -> Iterator[Finding]:
     if backups is None:
         return
     target, limits = agent.member.cluster, {"": backups["limits"]}
     if SECOND in backups:
         limits = {FIRST: backups["limits"], SECOND: backups[SECOND]}
     for repository, own in limits.items():
-        name, subject = backups_title(target, repository), backups_subject(target, repository)
+        name = backups_title(target, repository)
         request = json.dumps({"_server": {"repository": repository}})
         try:
             said = _answer_of([sys.executable, "-IS", *backups["program"], "state", request], 120)
@@ -171,11 +169,13 @@ def backup_findings(
             said = {"error": str(error)}
         answer = said.get("answer")
         if why := (answer or said)["error"]:
-            yield Problem(f"the backups of {name} cannot be listed: {why}", subject)
+            yield backup_finding(
+                target, repository, f"the backups of {name} cannot be listed: {why}"
+            )
         if answer:
             facts = backup_facts(answer, own["queue"])
             for what, words in backup_problems(facts, own, follows=follows):
-                yield Problem(f"backups of {name}: {words}", f"{subject} {what}")
+                yield backup_finding(target, repository, f"backups of {name}: {words}", what)
 
 
 def _answer_of(command: Sequence[str], seconds: int) -> Any:
