@@ -28,8 +28,7 @@ from pgstead.operations.platforms import folder_of
 from pgstead.operations.session import Session, open_session
 from pgstead.operations.status import sentinel_events
 from pgstead.operations.status.poller import Look, Slowly, Watcher
-from pgstead.sentinel.decision import HELD, NO_QUORUM, PAUSED
-from pgstead.sentinel.events import Kind
+from pgstead.sentinel.events import Situation
 
 PLANS, BACKUPS, EVENTS = 30.0, 60.0, 10.0
 """Seconds between two looks at each; what changes the stack has them looked at at once."""
@@ -41,8 +40,10 @@ PLAN_FILE = "console-plan.json"
 """In the stack's own folder: the plan that was confirmed in a browser, for `up`."""
 
 SHOWN_EVENTS = 30
-LEADS = " leads"
-ENDS = {PAUSED: "Patroni is no longer paused", NO_QUORUM: "etcd has a quorum again"}
+ENDS: Mapping[Situation | None, str] = {
+    Situation.PAUSED: "Patroni is no longer paused",
+    Situation.NO_QUORUM: "etcd has a quorum again",
+}
 
 
 class Board:
@@ -275,15 +276,15 @@ def _sentinels(session: Session, opened: datetime) -> Iterator[Event]:
     """What sentinels did and saw; of commands, only those from before the console was `opened`."""
     if session.state.recorded():
         ending = holder = ""
-        for one in sentinel_events.events(session, SHOWN_EVENTS):
-            at = datetime.fromisoformat(one.at)
-            if one.text.endswith(HELD) and one.text != holder and at < opened:
-                holder = one.text
-                yield Event(at, "sentinel", f"{holder.removesuffix(HELD)}was running")
+        for event in sentinel_events.events(session, SHOWN_EVENTS):
+            at = datetime.fromisoformat(event.at)
+            if event.situation is Situation.HELD and event.detail != holder and at < opened:
+                holder = event.detail
+                yield Event(at, "sentinel", f"{holder} was running")
             # Patroni tells of leaders.
-            if one.kind is not Kind.SEEN or not one.text.endswith((LEADS, HELD)):
-                yield Event(at, "sentinel", one.text)
-                ending = ENDS.get(one.text.partition(":")[0], ending)
+            if event.situation not in (Situation.LEADS, Situation.HELD):
+                yield Event(at, "sentinel", event.text)
+                ending = ENDS.get(event.situation, ending)
             elif ending:
                 yield Event(at, "sentinel", ending)
                 ending = ""

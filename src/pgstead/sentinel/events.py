@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
@@ -23,13 +24,27 @@ class Kind(StrEnum):
     FAILED = "failed"
 
 
+class Situation(StrEnum):
+    """The state of the cluster that a `SEEN` event reports, where programs need to know it."""
+
+    LEADS = "leads"
+    NO_QUORUM = "no_quorum"
+    PAUSED = "paused"
+    HELD = "held"
+
+
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One event; `at` is ISO 8601 in UTC, with milliseconds."""
+    """One event; `at` is ISO 8601 in UTC, with milliseconds.
+
+    `detail` is etcd's error for `NO_QUORUM`, and the command that is at work for `HELD`.
+    """
 
     at: str
     kind: Kind
     text: str
+    situation: Situation | None = None
+    detail: str = ""
 
     def line(self) -> str:
         """The event as a line of the log."""
@@ -50,9 +65,16 @@ class Log:
     _doubted: bool = field(default=False, init=False)
     _first: Event | None = field(default=None, init=False)
 
-    def seen(self, text: str, *, wrong: bool = False) -> None:
+    def seen(
+        self,
+        text: str,
+        situation: Situation | None = None,
+        detail: str = "",
+        *,
+        wrong: bool = False,
+    ) -> None:
         """Log what is seen, unless it was logged last."""
-        event = Event(_now(), Kind.SEEN, text)
+        event = Event(_now(), Kind.SEEN, text, situation, detail)
         first, self._first = self._first, None
         doubted, self._doubted = self._doubted, wrong
         if wrong and not doubted:
@@ -103,13 +125,33 @@ def _now() -> str:
     return datetime.now(UTC).isoformat(timespec="milliseconds")
 
 
+_EARLIER_SENTENCES = {
+    Situation.NO_QUORUM: "etcd has no quorum: (?P<detail>.*)",
+    Situation.PAUSED: "Patroni is paused",
+    Situation.HELD: "(?P<detail>.*) is changing the stack",
+    Situation.LEADS: ".* leads",
+}
+
+
 def parse(lines: Iterable[str]) -> tuple[Event, ...]:
     """The events of a log's lines, without incomplete lines."""
     events = []
     for line in lines:
         try:
             fields = json.loads(line)
-            events.append(Event(str(fields["at"]), Kind(fields["kind"]), str(fields["text"])))
+            event = Event(str(fields["at"]), Kind(fields["kind"]), str(fields["text"]))
         except (ValueError, KeyError, TypeError):
             continue
+        if "situation" not in fields and event.kind is Kind.SEEN:
+            fields = _of_earlier_release(event.text)
+        situation = next((known for known in Situation if known == fields.get("situation")), None)
+        events.append(replace(event, situation=situation, detail=str(fields.get("detail", ""))))
     return tuple(events)
+
+
+def _of_earlier_release(text: str) -> dict[str, str]:
+    """Sentinels up to 0.3.0 log only the sentence, and run on until they are restarted."""
+    for situation, pattern in _EARLIER_SENTENCES.items():
+        if match := re.fullmatch(pattern, text, re.DOTALL):
+            return {"situation": situation, **match.groupdict()}
+    return {}

@@ -25,10 +25,11 @@ from dataclasses import dataclass, field
 from pgstead.errors import ClientError, Interrupted
 from pgstead.platforms.base import ReportsPower
 from pgstead.sentinel.decision import decide
-from pgstead.sentinel.events import Log
+from pgstead.sentinel.events import Log, Situation
 from pgstead.sentinel.fencing import Fencer, PowerControl
 from pgstead.sentinel.invariants import Unsafe
 from pgstead.sentinel.lock import Hold
+from pgstead.sentinel.observation import Seen
 from pgstead.sentinel.observer import POWER_SECONDS, Observer
 from pgstead.sentinel.steps import KeepWatching
 from pgstead.sentinel.store import Store
@@ -104,14 +105,32 @@ def _woken(
     return platform.watch(tuple(machines), bell.ring)
 
 
+def _situation(seen: Seen, step: KeepWatching) -> tuple[Situation | None, str]:
+    """The reason of a step as data, with its detail. It serves only the log."""
+    if seen.dcs is None:
+        return Situation.NO_QUORUM, seen.trouble
+    if seen.dcs.paused:
+        return Situation.PAUSED, ""
+    if seen.held:
+        return Situation.HELD, seen.held
+    return Situation.LEADS if seen.leaders.on and not step.closely else None, ""
+
+
 def _for_ever(
     observer: Observer, fencer: Fencer, me: str, log: Log, sleep: Callable[[float], None]
 ) -> None:
+    last = Seen(0.0, 0.0, None)
+
+    def look(closely: bool) -> Seen:  # noqa: FBT001 - as `decide` calls it
+        nonlocal last
+        last = observer.look(closely)
+        return last
+
     while True:
         try:
-            for step in decide(observer.look, me):
+            for step in decide(look, me):
                 if isinstance(step, KeepWatching):
-                    log.seen(step.reason, wrong=step.closely)
+                    log.seen(step.reason, *_situation(last, step), wrong=step.closely)
                     sleep(CLOSE_SECONDS if step.closely else CALM_SECONDS)
                 else:
                     fencer.act(step)

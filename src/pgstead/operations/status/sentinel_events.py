@@ -9,8 +9,7 @@ from pathlib import Path
 from pgstead.errors import PlatformError
 from pgstead.operations.session import Session
 from pgstead.sentinel import service
-from pgstead.sentinel.decision import NO_QUORUM
-from pgstead.sentinel.events import Event, parse
+from pgstead.sentinel.events import Event, Situation, parse
 from pgstead.waiting import latest
 
 _RETURNING = 5.0
@@ -36,10 +35,10 @@ def without_etcd(session: Session) -> dict[str, str]:
     def reasons() -> dict[str, str]:
         last = {name: parse(text.splitlines()[-1:]) for name, text in _logs(session).items()}
         return {
-            name: event.text.removeprefix(f"{NO_QUORUM}: ")
+            name: event.detail
             for name, logged in last.items()
             for event in logged
-            if event.text.startswith(NO_QUORUM)
+            if event.situation is Situation.NO_QUORUM
         }
 
     if not reasons() or not session.is_idle:
