@@ -40,6 +40,7 @@ def status(file: Path, *found: AgentStatus, down: str = "", command: str | None 
     events = events_from('[{"at": 0, "kind": "done", "task": "a", "text": "fenced"}]', NAMES[1])
     seen = agents.Seen(dict(zip(NAMES, found, strict=False)), tuple(events))
     with open_session(file, command=command) as session:
+        session.platform.has_servers = True  # or fast failover is not mentioned
         return agents.added(session, Status("unit", "hosts", members), seen, 5)
 
 
@@ -99,6 +100,7 @@ def test_fast_failover_is_not_ready_without_a_leader(tmp_path: Path) -> None:
     members = tuple(MemberStatus(name, "replica", "", "") for name in NAMES)
     leaderless = Status("unit", "hosts", members, (Finding(NO_LEADER, LEADERLESS),))
     with open_session(write(tmp_path)) as session:
+        session.platform.has_servers = True
         found = agents.added(session, leaderless, agents.Seen(dict.fromkeys(NAMES, READY)), 5)
     assert found.fast_failover == ("fast failover is not ready: there is no leader",)
 
