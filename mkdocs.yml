@@ -21,7 +21,7 @@ theme:
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey}
 extra_css: [manual.css]
 extra:
-  polyfills: [iframe-worker.js]
+  polyfills: [iframe-worker.js, search-options.js]
 plugins:
   - search: {separator: '[\s\-,:;!?=\[\]()"`/]+|\.(?!\d)'}
   - offline

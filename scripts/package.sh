@@ -20,3 +20,5 @@ venv/bin/pgstead --version
 venv/bin/pgstead init
 venv/bin/pgstead validate
 venv/bin/pgstead render --output rendered # reads the templates and the agent's sources
+venv/bin/python -c 'import pgstead; print(pgstead.open("pgstead.yaml"))'
+ls venv/lib/python3*/site-packages/pgstead/py.typed

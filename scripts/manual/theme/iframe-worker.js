@@ -13,7 +13,9 @@ if (location.protocol === "file:") {
       const script = scope.document.createElement("script");
       script.src = url;
       this.started = new Promise((resolve) => (script.onload = () => resolve(scope)));
-      scope.document.body.append(script);
+      // Indexing blocks the page for a moment, so it waits until the search is opened.
+      const start = () => scope.document.body.append(script);
+      document.getElementById("__search").addEventListener("change", start, { once: true });
     }
 
     postMessage(data) {

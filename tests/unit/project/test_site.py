@@ -6,12 +6,23 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from markdown_it import MarkdownIt
 
+from pgstead.waiting import wait
+from support import chromium
+
 BLOCK = re.compile(r"<(h[1-6]|li|pre|tr)[ >]")
+SEARCH = """(() => {
+  const input = document.querySelector(".md-search__input");
+  input.value = WORDS;
+  input.dispatchEvent(new KeyboardEvent("keyup"));
+})()"""
+FOUND = """[...document.querySelectorAll(".md-search-result__item > a:first-child")]
+  .map((link) => link.pathname.split("/").pop())"""
 SAMPLE = """\
 # `up` & "down": 2.6 s
 
@@ -55,6 +66,17 @@ def site(project: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.fixture(scope="module")
+def search(site: Path) -> Iterator[chromium.Page]:
+    """The search of a page that was opened as a file, without a server."""
+    with chromium.chromium() as browser:
+        page = browser.page()
+        page.open(f"{(site / 'index.html').as_uri()}?q=pgstead")
+        page.shows(".md-search-result__meta", "matching documents")
+        yield page
+        assert page.errors == []
+
+
 @pytest.fixture
 def sample(project: Path, tmp_path: Path) -> Path:
     """A project of one page, with the manual's configuration."""
@@ -81,6 +103,32 @@ def test_every_page_has_the_headings_lists_tables_and_code_of_its_source(
 def test_no_page_loads_anything_from_the_internet(site: Path) -> None:
     for page in site.rglob("*.html"):
         assert not re.findall(r'<(?:script|link|img)[^>]*="(?:https?:)?//.*?>', page.read_text())
+
+
+@pytest.mark.skipif(chromium.PROGRAM is None, reason=chromium.MISSING)
+@pytest.mark.parametrize(
+    ("words", "page"),
+    [
+        ("PITR", "restore.html"),
+        ("RPO", "guarantees.html"),
+        ("witness", "layout.html"),
+        ("bloat", "inspect.html"),
+        ("CDC", "logical-replication.html"),
+        ("--show-completion", "command-reference.html"),
+    ],
+)
+def test_the_search_finds_the_page_of_a_term(search: chromium.Page, words: str, page: str) -> None:
+    def shows_first(query: str, pages: list[str]) -> None:
+        search.ask(SEARCH.replace("WORDS", repr(query)))
+        wait(
+            lambda: search.ask(FOUND)[:1] == pages,
+            deadline=chromium.SECONDS,
+            what=f"a search for {query!r} to find {pages} first",
+            error=lambda: str(search.ask(FOUND)),
+        )
+
+    shows_first("", [])
+    shows_first(words, [page])
 
 
 def test_anchors_lists_and_links_out_of_docs_are_those_of_a_git_host(sample: Path) -> None:
