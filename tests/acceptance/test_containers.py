@@ -322,7 +322,7 @@ def the_leaders_machine_is_cut_off_and_taken_back(stack: Stack, daemon: Libvirtd
 def drills_break_machines_from_the_inside(stack: Stack, daemon: Libvirtd) -> None:
     with under_a_writer(stack), session_of(stack) as session:
         stack.becomes_whole(REJOINED)
-        cluster = look(session.platform, group(session.machines), session.broken)
+        cluster = look(session.platform, group(session.machines), session.journal.damage_file)
         assert "shares its host's clock" in (ALL["clock-ahead"].refused(cluster) or "")
         leader, follower = (
             api(cluster.scope.members[n]) for n in (cluster.leader, cluster.standbys[0])

@@ -59,7 +59,7 @@ def test_where_the_goal_is_not_reached_all_serves_as_before(stack: Stack, uri: s
     execute(uri, "CREATE TABLE still (id int)")
     stack.run("restore-point", str(stack.file), "noted")
     with open_session(stack.file) as session:
-        notes = session.journal("restore-points")
+        notes = session.journal.entry("restore-points")
         notes.write(
             {name.replace("/noted", "/only noted"): at for name, at in notes.read().items()}
         )

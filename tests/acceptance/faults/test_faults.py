@@ -46,14 +46,14 @@ def variants(faults: Iterable[str], *, always: Container[str]) -> list[object]:
 @pytest.fixture
 def session(stack: Stack) -> Iterator[Session]:
     """The sentinel would act on what is done here."""
-    with session_of(stack) as opened, opened.sentinels_held("test"):
+    with session_of(stack) as opened, opened.holds.sentinels("test"):
         yield opened
 
 
 @pytest.fixture
 def cluster(session: Session) -> Iterator[DrilledCluster]:
-    yield look(session.platform, group(session.machines), session.broken)
-    assert not session.broken.exists()
+    yield look(session.platform, group(session.machines), session.journal.damage_file)
+    assert not session.journal.damage_file.exists()
 
 
 @contextmanager

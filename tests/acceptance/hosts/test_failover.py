@@ -38,7 +38,7 @@ def sentinel(stack: Stack) -> Iterator[Events]:
     try:
         leads = f"{stack.leader()} leads"
         wait(lambda: leads in events(), deadline=120, what="the sentinel", interval=(1, 2))
-        with session_of(stack) as session, session.agents_held("sentinel"):
+        with session_of(stack) as session, session.holds.agents("sentinel"):
             yield events
     finally:
         process.send_signal(signal.SIGINT)

@@ -54,7 +54,7 @@ def record_as_released(session: Session) -> None:
     names = {one.name for one in session.machines}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("pgstead.modules.build.build", lambda *given: build(*given[:2], names))
-        session.build_anew()
+        session.invalidate("machines")
         record(session)
 
 

@@ -67,7 +67,7 @@ def test_up_goes_on_with_it_and_makes_nothing_anew(file: Path) -> None:
     up(file, ASKING)
     with open_session(file) as session:
         assert planning.make(session).summary.startswith("Nothing to do")
-        assert session.original is None
+        assert session.ownership.original is None
         home = session.state.home()
         assert home is not None
         assert home.stack_file == str(file.resolve())

@@ -52,12 +52,12 @@ def test_a_colleague_is_refused_until_the_work_is_done(file: Path, name: str, co
     other.parent.mkdir()
     with open_session(file) as session:
         other.write_text(f"{STACK}state: {{url: 'sqlite:///{session.state.path}'}}")
-        session.journal(name).write(released_record(name))
+        session.journal.entry(name).write(released_record(name))
     with open_session(other) as session:
         with pytest.raises(Refused, match="was interrupted"):
-            session.must_be_finished("up")
-        session.must_be_finished(command)
-        session.journal(name).clear()
+            session.journal.must_be_finished("up")
+        session.journal.must_be_finished(command)
+        session.journal.entry(name).clear()
     up(file, ASKING)
 
 
@@ -76,13 +76,13 @@ def test_the_files_of_an_earlier_release_are_taken_over(file: Path) -> None:
         assert planned is not None
         assert restore.unfinished(session) == planned
         assert take.points(session) == {"shop/release": 1797598900.5}
-        assert set(session.unfinished) == {"restore", "upgrade"}
+        assert set(session.journal.unfinished) == {"restore", "upgrade"}
 
 
 def test_an_export_has_the_journal_and_the_state_beside_the_backups_has_not(file: Path) -> None:
     exported, stored = file.with_name("exported"), file.with_name("stored")
     with open_session(file) as session:
-        session.restoring.write(OF_0_2)
+        session.journal.restoring.write(OF_0_2)
         export_state(session.state, stored)
     assert "postgres-1" in str(read_export(stored, "shop"))
     assert str(OF_0_2["backup"]) not in str(read_export(stored, "shop"))
@@ -90,4 +90,4 @@ def test_an_export_has_the_journal_and_the_state_beside_the_backups_has_not(file
     for source, noted in ((stored, None), (exported, OF_0_2)):
         transfer.restore(file, source, None, force=True)
         with open_session(file) as session:
-            assert session.restoring.read() == noted
+            assert session.journal.restoring.read() == noted

@@ -99,7 +99,7 @@ def test_what_is_written_has_exactly_the_fields_that_0_3_0_reads(file: Path) -> 
 def test_the_header_of_work_that_0_3_0_has_finished_blocks_nothing(file: Path) -> None:
     store(file, "restore", None, {"format": 2, "release": "9.1.0"})
     with open_session(file, command="up") as session:
-        assert session.restoring.load() is None
+        assert session.journal.restoring.load() is None
 
 
 @pytest.mark.parametrize("name", KINDS)
@@ -162,7 +162,7 @@ def test_an_unknown_kind_of_work_is_refused_and_a_mere_note_is_not(file: Path) -
 @pytest.mark.parametrize("text", ['{"content": {"cut sho', '{"content": null}', "[]"])
 def test_a_damaged_row_is_refused_also_after_an_export(file: Path, text: str) -> None:
     with open_session(file) as session:
-        session.restoring.write(released_record("restore"))
+        session.journal.restoring.write(released_record("restore"))
         with closing(sqlite3.connect(str(session.state.path))) as database, database:
             row = "stack = 'shop/journal' AND address = 'restore'"
             database.execute(f"UPDATE pgstead_resources SET attributes = ? WHERE {row}", (text,))
@@ -274,4 +274,4 @@ def test_an_import_blocks_only_a_major_upgrade(file: Path) -> None:
         major.check(file, say=CALLBACKS["say"])
     assert up(file, ASKING).accepted
     with open_session(file) as session:
-        session.must_be_finished("upgrade --packages")
+        session.journal.must_be_finished("upgrade --packages")

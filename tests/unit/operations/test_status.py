@@ -179,7 +179,11 @@ def test_an_interrupted_restore_is_told_with_the_command_that_finishes_it(
     )
     with open_session(file) as session:
         assert module.status(session).whole
-        for work in (session.restoring_etcd, session.restoring, session.filling):
+        for work in (
+            session.journal.restoring_etcd,
+            session.journal.restoring,
+            session.journal.filling,
+        ):
             work.write(released_record(work.name))
         with lock(session.state, "restore"):  # which is still at work
             assert module.status(session).whole
