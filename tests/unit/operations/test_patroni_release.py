@@ -23,6 +23,7 @@ from support.asking import ASKING
 STACK = """
 name: shop
 platform: {{kind: memory}}
+state: {{shared: false}}
 backup: {{repository: {{folder: /srv/backups}}}}
 cluster: {{postgres: {{members: {members}, patroni_version: {version}}}, etcd: {{members: 1}}}}
 """
@@ -71,7 +72,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster.write()
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(memory, "attributes", with_setup)
-    monkeypatch.setattr(patroni_release, "_INSTALL_NOTHING", ())
+    monkeypatch.setattr("pgstead.spec.settings.MemoryPlatform.is_remote", True)
     monkeypatch.setattr(patroni_release, "status_of", cluster.status_of)
     monkeypatch.setattr(versions, "look", cluster.programs)
     return cluster
