@@ -103,6 +103,7 @@ def test_the_successor_dies_when_it_has_begun_its_timeline(cluster: PooledCluste
     dying.power_on()
     dying.wait_until_up()
     assert cluster.healthy()[0] != successor
+    assert "an interrupted promotion" in cluster.stack.run("logs", successor, "agent").stdout
 
 
 def test_a_patroni_that_died_beside_its_standby_keeps_the_parameters(
@@ -126,6 +127,7 @@ def test_a_patroni_that_died_beside_its_standby_keeps_the_parameters(
     cluster.stack.run("switchover", "--yes", "--to", successor)
     wait(lambda: keepalives() == before, deadline=90, what="the parameters to be as before")
     assert cluster.healthy()[0] == successor
+    assert "is reloaded" in cluster.stack.run("logs", successor, "agent").stdout
 
 
 def test_the_successor_dies_before_anybody_has_its_timeline(cluster: PooledCluster) -> None:
