@@ -12,7 +12,7 @@ import yaml
 from psycopg.conninfo import make_conninfo
 
 from support.hosts.lab import Host, Lab
-from support.hosts.stacks import host_of, hosts_of, leader_and_host
+from support.hosts.stacks import SPARE, host_of, hosts_of, leader_and_host
 from support.ledger import writing
 from support.members import eventually
 from support.renewing import renewing
@@ -154,7 +154,9 @@ def test_pools_that_renew_their_connections_get_no_error(lab: Lab, stack: Stack)
 
 @pytest.mark.exhaustive
 @pytest.mark.usefixtures("transaction_mode")
-def test_up_drains_a_load_balancer_that_it_restarts_or_removes(lab: Lab, stack: Stack) -> None:
+def test_up_drains_a_load_balancer_that_it_restarts_moves_or_removes(
+    lab: Lab, stack: Stack
+) -> None:
     """Its host has the virtual IP, and at the removal the leader moves as well."""
     pooled, kinds = stack.dsn("--pooled"), ("pool", "newcomer")
     entries = yaml.safe_load(stack.file.read_text())["platform"]["hosts"]
@@ -164,15 +166,18 @@ def test_up_drains_a_load_balancer_that_it_restarts_or_removes(lab: Lab, stack: 
         assert "get 5 s to move" in " ".join(stack.run("plan").stdout.split())
         assert "restart" in stack.run("up", "--yes", "--drain", "600").stderr
         assert holder_of(lab, stack) != host
-        host = holder_of(lab, stack)
-        smaller = {"address": host.address, "runs": ["etcd", "postgres"]}
-        parameters = {"parameters": {"max_files_per_process": 900}}
-        edit(stack, platform={"hosts": {host.name: smaller}}, postgres=parameters)
-        stack.run("up", "--yes", "--drain", "600")
-        assert holder_of(lab, stack) != host
+        spare = {"address": lab.hosts[SPARE].address, "runs": ["load_balancer"]}
+        restarting = {"parameters": {"max_files_per_process": 900}}
+        for added, postgres in (({SPARE: spare}, {}), ({}, restarting)):
+            host = holder_of(lab, stack)
+            smaller = {"address": host.address, "runs": ["etcd", "postgres"]}
+            hosts = {host.name: smaller if host.name in entries else None, **added}
+            edit(stack, platform={"hosts": hosts}, postgres=postgres)
+            stack.run("up", "--yes", "--drain", "600")
+            assert holder_of(lab, stack) != host
     assert clients.pooled_errors == []
     assert not traces_of_a_drain(lab, stack)
-    require(stack, platform={"hosts": entries})
+    require(stack, platform={"hosts": {SPARE: None, **entries}})
 
 
 @pytest.mark.exhaustive
