@@ -23,6 +23,9 @@ from pydantic import BaseModel
 
 import pgstead
 
+INTERNAL = {"about", "keys", "value", "on"}
+"""Members of errors and findings with which pgstead builds them. They are not promised."""
+
 
 def parameters(thing: Any) -> list[Parameter] | None:
     """The parameters of a function or of a class's constructor; None for anything else."""
@@ -74,7 +77,8 @@ def _lines(name: str, thing: Any) -> Iterator[str]:
         yield f"  {_line(name, thing)}"
         return
     yield f"  {name}"  # programs get results and errors, but do not construct them
-    lines = [_line(member, getattr(thing, member, None)) for member in members(thing)]
+    promised = (member for member in members(thing) if member not in INTERNAL)
+    lines = [_line(member, getattr(thing, member, None)) for member in promised]
     attributes = " ".join(line for line in lines if "(" not in line)
     yield from (f"    {line}" for line in textwrap.wrap(attributes, 96))
     yield from (f"    {line}" for line in lines if "(" in line)

@@ -55,7 +55,7 @@ class Plan:
 
 
 class Status(results.Status):
-    """A stack at one moment: its `members`, and its `problems` as sentences."""
+    """A stack at one moment: its `members`, and a `Finding` for each of its `problems`."""
 
     __slots__ = ()
 
