@@ -285,7 +285,7 @@ def _ways_back(view: StackView, groups: Groups) -> Iterator[Finding]:
         if any(one.name == upgrades.SERVICE for one in services):
             seen = fallback.look(view.platform, scope.members)
             if seen and seen.ended:
-                yield rollback_problem(scope.name, seen.way.old, seen.ended)
+                yield rollback_problem(seen.way.old, seen.ended, scope.name)
 
 
 def _lost_slots(groups: Groups) -> Iterator[Finding]:

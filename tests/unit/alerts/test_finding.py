@@ -34,7 +34,7 @@ IN_A_SERVER = {
 }
 OTHERS = {
     "leader": leaderless_problem([]),
-    "shop way back": rollback_problem("shop", "16", "its time is over"),
+    "shop way back": rollback_problem("16", "its time is over", "shop"),
     "Patroni is paused: no failover will happen": IS_PAUSED,
 }
 

@@ -267,11 +267,8 @@ def rollback_ended(answers: Mapping[str, Mapping[str, Any]], now: float) -> str:
     return ""
 
 
-def rollback_words(old: str, why: str) -> str:
-    """What is said of a rollback to that version which has ended."""
-    words = f"rollback to PostgreSQL {old} is no longer possible"
-    return f"{words}: {why}; `pgstead upgrade --finish` cleans up"
-
-
-def rollback_problem(cluster: str, old: str, why: str) -> Finding:
-    return Finding(rollback_words(old, why), "rollback", key="way back", cluster=cluster)
+def rollback_problem(old: str, why: str, cluster: str = "") -> Finding:
+    """The problem that a rollback to that version is no longer possible."""
+    text = f"rollback to PostgreSQL {old} is no longer possible: {why}"
+    hint = "`pgstead upgrade --finish` cleans up"
+    return Finding(text, "rollback", hint, key="way back", cluster=cluster)

@@ -461,7 +461,7 @@ class ClusterAlerts(_AgentAlerts):
         ways = {machine: one["rollback"] for machine, one in found.items() if one.get("rollback")}
         if why := rollback_ended(ways, time.time()):
             old = next(iter(ways.values()))["way"]["old"]
-            yield rollback_problem(scope, old, why)
+            yield rollback_problem(old, why, scope)
 
     def _waiting_problems(self) -> list[Finding]:
         """For whom the cluster waits, as the first agent that says so."""

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from pgstead.agent.alerts.problems import rollback_ended, rollback_words
+from pgstead.agent.alerts.problems import rollback_ended, rollback_problem
 from pgstead.agent.common.units import format_size, some
 from pgstead.clusters.backups.timelines import shown
 from pgstead.errors import PgsteadError
@@ -56,7 +56,7 @@ class Following:
     def __str__(self) -> str:
         title = f"rollback to PostgreSQL {self.way.old}"
         if self.ended:
-            return rollback_words(self.way.old, self.ended)
+            return str(rollback_problem(self.way.old, self.ended))
         if self.blocked:
             return f"{title} is not possible now: {self.blocked}"
         return (

@@ -24,19 +24,10 @@ from pgstead.clusters.postgres.checks import Answers
 from pgstead.clusters.servers import StackView
 from pgstead.deadline import Question
 from pgstead.machine import Machine
-from pgstead.membership import (
-    PatroniMember,
-)
+from pgstead.membership import PatroniMember
 from pgstead.operations.disks import disk_problems
 from pgstead.operations.results import MemberStatus
-from pgstead.operations.status.members import (
-    AWAY,
-    NO_DISK,
-    NO_SPACE,
-    NO_WRITES,
-    SILENT,
-    STOPPED,
-)
+from pgstead.operations.status.members import AWAY, NO_DISK, NO_SPACE, NO_WRITES, SILENT, STOPPED
 from pgstead.operations.switchover import NEVER
 
 NO_QUORUM = "etcd has no quorum, so there is no failover"

@@ -21,12 +21,7 @@ from pgstead.clusters.servers import StackView
 from pgstead.deadline import Question
 from pgstead.errors import ClientError, NotReady
 from pgstead.machine import Machine
-from pgstead.membership import (
-    AlertSender,
-    EtcdMember,
-    PatroniMember,
-    Watcher,
-)
+from pgstead.membership import AlertSender, EtcdMember, PatroniMember, Watcher
 from pgstead.operations.results import MemberStatus
 from pgstead.operations.status.members import (
     HOST_IS_LATE,
@@ -38,11 +33,7 @@ from pgstead.operations.status.members import (
     with_missing_disk,
     with_power,
 )
-from pgstead.operations.status.problems import (
-    failed_watchdogs,
-    stack_problems,
-    unanswered_problems,
-)
+from pgstead.operations.status.problems import failed_watchdogs, stack_problems, unanswered_problems
 from pgstead.operations.switchover import view_of
 
 _CLUSTER_SHARE = 0.4

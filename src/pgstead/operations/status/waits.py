@@ -11,14 +11,10 @@ from pgstead.agent.alerts.succession import waiting_problems
 from pgstead.clusters import condition, services, work
 from pgstead.clusters.groups import group
 from pgstead.clusters.patroni.succession import read_awaited
-from pgstead.membership import (
-    PatroniMember,
-)
+from pgstead.membership import PatroniMember
 from pgstead.operations.results import Status
 from pgstead.operations.session import Session
-from pgstead.operations.status.members import (
-    AWAY,
-)
+from pgstead.operations.status.members import AWAY
 from pgstead.operations.status.report import status
 from pgstead.waiting import latest, wait
 
