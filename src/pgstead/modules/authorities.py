@@ -22,8 +22,6 @@ from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.modules.references import Resolver
 from pgstead.spec import ModuleSource, Stack
 
-__all__ = ["shared_with_roles", "with_internal"]
-
 _ETCD, _PATRONI = "etcd-server", "patroni-server"
 _BY_CERTIFICATE = re.compile(r"\s(cert(\s|$)|clientcert=)")
 """In a line of pg_hba.conf."""

@@ -20,21 +20,6 @@ from pgstead.spec import ModuleSource, Stack
 from pgstead.spec.expansion import SPARE_SESSIONS, connections_of
 from pgstead.spec.nearest import suggestion
 
-__all__ = [
-    "Built",
-    "check_agreement",
-    "check_etcd_users",
-    "check_names",
-    "check_nics",
-    "check_single_bootstrap",
-    "check_virtual_ips",
-    "mixed_patroni",
-    "narrow_balancers",
-    "refuse_old_patroni",
-    "unnamed_balancers",
-]
-
-
 LOGS_IN = (4, 1, 1)
 """The first Patroni that logs in to etcd before it asks who its members are (release notes)."""
 

@@ -27,8 +27,6 @@ from pgstead.modules.base import Context
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER, call, folders, python, script
 
-__all__ = ["SERVICE", "monitoring_software"]
-
 SERVICE = "metrics"
 CONFIGURATION = "/etc/pgstead-metrics"
 PROGRAM = f"{FOLDER}/exporter.py"

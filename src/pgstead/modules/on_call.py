@@ -39,8 +39,6 @@ from pgstead.modules.postgres_server import installation as standalone
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.render import render
 
-__all__ = ["on_call_software"]
-
 _PLATFORMS = ("hosts", "libvirt", "openstack")
 """Elsewhere, pgstead itself is at hand."""
 

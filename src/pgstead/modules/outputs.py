@@ -13,8 +13,6 @@ from typing import Any, Protocol
 from pgstead.certificates import KeyPair
 from pgstead.connection import host_port
 
-__all__ = ["COMMON", "Output", "OutputValue", "Source", "endpoint"]
-
 
 @dataclass(frozen=True, slots=True)
 class OutputValue:

@@ -26,8 +26,6 @@ from pgstead.spec.nearest import suggestion
 from pgstead.spec.source import TreePath
 from pgstead.spec.texts_as_numbers import as_fields
 
-__all__ = ["Resolver"]
-
 OutputName = tuple[str, str]
 """A module's key, and the name of one of its outputs."""
 

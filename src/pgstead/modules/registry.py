@@ -23,8 +23,6 @@ from pgstead.modules.terraform import kvm, openstack
 from pgstead.modules.terraform import patroni as kvm_patroni
 from pgstead.spec.source import Tree, TreePath, walk
 
-__all__ = ["KINDS", "MODELS", "Kind"]
-
 Shared = Callable[[Any], tuple[str, Mapping[str, object]]]
 """The cluster that a member belongs to, in words, and what its members must agree on."""
 

@@ -15,8 +15,6 @@ from pgstead.spec.parameters.checks import conflicts, problem
 from pgstead.spec.parameters.values import Spelling, text
 from pgstead.spec.source import TreePath
 
-__all__ = ["ServerSettings", "Written", "problems", "server_settings"]
-
 
 @dataclass(frozen=True, slots=True)
 class Written:

@@ -22,8 +22,6 @@ from pgstead.modules.patroni_server.variables import Parameter, PatroniServer, P
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.spec import Stack
 
-__all__ = ["LIMIT", "PASSWORD", "Pairing", "keep_pairing", "pairing_of", "with_inherited"]
-
 PASSWORD, LIMIT = "password:", "limit:"
 """How the keys of `OtherSite.values` begin; a role or a parameter follows."""
 

@@ -18,8 +18,6 @@ from pgstead.timings.rules import findings
 from pgstead.timings.settings import Client, Etcd, Settings
 from pgstead.timings.table import reads
 
-__all__ = ["ClusterTimings", "cluster_timings", "joint_cautions"]
-
 
 @dataclass(frozen=True, slots=True)
 class ClusterTimings:

@@ -20,8 +20,6 @@ from pgstead.reach.guest import from_file
 from pgstead.reach.local import LocalReach
 from pgstead.run import tail
 
-__all__ = ["Complaint", "Settings", "programs", "try_out"]
-
 SECONDS = 120
 """For an emulated or busy machine; usually it takes about two seconds."""
 

@@ -10,8 +10,6 @@ from pgstead.machine import File, OnChange, path
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.backup import S3
 
-__all__ = ["address", "curl_files", "listing"]
-
 
 def curl_files(s3: S3, place: str, *, owner: str, key: str = "backup.repository") -> Iterator[File]:
     """The configuration of curl at `place`. S3 wants a content's hash, or to be told of none."""

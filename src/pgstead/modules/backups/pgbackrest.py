@@ -24,7 +24,7 @@ from pgstead.modules.backups import sftp as ssh
 from pgstead.modules.backups import versions
 from pgstead.modules.base import Backups, Context
 from pgstead.modules.parts.model import reveal
-from pgstead.modules.parts.postgresql import PackageSource, from_postgresql
+from pgstead.modules.parts.postgresql import from_postgresql
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import (
     AGENT_NOTES,
@@ -39,31 +39,8 @@ from pgstead.modules.parts.scripts import (
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.backup import S3, Repository, Sftp, repository_key, seconds
+from pgstead.spec.machines import PackageSource
 from pgstead.spec.source import TreePath
-
-__all__ = [
-    "ACCESS_FILES",
-    "ARCHIVING",
-    "CONFIGURATION",
-    "FROM_POSTGRESQL",
-    "NOTES",
-    "PROGRAM",
-    "PROGRAM_SETTINGS",
-    "SCRIPT",
-    "SERVICE",
-    "SOURCE",
-    "STATE",
-    "Server",
-    "access",
-    "archive_command",
-    "backup_software",
-    "check_parameters",
-    "configuration_of",
-    "copy_command",
-    "folder_for",
-    "passfile",
-    "restore_command",
-]
 
 SCRIPT = f"{FOLDER}/pgbackrest"
 """The script's name contains "pgbackrest", which `pgbackrest check` wants in `archive_command`."""

@@ -9,8 +9,6 @@ from pgstead.machine import File, OnChange, path
 from pgstead.modules.parts.model import reveal
 from pgstead.spec.backup import SSH_PORT, Sftp
 
-__all__ = ["CONFIGURATION", "HOSTS", "KEY", "sftp_files", "sftp_texts"]
-
 CONFIGURATION, KEY, HOSTS = "sftp", "sftp-key", "sftp-hosts"
 
 

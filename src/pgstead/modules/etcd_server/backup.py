@@ -18,8 +18,6 @@ from pgstead.modules.parts.scripts import FOLDER, call, folders, script
 from pgstead.modules.parts.software import combine
 from pgstead.spec.backup import MINUTE, repository_key, seconds
 
-__all__ = ["SCRIPT", "SERVICE", "named_for", "snapshot_software"]
-
 _PROGRAM = "etcd-backup"
 SCRIPT = f"{FOLDER}/{_PROGRAM}"
 SERVICE = "backup"

@@ -50,8 +50,6 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.parts.software import combine, numbers
 from pgstead.render import render
 
-__all__ = ["OUTPUTS", "cautions", "machine", "outputs_of_a_member", "shared"]
-
 CONFIGURATION = "/etc/etcd/conf.yml"
 TLS = "/etc/etcd/tls"
 DATA = "/var/lib/etcd"

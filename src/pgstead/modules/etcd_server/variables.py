@@ -8,22 +8,12 @@ from pydantic import AfterValidator, Field, model_validator
 
 from pgstead.modules.logs.fluentbit import EtcdFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
-from pgstead.modules.parts.downloads import Download
 from pgstead.modules.parts.guest import DataMachineVariables
-from pgstead.modules.parts.model import (
-    AnyAddress,
-    Blank,
-    HostName,
-    Line,
-    Many,
-    Model,
-    Secret,
-    problem,
-)
+from pgstead.modules.parts.model import AnyAddress, Blank, HostName, Many, problem
+from pgstead.spec import Line, Model, Secret
+from pgstead.spec.machines import Download
 from pgstead.timings.rules import LEAST_HEARTBEATS
 from pgstead.timings.table import meaning
-
-__all__ = ["Authentication", "Cluster", "Etcd", "EtcdServer", "InitialMember", "Tls", "User"]
 
 GIBIBYTE = 1024**3
 

@@ -24,19 +24,11 @@ from pgstead.modules.logs.fluentbit_dynamic import (
 from pgstead.modules.logs.forward import FieldNames, Forward, log_service, require_forward
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
-from pgstead.modules.parts.model import Line, Model, problem, reveal
+from pgstead.modules.parts.model import problem, reveal
 from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
-
-__all__ = [
-    "DEFAULTS",
-    "EtcdFluentBit",
-    "FluentBit",
-    "PatroniFluentBit",
-    "fluentbit_software",
-    "plain",
-]
+from pgstead.spec import Line, Model
 
 NAME = "fluent-bit"
 MAIN = "/etc/fluent-bit/pgstead.conf"

@@ -12,22 +12,11 @@ from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
 from pgstead.modules.base import Context
 from pgstead.modules.logs.forward import log_service
-from pgstead.modules.parts.model import Line, Many, MaybeLine, Model, Secret, problem, reveal
+from pgstead.modules.parts.model import Many, MaybeLine, problem, reveal
 from pgstead.modules.parts.programs import installed_program
 from pgstead.modules.parts.scripts import FOLDER as SCRIPTS
 from pgstead.modules.parts.scripts import folders
-
-__all__ = [
-    "BUFFER_LIMIT",
-    "CURRENT",
-    "CUSTOMIZATION",
-    "INITIAL",
-    "PROGRAM",
-    "DynamicConfiguration",
-    "EtcdConfiguration",
-    "EtcdStore",
-    "dynamic_software",
-]
+from pgstead.spec import Line, Model, Secret
 
 PROGRAM = "/opt/fluent-bit/bin/fluent-bit"
 BUFFER_LIMIT = "256M"

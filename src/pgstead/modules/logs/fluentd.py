@@ -13,12 +13,11 @@ from pgstead.modules.base import Context
 from pgstead.modules.logs.forward import FieldNames, Forward, log_service, require_forward
 from pgstead.modules.parts.certificates import tls_files
 from pgstead.modules.parts.common import NODE_EXPORTER
-from pgstead.modules.parts.model import Line, Model, problem, reveal
+from pgstead.modules.parts.model import problem, reveal
 from pgstead.modules.parts.scripts import folders, script, step
 from pgstead.modules.parts.software import combine
 from pgstead.render import render
-
-__all__ = ["Buffer", "Fluentd", "fluentd_software", "quoted"]
+from pgstead.spec import Line, Model
 
 FOLDER = "/etc/fluentd"
 FILE = f"{FOLDER}/fluent.conf"

@@ -7,10 +7,9 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from pgstead.machine import OnChange, Service
-from pgstead.modules.parts.model import Line, MaybeLine, Model, Secret, problem, reveal
+from pgstead.modules.parts.model import MaybeLine, problem, reveal
+from pgstead.spec import Line, Model, Secret
 from pgstead.spec.models import is_address
-
-__all__ = ["FieldNames", "Forward", "log_service", "require_forward"]
 
 FieldNames = Annotated[
     Literal["lowercase", "journal"],

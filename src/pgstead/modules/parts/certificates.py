@@ -15,20 +15,9 @@ from pgstead.errors import SpecError
 from pgstead.machine import File, OnChange
 from pgstead.membership import TlsClient
 from pgstead.modules.base import Context
-from pgstead.modules.parts.model import Hours, Model, Secret, reveal
+from pgstead.modules.parts.model import Hours, reveal
+from pgstead.spec import Model, Secret
 from pgstead.spec.models import is_address
-
-__all__ = [
-    "AuthorityName",
-    "Issuing",
-    "SigningAuthority",
-    "has_internal",
-    "identity",
-    "issue",
-    "lifetime_cautions",
-    "operator",
-    "tls_files",
-]
 
 MONTH = 30 * 24
 YEAR = 365 * 24

@@ -7,17 +7,8 @@ from typing import Annotated, Any, Self
 from pydantic import BeforeValidator, Field, model_validator
 
 from pgstead.machine import Cloud
-from pgstead.modules.parts.model import (
-    Line,
-    Mac,
-    Many,
-    MaybeAddress,
-    MaybeLine,
-    Model,
-    problem,
-)
-
-__all__ = ["CloudServer", "NetworkPort", "RequiredPort", "cloud"]
+from pgstead.modules.parts.model import Mac, Many, MaybeAddress, MaybeLine, problem
+from pgstead.spec import Line, Model
 
 
 class NetworkPort(Model):

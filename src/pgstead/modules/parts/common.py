@@ -19,8 +19,6 @@ from pgstead.modules.parts.software import combine
 from pgstead.render import render
 from pgstead.spec.machines import Chrony, NodeExporter
 
-__all__ = ["NODE_EXPORTER", "common_software"]
-
 CHRONY_CONF = "/etc/chrony/chrony.conf"
 
 NODE_EXPORTER = "prometheus-node-exporter"

@@ -14,23 +14,9 @@ from pydantic import AfterValidator, Field, SecretStr, model_validator
 
 from pgstead.agent.common.urls import parse_url
 from pgstead.machine import Command, Directory, File, OnChange, Package, Software, path
-from pgstead.modules.parts.model import Line, MaybeLine, Model, Secret, problem, reveal
+from pgstead.modules.parts.model import MaybeLine, problem, reveal
 from pgstead.modules.parts.scripts import DONE, call, folders, script
-
-__all__ = [
-    "READY_SECONDS",
-    "Container",
-    "ContainerRegistry",
-    "Image",
-    "Runtime",
-    "afterwards",
-    "container_software",
-    "first_start",
-    "qualified",
-    "registry_cautions",
-    "require_encrypted",
-    "run_in",
-]
+from pgstead.spec import Line, Model, Secret
 
 # If the kernel has AppArmor, docker needs its programs to start a container.
 PACKAGES = {"podman": ("podman",), "docker": ("docker.io", "apparmor")}

@@ -17,8 +17,6 @@ from pgstead.spec.databases import (
     DeclaredSlot,
 )
 
-__all__ = ["database_creators", "declared_slots", "with_declared"]
-
 
 def with_declared(
     access: PostgresAccess,

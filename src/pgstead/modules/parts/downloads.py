@@ -9,8 +9,6 @@ from pgstead.machine import Command, Directory, File, Package, Software, path
 from pgstead.modules.parts.scripts import call, folders, script
 from pgstead.spec.machines import Download
 
-__all__ = ["Archive", "Download", "download_software", "downloaded", "etcd_release", "pinned"]
-
 ARCHITECTURE = "%ARCHITECTURE%"
 """Stands in a URL for what `dpkg --print-architecture` says on the machine: amd64, arm64."""
 

@@ -16,19 +16,6 @@ from pgstead.membership import EtcdMember
 from pgstead.modules.base import Context
 from pgstead.modules.parts.software import numbers
 
-__all__ = [
-    "BEFORE_MINOR",
-    "Before",
-    "asks_for_login",
-    "loses_promotions",
-    "minor_of",
-    "next_minor_cautions",
-    "refused_minor",
-    "release_of",
-    "survives_a_kill",
-    "tells_root_alone",
-]
-
 _VERSION = re.compile(r"(?<![\d.])v?(\d+)\.(\d+)(?:\.\d+)?")
 
 _RELEASE = re.compile(r"(?<![\d.])v?(\d+\.\d+\.\d+)")

@@ -12,15 +12,6 @@ from pgstead.modules.base import Context
 from pgstead.spec.databases import CRON, DeclaredDatabase
 from pgstead.spec.source import TreePath
 
-__all__ = [
-    "counts_statements",
-    "extension_packages",
-    "package_of",
-    "preloading",
-    "wanted_extensions",
-    "with_libraries",
-]
-
 CRON_DATABASE = "cron.database_name"
 STATEMENTS = "pg_stat_statements"
 """Comes with PostgreSQL, and must be loaded before the extensions that build on it."""

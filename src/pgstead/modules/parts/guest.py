@@ -12,17 +12,9 @@ from pgstead.modules.base import Context, Facts
 from pgstead.modules.parts.certificates import Issuing
 from pgstead.modules.parts.cloud import CloudServer, cloud
 from pgstead.modules.parts.interfaces import Interfaces, nics_of
-from pgstead.modules.parts.model import HostName, MaybeLine, Model, Secret, problem, reveal
+from pgstead.modules.parts.model import HostName, MaybeLine, problem, reveal
+from pgstead.spec import Model, Secret
 from pgstead.spec.machines import Chrony, NodeExporter
-
-__all__ = [
-    "DataDisk",
-    "DataMachineVariables",
-    "MachineVariables",
-    "SystemVariables",
-    "guest",
-    "without_effect",
-]
 
 _NOT_OF_VIRTUAL_MACHINES = ("name", "ip", "ca", "chrony", "install_dependencies")
 _OF_A_WHOLE_SYSTEM = (

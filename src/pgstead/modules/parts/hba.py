@@ -11,8 +11,6 @@ from pgstead.membership import POOLER
 from pgstead.modules.base import Facts
 from pgstead.spec.access import Rule
 
-__all__ = ["ANYWHERE", "hba_lines", "lacking_networks", "with_private"]
-
 ANYWHERE = ("0.0.0.0/0", "::/0")
 LOOPBACK = ("127.0.0.0/8",)
 

@@ -20,16 +20,13 @@ from pgstead.modules.parts.model import (
     Address,
     AnyAddress,
     Blank,
-    Line,
     Mac,
     Many,
     MaybeAddress,
     MaybeLine,
-    Model,
     problem,
 )
-
-__all__ = ["LISTS", "Interfaces", "existing_port", "nics_of", "wanted_address"]
+from pgstead.spec import Line, Model
 
 LISTS = ("libvirt_network", "libvirt_networks", "macvtap_interfaces")
 """The variables that are lists of interfaces; services bind to the first one of the first list."""

@@ -18,8 +18,6 @@ from pgstead.modules.parts.software import combine
 from pgstead.spec.databases import DeclaredDatabase
 from pgstead.spec.source import TreePath
 
-__all__ = ["Locale", "chosen_locale", "locale_software", "locales_of_databases"]
-
 DEFAULT = "C.UTF-8"
 PLAIN = "C"
 ICU = "icu:"

@@ -9,41 +9,7 @@ from typing import Annotated, TypeVar
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
-from pgstead.spec import (
-    Line,
-    Locale,
-    Model,
-    Port,
-    PostgresName,
-    Problems,
-    Secret,
-    Version,
-    VirtualIp,
-)
-
-__all__ = [
-    "Address",
-    "AnyAddress",
-    "Blank",
-    "HostName",
-    "Hours",
-    "Line",
-    "Locale",
-    "Mac",
-    "Many",
-    "MaybeAddress",
-    "MaybeLine",
-    "Model",
-    "Network",
-    "Port",
-    "PostgresName",
-    "Problems",
-    "Secret",
-    "Version",
-    "VirtualIp",
-    "problem",
-    "reveal",
-]
+from pgstead.spec import Line, Problems
 
 Item = TypeVar("Item")
 

@@ -7,8 +7,6 @@ from types import MappingProxyType
 
 from pgstead.machine import Service
 
-__all__ = ["QUERIES_FIRST", "with_queries_first"]
-
 QUERIES_FIRST = MappingProxyType(
     {"PG_OOM_ADJUST_FILE": "/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE": "200"}
 )

@@ -20,8 +20,6 @@ from pgstead.modules.parts.software import combine
 from pgstead.spec.machines import PackageSource
 from pgstead.spec.postgresql_mirror import PostgresqlMirror
 
-__all__ = ["Data", "Major", "PackageSource", "installed_major", "kept_major", "postgresql_packages"]
-
 _SCRIPT = "install-from-postgresql"
 _PROGRAM = "packages/postgresql_repository.py"
 _REPOSITORY = "postgresql-repository"

@@ -9,8 +9,6 @@ from pgstead.machine import File, OnChange
 from pgstead.membership import AGENT
 from pgstead.modules.base import Context
 
-__all__ = ["installed_program", "sent_program"]
-
 
 def installed_program(
     context: Context,

@@ -8,8 +8,6 @@ from pgstead.machine import Command, Directory, File, OnChange, binary, path
 from pgstead.modules.base import Facts
 from pgstead.render import render
 
-__all__ = ["AGENT_NOTES", "DONE", "FOLDER", "call", "folders", "python", "script", "step", "word"]
-
 FOLDER = "/usr/local/lib/pgstead"
 AGENT_NOTES = "/var/lib/pgstead-agent"
 DONE = "/var/lib/pgstead"

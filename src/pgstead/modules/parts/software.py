@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pgstead.machine import Software
 
-__all__ = ["combine", "numbers"]
-
 
 def combine(*parts: Software) -> Software:
     """All parts in one, in that order; what several parts need is there once."""

@@ -16,8 +16,6 @@ from pgstead.modules.parts.certificates import has_internal, issue, operator, tl
 from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import PatroniServer
 
-__all__ = ["Credentials", "credentials", "is_etcd_apart", "rejected_certificate"]
-
 FOLDER = "/etc/patroni/tls"
 ROLES, INTERNAL = "roles-ca.crt", "internal-ca.crt"
 """Whose clients PostgreSQL accepts, and whose the API and the exporter do, where these differ."""

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 
 from pgstead.machine import File, OnChange
 
-__all__ = ["FILE", "file_of", "parameters_in"]
-
 FILE = "/etc/patroni/sized.yml"
 _HEAD = "# Managed by pgstead: this member has more memory than others.\n"
 

@@ -15,17 +15,6 @@ from pgstead.modules.parts.model import reveal
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres, Synchronous
 from pgstead.modules.upgrades import LOGICAL
 
-__all__ = [
-    "NO_LAG_LIMIT",
-    "access",
-    "dynamic",
-    "initial",
-    "is_logical",
-    "is_strict",
-    "own_roles",
-    "shared",
-]
-
 REQUIRED_PARAMETERS = {"password_encryption": "scram-sha-256"}
 """pg_hba.conf requires it."""
 

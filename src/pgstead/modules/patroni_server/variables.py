@@ -15,25 +15,12 @@ from pgstead.membership import POOLER
 from pgstead.modules.logs.fluentbit import PatroniFluentBit
 from pgstead.modules.logs.fluentbit_dynamic import DynamicConfiguration
 from pgstead.modules.parts.guest import DataMachineVariables
-from pgstead.modules.parts.model import (
-    AnyAddress,
-    Line,
-    Locale,
-    Many,
-    MaybeLine,
-    Model,
-    Network,
-    PostgresName,
-    Problems,
-    Secret,
-    Version,
-    problem,
-)
-from pgstead.modules.parts.postgresql import PackageSource
+from pgstead.modules.parts.model import AnyAddress, Many, MaybeLine, Network, problem
+from pgstead.spec import Line, Locale, Model, PostgresName, Problems, Secret, Version
 from pgstead.spec.access import AccessRule
 from pgstead.spec.cluster import OWN_ROLES, Upgrade
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
-from pgstead.spec.machines import PatroniInstall, Watchdog
+from pgstead.spec.machines import PackageSource, PatroniInstall, Watchdog
 from pgstead.spec.models import OwnPassword, RolePassword
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.parameters.lists import as_meant
@@ -42,19 +29,6 @@ from pgstead.timings import settings as plain
 from pgstead.timings.settings import WatchdogMode
 from pgstead.timings.table import meaning, reads
 from pgstead.timings.targets import stall_for
-
-__all__ = [
-    "Application",
-    "Asynchronous",
-    "Client",
-    "Etcd",
-    "Parameter",
-    "Patroni",
-    "PatroniServer",
-    "Postgres",
-    "Synchronous",
-]
-
 
 OLDEST = 4
 """The oldest major version of Patroni that is supported."""

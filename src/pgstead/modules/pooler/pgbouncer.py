@@ -39,8 +39,6 @@ from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.spec.cluster import POOL_SIZE, Pooler
 
-__all__ = ["pooler_cautions", "pooler_software"]
-
 SERVICE = "pgbouncer"
 FOLDER = "/etc/pgbouncer"
 CONFIGURATION = f"{FOLDER}/pgstead.ini"

@@ -73,8 +73,6 @@ from pgstead.timings.rules import POSTGRES_ANSWER, findings, grace
 from pgstead.timings.settings import Settings
 from pgstead.timings.table import seconds
 
-__all__ = ["OUTPUTS", "cautions", "machine"]
-
 CONFIGURATION = "/etc/haproxy/haproxy.cfg"
 TLS = "/etc/haproxy/tls"
 RELOAD = "/etc/haproxy/reload.lua"

@@ -17,32 +17,15 @@ from pgstead.modules.parts.model import (
     Blank,
     HostName,
     Hours,
-    Line,
     Many,
-    Model,
     Network,
-    Port,
-    Secret,
-    VirtualIp,
     problem,
 )
+from pgstead.spec import Line, Model, Port, Secret, VirtualIp
 from pgstead.spec.cluster import Metrics, Pooler
 from pgstead.spec.models import PoolerPassword
 from pgstead.timings.settings import Balancer
 from pgstead.timings.table import LONGEST_IDLE, meaning, reads, seconds
-
-__all__ = [
-    "Api",
-    "Checks",
-    "HAProxy",
-    "Member",
-    "PatroniClient",
-    "PostgresLoadBalancer",
-    "ReadOnly",
-    "Statistics",
-    "Tcp",
-    "Timeouts",
-]
 
 
 def _duration(text: str) -> str:

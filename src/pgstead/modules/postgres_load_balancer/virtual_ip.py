@@ -13,8 +13,6 @@ from pgstead.modules.postgres_load_balancer.variables import Checks, PostgresLoa
 from pgstead.render import render
 from pgstead.timings.table import seconds
 
-__all__ = ["LUA", "sharing_with", "virtual_ip_software"]
-
 CONFIGURATION = "/etc/keepalived/keepalived.conf"
 RUN = "/run/keepalived"
 SCRIPT = "keepalived"

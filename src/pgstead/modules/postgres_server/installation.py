@@ -43,23 +43,6 @@ from pgstead.passwords import unambiguous
 from pgstead.render import render
 from pgstead.spec.parameters.known import may_need_restart
 
-__all__ = [
-    "CONFIGURATION",
-    "DATA",
-    "FOLDER",
-    "HBA",
-    "HOME",
-    "LOCALE",
-    "PASSWORD",
-    "PORT",
-    "SOCKETS",
-    "TLS",
-    "file",
-    "from_packages",
-    "in_container",
-    "service",
-]
-
 FOLDER = "/etc/postgresql"
 TLS = f"{FOLDER}/tls"
 CONFIGURATION = f"{FOLDER}/postgresql.conf"

@@ -44,8 +44,6 @@ from pgstead.modules.postgres_server.installation import (
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.spec.access import shut_out
 
-__all__ = ["OUTPUTS", "cautions", "machine"]
-
 
 def machine(variables: PostgresServer, context: Context) -> Machine:
     """The machine of a PostgreSQL server.

@@ -19,28 +19,15 @@ from pgstead.modules.parts.containers import (
 )
 from pgstead.modules.parts.extensions import wanted_extensions, with_libraries
 from pgstead.modules.parts.guest import DataMachineVariables
-from pgstead.modules.parts.model import (
-    Blank,
-    Hours,
-    Line,
-    Locale,
-    Many,
-    Network,
-    PostgresName,
-    Problems,
-    Version,
-    problem,
-    reveal,
-)
-from pgstead.modules.parts.postgresql import PackageSource
+from pgstead.modules.parts.model import Blank, Hours, Many, Network, problem, reveal
+from pgstead.spec import Line, Locale, PostgresName, Problems, Version
 from pgstead.spec.access import AccessRule
 from pgstead.spec.cluster import Pooler
 from pgstead.spec.databases import Databases, Roles, Slots, refusals
+from pgstead.spec.machines import PackageSource
 from pgstead.spec.models import OwnPassword
 from pgstead.spec.parameters.known import refusal
 from pgstead.spec.tuning import MEANING, Tuning
-
-__all__ = ["PostgresServer", "parse_parameters"]
 
 
 class ServerPooler(Pooler):

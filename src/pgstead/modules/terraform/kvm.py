@@ -9,18 +9,17 @@ from pydantic import Field, model_validator
 from pgstead.modules.etcd_server.variables import EtcdServer
 from pgstead.modules.parts.containers import Image
 from pgstead.modules.parts.interfaces import LISTS
-from pgstead.modules.parts.model import HostName, Line, Model, PostgresName, problem
+from pgstead.modules.parts.model import HostName, problem
 from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalancer
 from pgstead.modules.postgres_server.variables import PostgresServer
 from pgstead.modules.terraform.openstack import ETCD_NAME
+from pgstead.spec import Line, Model, PostgresName
 
 if TYPE_CHECKING:
     from pgstead.modules.parts.guest import MachineVariables as Base
 else:
     # A mixin: with fields of its own for all of a guest's, it would hide a module's defaults.
     Base = Model
-
-__all__ = ["KvmEtcdServer", "KvmGuest", "KvmPostgresLoadBalancer", "KvmPostgresServer"]
 
 
 class KvmGuest(Base):

@@ -20,11 +20,10 @@ from pgstead.modules.etcd_server.variables import (
 )
 from pgstead.modules.parts.certificates import YEAR, AuthorityName, Issuing, SigningAuthority
 from pgstead.modules.parts.cloud import CloudServer, RequiredPort
-from pgstead.modules.parts.downloads import Download
 from pgstead.modules.parts.guest import DataDisk, SystemVariables
-from pgstead.modules.parts.model import HostName, Hours, Line, Many, problem
-
-__all__ = ["ETCD_NAME", "OUTPUTS", "SETTING_NAMES", "OpenstackEtcdServer", "machine_name"]
+from pgstead.modules.parts.model import HostName, Hours, Many, problem
+from pgstead.spec import Line
+from pgstead.spec.machines import Download
 
 ETCD_NAME = "etcd"
 """The default of `name` in both Terraform modules for etcd."""

@@ -13,12 +13,11 @@ from typing import Any, Literal, Self, TypeVar, cast
 from pydantic import Field, model_validator
 
 from pgstead.modules.parts.certificates import AuthorityName, SigningAuthority
-from pgstead.modules.parts.model import AnyAddress, Hours, Line, Many, MaybeLine, Model, Problems
+from pgstead.modules.parts.model import AnyAddress, Hours, Many, MaybeLine
 from pgstead.modules.patroni_server.variables import Patroni, PatroniServer, Postgres
 from pgstead.modules.terraform.kvm import KvmGuest
+from pgstead.spec import Line, Model, Problems
 from pgstead.spec.source import TreePath, dotted
-
-__all__ = ["SPELLINGS", "KvmPatroniServer"]
 
 SPELLINGS: Mapping[tuple[str, ...], tuple[str, ...]] = MappingProxyType(
     {

@@ -13,8 +13,6 @@ from pydantic import BaseModel, ValidationError
 
 from pgstead.spec import ModuleSource
 
-__all__ = ["better_source"]
-
 _TERRAFORM = ("kvm-", "openstack-")
 """How the names of the Terraform modules begin."""
 

@@ -25,8 +25,6 @@ from pgstead.spec import Stack
 from pgstead.spec.source import TreePath
 from pgstead.spec.tuning import IF_NEW, Allowance, megabytes
 
-__all__ = ["Tuned", "keep_shares", "kept_shares", "with_tuning"]
-
 Server = PatroniServer | PostgresServer
 
 _TIMESCALE = "timescaledb"

@@ -16,17 +16,6 @@ from pgstead.modules.parts.extensions import LIBRARIES, STATEMENTS, counts_state
 from pgstead.spec.cluster import DEFAULT_CONNECTIONS
 from pgstead.spec.parameters import values
 
-__all__ = [
-    "MODEST",
-    "Share",
-    "Sized",
-    "memory_of_its_own",
-    "remeasured",
-    "share_of",
-    "sized",
-    "smallest",
-]
-
 GB = 1024
 """All sizes are in MB."""
 
