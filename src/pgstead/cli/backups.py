@@ -25,7 +25,7 @@ from pgstead.cli.arguments import (
     split_file,
 )
 from pgstead.cli.etcd import show_snapshots
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling, warn
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -70,8 +70,7 @@ def backup(
 
     Backups are also taken, and checked, on the schedule of `backup` in the stack file.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backups import take as operation  # noqa: PLC0415
+    from pgstead.operations.backups import take as operation  # noqa: PLC0415 - start-up time
 
     files = list(words or ())
     if "verify" in files:
@@ -115,8 +114,7 @@ def backups(
     passphrase_file: PassphraseFile = None,
 ) -> int:
     """List backups, and the time range that can be restored."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backups.inventory import has_earlier  # noqa: PLC0415
+    from pgstead.operations.backups.inventory import has_earlier  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.take import backups as run  # noqa: PLC0415
 
     if every or place is not None:
@@ -264,8 +262,7 @@ def restore(
     in the archive: a later restore can go back to it. Without a target it finishes a restore that
     was interrupted.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415
+    from pgstead.operations.backups.restore_plan import Wanted  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.restore_request import RestoreRequest  # noqa: PLC0415
 
     def accept(planned: Restoring) -> bool:

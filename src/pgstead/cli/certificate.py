@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile
-from pgstead.cli.terminal import Format, print_json, warn
+from pgstead.cli.terminal import Format, print_json, telling, warn
 
 
 def certificate(
@@ -44,7 +44,6 @@ def certificate(
 
     Writes its key, the certificate and the CA's certificate, and prints how to connect.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect.certificate import for_operator, for_role  # noqa: PLC0415 - start-up
 
     if operator == (role is not None):

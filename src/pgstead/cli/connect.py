@@ -10,7 +10,7 @@ import typer
 from rich.text import Text
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, split_file
-from pgstead.cli.terminal import Format, err, out, print_json, warn
+from pgstead.cli.terminal import Format, err, out, print_json, telling, warn
 from pgstead.connection import Target
 from pgstead.drivers import Driver, target_for
 
@@ -114,7 +114,6 @@ def dsn(
     client: CLIENT = None,
 ) -> None:
     """Print a connection string that is ready to use."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect.strings import dsn_with_advice  # noqa: PLC0415 - start-up time
 
     target, name = _chosen(role, read_only=read_only, pooled=pooled, reports=reports, driver=driver)
@@ -167,7 +166,6 @@ def env(
     client: CLIENT = None,
 ) -> None:
     """Write what an application elsewhere needs: the CA and its environment."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect.client_files import write_client_files  # noqa: PLC0415 - start-up time
 
     if not folder:  # as from a variable that is not set
@@ -224,7 +222,6 @@ def psql(
 
     Arguments after `--` go to psql: pgstead psql stack.yaml -- -c 'SELECT 1'
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
     from pgstead.operations.connect.psql_client import psql as run  # noqa: PLC0415 - start-up time
 
     file, arguments = split_file(words)

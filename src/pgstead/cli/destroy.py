@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, telling, warn
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,7 +40,7 @@ def destroy(
 
     Shows what will be removed, and asks first.
     """
-    from pgstead.cli.progress import progress, telling  # noqa: PLC0415 - start-up time
+    from pgstead.cli.progress import progress  # noqa: PLC0415 - start-up time
     from pgstead.operations.callbacks import Asking  # noqa: PLC0415
     from pgstead.operations.destroy import destroy as run  # noqa: PLC0415
 

@@ -10,7 +10,7 @@ import typer
 from pgstead.agent.backups.repository_names import backups_title
 from pgstead.agent.common.units import format_size
 from pgstead.cli.arguments import DEFAULT_FILE, Output, Repository, StackFile, Yes, moment_of
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -34,8 +34,7 @@ def defrag(file: StackFile = DEFAULT_FILE, form: Output = Format.TEXT) -> None:
     Compacts etcd's history, defragments one member at a time (the leader last, and only while
     all others are healthy), then clears the alarm.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.etcd_defrag import defrag as run  # noqa: PLC0415
+    from pgstead.operations.etcd_defrag import defrag as run  # noqa: PLC0415 - start-up time
 
     with telling():
         done = run(file, say=say, tell=stopping)
@@ -73,8 +72,7 @@ def recover(
     A member that still has its data goes on alone, with its keys and users. Then `up` adds the
     others again.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.etcd_recovery import recover as run  # noqa: PLC0415
+    from pgstead.operations.etcd_recovery import recover as run  # noqa: PLC0415 - start-up time
 
     def accept(planned: Recovery) -> bool:
         aside = f" The data of {', '.join(planned.others)} is put aside." if planned.others else ""
@@ -124,8 +122,7 @@ def restore(
     All its members restart with the keys and users of that time. The former data is kept. Without
     a target it finishes a restore that was interrupted.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415
+    from pgstead.clusters.backups.timelines import shown  # noqa: PLC0415 - start-up time
     from pgstead.operations.backups.etcd_restore import Wanted  # noqa: PLC0415
     from pgstead.operations.backups.etcd_restore import restore as run  # noqa: PLC0415
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, telling
 from pgstead.errors import Refused
 
 if TYPE_CHECKING:
@@ -38,8 +38,7 @@ def failover(
     It shows where each member's WAL ends and what may be lost, and chooses the standby with most
     WAL. For a leader that runs, use switchover.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.failover import failover as run  # noqa: PLC0415
+    from pgstead.operations.failover import failover as run  # noqa: PLC0415 - start-up time
 
     shown: list[FailoverPlan] = []
 

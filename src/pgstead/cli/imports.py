@@ -11,7 +11,7 @@ import typer
 
 from pgstead.agent.common.units import counted, format_size
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, say
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, telling
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -92,8 +92,7 @@ def import_(
         )
     if force and not cut_over:
         raise SpecError("--force is for --cut-over", hint="leave it out")
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.imports import steps  # noqa: PLC0415
+    from pgstead.operations.imports import steps  # noqa: PLC0415 - start-up time
     from pgstead.operations.imports.ends import given_url, refuse_url  # noqa: PLC0415
 
     def accept(checked: Checked) -> bool:

@@ -18,7 +18,7 @@ from pgstead.cli.arguments import (
     at_most,
     split_file,
 )
-from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping, telling
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -45,8 +45,7 @@ def maintenance(
     sessions that have not left after --drain are ended. The host's machines then stay stopped, also
     when it reboots, until you run the command again with --end.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.maintenance import begin, end  # noqa: PLC0415
+    from pgstead.operations.maintenance import begin, end  # noqa: PLC0415 - start-up time
 
     def accept(planned: Resting) -> bool:
         for sentence in _noticed(planned):

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import OptionalStackFile, find_file
-from pgstead.cli.terminal import say
+from pgstead.cli.terminal import say, telling
 
 
 def metrics(
@@ -36,8 +36,7 @@ def metrics(
 
         typer.echo(monitoring.rules() if rules else monitoring.dashboard(), nl=False)
         return
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.metrics import current, scrape_configuration  # noqa: PLC0415
+    from pgstead.operations.metrics import current, scrape_configuration  # noqa: PLC0415 - start-up time
     from pgstead.operations.session import open_session  # noqa: PLC0415
 
     with telling(), open_session(find_file(file)) as session:

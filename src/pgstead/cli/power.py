@@ -11,15 +11,14 @@ from pgstead.cli.arguments import (
     at_most,
     split_file,
 )
-from pgstead.cli.terminal import confirm, out, stopping
+from pgstead.cli.terminal import confirm, out, stopping, telling
 
 Words = Annotated[list[str] | None, typer.Argument(metavar="[FILE] [MACHINE]", hidden=True)]
 
 
 def stop(words: Words = None, *, yes: Yes = False) -> None:
     """Stop one machine, or the whole stack; data is kept."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.power import stop as run  # noqa: PLC0415
+    from pgstead.operations.power import stop as run  # noqa: PLC0415 - start-up time
 
     def accept(names: tuple[str, ...]) -> bool:
         return confirm(f"Stop {', '.join(names)}?", yes=yes)
@@ -33,8 +32,7 @@ def stop(words: Words = None, *, yes: Yes = False) -> None:
 
 def start(words: Words = None) -> None:
     """Start one machine, or the whole stack."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.power import start as run  # noqa: PLC0415
+    from pgstead.operations.power import start as run  # noqa: PLC0415 - start-up time
 
     file, rest = split_file(words)
     (machine,) = at_most(rest, "[MACHINE]")

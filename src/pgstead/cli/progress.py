@@ -16,7 +16,6 @@ from rich.live import Live
 from rich.spinner import Spinner
 from rich.text import Text
 
-from pgstead.cli.terminal import err
 from pgstead.engine.plan import Change
 from pgstead.errors import Interrupted, PgsteadError
 from pgstead.redaction import redact
@@ -279,9 +278,8 @@ def progress(console: Console) -> Iterator[LiveProgress | PlainProgress]:
 
 
 @contextmanager
-def telling() -> Iterator[None]:
-    """Show every long wait of a command, on standard error, unless `progress` does so."""
-    console = err()
+def long_waits(console: Console) -> Iterator[None]:
+    """Show every long wait of a command, unless `progress` does so."""
     if console.is_terminal:
         end = threading.Event()
         with _aside(lambda: _show_waits(console, end), end):

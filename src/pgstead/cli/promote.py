@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Output, StackFile, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling, warn
 
 if TYPE_CHECKING:
     from pgstead.operations.sites.promote import Promoted, Promoting
@@ -49,8 +49,7 @@ def promote(
     The other site is demoted first and then follows this one, so no write is lost. To swap
     back, run the command with the other site's file. If it is interrupted, run it again.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.sites.promote import Wanted  # noqa: PLC0415
+    from pgstead.operations.sites.promote import Wanted  # noqa: PLC0415 - start-up time
     from pgstead.operations.sites.promote import promote as run  # noqa: PLC0415
 
     def accept(planned: Promoting) -> bool:

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from pgstead import deadline
-from pgstead.cli.progress import telling
 from pgstead.cli.signals import abandon_threads
+from pgstead.cli.terminal import telling
 from pgstead.operations.session import Session, running_session
 
 

@@ -13,7 +13,7 @@ from pgstead.cli.arguments import (
     at_most,
     split_file,
 )
-from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, out, print_json, say, stopping, telling
 
 
 def rebuild(
@@ -27,8 +27,7 @@ def rebuild(
     For a standby whose data is damaged, or that lags too far behind. If the old data may hold
     transactions that the leader does not have, it is kept next to the new data.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.rebuild import Rebuilding  # noqa: PLC0415
+    from pgstead.operations.rebuild import Rebuilding  # noqa: PLC0415 - start-up time
     from pgstead.operations.rebuild import rebuild as run  # noqa: PLC0415
 
     def accept(planned: Rebuilding) -> bool:

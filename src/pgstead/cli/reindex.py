@@ -8,7 +8,7 @@ from pgstead.cli.arguments import (
     StackFile,
     Yes,
 )
-from pgstead.cli.terminal import confirm, out, say
+from pgstead.cli.terminal import confirm, out, say, telling
 
 
 def reindex(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
@@ -16,8 +16,7 @@ def reindex(file: StackFile = DEFAULT_FILE, *, yes: Yes = False) -> None:
 
     `status` names them. They can be used meanwhile, except those of exclusion constraints.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.reindex import reindex as run  # noqa: PLC0415
+    from pgstead.operations.reindex import reindex as run  # noqa: PLC0415 - start-up time
 
     def accept(count: int) -> bool:
         work = f"Rebuild {counted(count, 'index', 'es')}, one by one, and record"

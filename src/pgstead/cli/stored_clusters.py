@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from pathlib import Path
 
-from pgstead.cli.progress import telling
-from pgstead.cli.terminal import Format, out, print_json, warn
+from pgstead.cli.terminal import Format, out, print_json, telling, warn
 from pgstead.operations.backups import inventory
 
 STATES = {"in use": " (in use)", "placeholder": " (empty, made by a restore)"}

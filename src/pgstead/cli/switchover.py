@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from pgstead.cli.arguments import DEFAULT_FILE, Drain, Output, StackFile, WaitTransactions, Yes
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, stopping, telling
 
 
 def switchover(
@@ -26,8 +26,7 @@ def switchover(
     No data is lost. Clients of the pooler in transaction mode wait for about a second, or some
     seconds with only one standby. Other clients reconnect once.
     """
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.switchover import switchover as run  # noqa: PLC0415
+    from pgstead.operations.switchover import switchover as run  # noqa: PLC0415 - start-up time
 
     def accept(leader: str, candidates: str) -> bool:
         return confirm(f"Switch from {leader} to {candidates}?", yes=yes)

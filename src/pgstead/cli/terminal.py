@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from contextlib import AbstractContextManager
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
@@ -63,6 +64,13 @@ def warn(warnings: tuple[str, ...] | list[str]) -> None:
     console = err()
     for warning in warnings:
         console.print(Text.assemble(("warning: ", "bold yellow"), redact(warning)))
+
+
+def telling() -> AbstractContextManager[None]:
+    """Within this context, every long wait is shown on standard error."""
+    from pgstead.cli.progress import long_waits  # noqa: PLC0415 - start-up time
+
+    return long_waits(err())
 
 
 def stopping() -> None:

@@ -16,7 +16,7 @@ from pgstead.cli.arguments import (
     Yes,
     as_called,
 )
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, warn
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, telling, warn
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -43,7 +43,7 @@ def up(
     or refused if it is out of date.
     """
     from pgstead.cli import plan_view  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import progress, telling  # noqa: PLC0415
+    from pgstead.cli.progress import progress  # noqa: PLC0415
     from pgstead.engine.plan import Action  # noqa: PLC0415
     from pgstead.operations.callbacks import Asking  # noqa: PLC0415
     from pgstead.operations.history import left_out  # noqa: PLC0415

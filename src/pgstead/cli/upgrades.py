@@ -16,7 +16,7 @@ from pgstead.cli.arguments import (
     WaitTransactions,
     Yes,
 )
-from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping
+from pgstead.cli.terminal import Format, confirm, err, out, print_json, say, stopping, telling
 from pgstead.errors import SpecError
 
 if TYPE_CHECKING:
@@ -78,8 +78,7 @@ def upgrade(
         return 0
     if check:
         return _check_upgrade(file, form)
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415 - start-up time
 
     def accept(checked: Checked) -> bool:
         for line in _told(checked):
@@ -108,8 +107,7 @@ def _show_upgraded(done: Sequence[Upgraded] | None, form: Format) -> None:
 
 
 def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> None:
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.upgrades import fallback  # noqa: PLC0415
+    from pgstead.operations.upgrades import fallback  # noqa: PLC0415 - start-up time
 
     def accept(name: str, seen: Following) -> bool:
         way = seen.way
@@ -137,8 +135,7 @@ def _roll_back_or_finish(file: Path, *, back: bool, yes: bool, form: Format) -> 
 
 def _check_upgrade(file: Path, form: Format) -> int:
     """Print what an upgrade would do; returns 1 if it is not possible."""
-    from pgstead.cli.progress import telling  # noqa: PLC0415 - start-up time
-    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415
+    from pgstead.operations.upgrades import major as major_upgrade  # noqa: PLC0415 - start-up time
 
     with telling():
         found = major_upgrade.check(file, say=say)
@@ -164,7 +161,6 @@ def _told(checked: Checked) -> Iterator[str]:
 
 def _upgrade_packages(file: Path, *, yes: bool, form: Format) -> None:
     from pgstead.cli.plan_view import show_impacts  # noqa: PLC0415 - start-up time
-    from pgstead.cli.progress import telling  # noqa: PLC0415
     from pgstead.operations.upgrades.packages import upgrade_packages  # noqa: PLC0415
 
     impacts: list[Impact] = []

@@ -12,7 +12,7 @@ from rich.console import Console
 
 from pgstead import redaction, waiting
 from pgstead.cli import progress as module
-from pgstead.cli.terminal import print_json
+from pgstead.cli.terminal import print_json, telling
 from pgstead.engine.plan import Action, Change
 from pgstead.errors import NotReady
 from pgstead.waiting import Wait, under_way, wait, waiting_for
@@ -152,7 +152,7 @@ def test_a_command_without_a_terminal_tells_on_standard_error(
     impatient: None, capsys: pytest.CaptureFixture[str]
 ) -> None:
     told = io.StringIO()
-    with module.telling(), waits(reason="starting up"):
+    with telling(), waits(reason="starting up"):
         eventually(lambda: told.write(capsys.readouterr().err) > 0)
         print_json({"one": "document"})
     assert told.getvalue().startswith("waiting for db-1 to serve")
@@ -179,14 +179,11 @@ def test_a_long_step_that_waits_for_nothing_is_told_too(impatient: None) -> None
         eventually(lambda: "machine.db-1: 0 s so far: install packages" in written.getvalue())
 
 
-def test_an_apply_takes_the_terminal_over_from_a_wait(
-    impatient: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_apply_takes_the_terminal_over_from_a_wait(impatient: None) -> None:
     """There is one place for lines that change; both at once would be an error of the terminal."""
     written = io.StringIO()
     console = Console(file=written, force_terminal=True, width=200)
-    monkeypatch.setattr(module, "err", lambda: console)
-    with module.telling(), waits():
+    with module.long_waits(console), waits():
         eventually(lambda: "db-1 to serve" in written.getvalue())
         with module.progress(console) as shown:
             shown.change_started(CHANGE)
