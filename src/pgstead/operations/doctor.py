@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from pgstead import programs
 from pgstead.computer import is_linux, require_linux, system_name
-from pgstead.errors import MissingSoftware, SpecError
+from pgstead.errors import MissingSoftware, PgsteadError, SpecError
 from pgstead.platforms.finding import Finding, program_finding
 
 if TYPE_CHECKING:
@@ -169,8 +169,7 @@ def _module(name: str, package: str, extra: str = "libvirt") -> Finding:
 
 def _image() -> Sequence[Finding]:
     """Check what `pgstead image build` needs."""
-    from pgstead.errors import PgsteadError  # noqa: PLC0415 - start-up time
-    from pgstead.image import tools  # noqa: PLC0415
+    from pgstead.image import tools  # noqa: PLC0415 - start-up time
 
     tools.require_builder()
     found = [program_finding(*each) for each in programs.OF_AN_IMAGE.items()]

@@ -108,13 +108,12 @@ def spare(stack: spec.Stack) -> frozenset[str]:
     by ssh.
     """
     from pgstead.platforms.guests.keys import MATERIAL  # noqa: PLC0415 - start-up time
-    from pgstead.spec.hosts import HostsPlatform  # noqa: PLC0415
     from pgstead.spec.libvirt import LibvirtPlatform  # noqa: PLC0415
     from pgstead.spec.openstack import OpenStackPlatform  # noqa: PLC0415
 
     settings = stack.platform
     closed = (
-        isinstance(settings, HostsPlatform)
+        isinstance(settings, HostsSettings)
         or (isinstance(settings, LibvirtPlatform) and settings.reach != "ssh")
         or (isinstance(settings, OpenStackPlatform) and settings.delivery != "reach")
     )

@@ -10,7 +10,7 @@ import contextlib
 import os
 import sqlite3
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal
 
@@ -24,8 +24,6 @@ BUSY_SECONDS = 15
 """Seconds that a write to SQLite waits for other processes."""
 
 CONNECT_SECONDS = 10
-
-Parameters = Mapping[str, Any]
 
 
 class Database:

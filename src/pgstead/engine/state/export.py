@@ -73,11 +73,11 @@ def read_passphrase(file: Path | None, environment: Mapping[str, str] = os.envir
     return passphrase
 
 
-def given_passphrases(environment: Mapping[str, str] = os.environ) -> tuple[str, ...]:
+def given_passphrases() -> tuple[str, ...]:
     """All that the environment gives; first without the blanks and marks that editors add."""
-    named = environment.get(PASSPHRASE_FILE)
+    named = os.environ.get(PASSPHRASE_FILE)
     files = (None, Path(named)) if named else (None,)
-    found = [one for file in files if (one := read_passphrase(file, environment))]
+    found = [one for file in files if (one := read_passphrase(file))]
     return tuple(dict.fromkeys((*(one.lstrip("\ufeff").strip() for one in found), *found)))
 
 

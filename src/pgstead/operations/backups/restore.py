@@ -452,8 +452,7 @@ def _password_statement(role: Role) -> str:
 
 def postgres_of(session: Session, target: Servers) -> postgres.Target:
     """The target's PostgreSQL servers, with the roles that they should have."""
-    groups = session.groups_with_reach
-    return postgres.targets(groups)[f"postgres.{target.name}"]
+    return postgres.targets(session.groups_with_reach)[f"postgres.{target.name}"]
 
 
 @contextmanager

@@ -173,8 +173,7 @@ def review(session: Session) -> None:
 
 
 def _servers(session: Session, target: Servers) -> postgres.Target:
-    groups = session.groups
-    return postgres.targets(groups)[f"postgres.{target.name}"]
+    return postgres.targets(session.groups)[f"postgres.{target.name}"]
 
 
 def _connected(
