@@ -51,7 +51,6 @@ class Wait:
 
     @property
     def waited(self) -> float:
-        """Seconds so far."""
         return time.monotonic() - self.began
 
     @property

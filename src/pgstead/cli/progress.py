@@ -135,13 +135,11 @@ class PlainProgress:
             self._lines[change.address] = _Line(change)
 
     def step_started(self, change: Change, title: str) -> None:
-        """Say what is being done."""
         with self._lock:
             self._lines[change.address].step(title)
             self._console.print(Text(f"{change.address}: {title}"))
 
     def change_ended(self, change: Change, error: PgsteadError | None) -> None:
-        """Print how the change ended."""
         with self._lock:
             seconds = time.monotonic() - self._lines.pop(change.address).began
             self._console.print(Text(f"{change.address}: {_ending(error)} after {seconds:.1f} s"))
@@ -196,12 +194,10 @@ class LiveProgress:
         return Group(*shown)
 
     def change_started(self, change: Change) -> None:
-        """Add a line for the change."""
         with self._lock:
             self._lines[change.address] = _Line(change)
 
     def step_started(self, change: Change, title: str) -> None:
-        """Show what is being done."""
         with self._lock:
             self._lines[change.address].step(title)
 

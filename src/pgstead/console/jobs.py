@@ -47,7 +47,6 @@ class Job:
 
     @property
     def running(self) -> bool:
-        """Whether it has not ended yet."""
         return self.code is None and not self.killed
 
     @property
@@ -90,7 +89,6 @@ class Jobs:
             return self._read(log)
 
     def latest(self) -> Job | None:
-        """The one that was started last."""
         logs = self._logs()
         return self._read(logs[-1]) if logs else None
 

@@ -44,11 +44,9 @@ class Probe:
         self._thread = threading.Thread(target=self._run, name="probe", daemon=True)
 
     def start(self) -> None:
-        """Start writing."""
         self._thread.start()
 
     def end(self) -> None:
-        """Stop writing."""
         self._ended.set()
         self._thread.join()
 

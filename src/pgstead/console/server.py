@@ -242,7 +242,6 @@ class Handler(BaseHTTPRequestHandler):
 
     @property
     def console(self) -> Console:
-        """What is served."""
         return self.server.console
 
     def do_GET(self) -> None:

@@ -141,7 +141,6 @@ def database_parts(facts: Facts, inside: Inside) -> dict[str, str]:
 
 
 def database_page(facts: Facts, inside: Inside, others: Sequence[tuple[str, str]] = ()) -> str:
-    """That whole page."""
     shown = database_parts(facts, inside)
     return _render("database.html.j2", facts=facts, parts=shown, others=others)
 
@@ -168,7 +167,6 @@ def overview(stacks: Sequence[tuple[str, Facts]]) -> str:
 
 
 def front(stacks: Sequence[tuple[str, Facts]]) -> str:
-    """The page with that list."""
     return _render("front.html.j2", overview=overview(stacks))
 
 
@@ -220,7 +218,6 @@ def _settling(facts: Facts) -> bool:
 
 
 def headline(facts: Facts) -> Headline:
-    """How the stack is."""
     look = facts.look
     if look is None:
         return Headline("none", f"Checking {facts.name}", "This takes a moment.")
@@ -474,7 +471,6 @@ def span(found: Backups, now: datetime) -> tuple[tuple[float, float, str], ...]:
 
 
 def cause(outage: Outage) -> str:
-    """What an outage came with."""
     told = [f"`{outage.during}`"] if outage.during else []
     if outage.leaders:
         told.append(" → ".join(outage.leaders))

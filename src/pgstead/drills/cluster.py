@@ -43,7 +43,6 @@ class DrilledCluster:
 
     @property
     def machines(self) -> Mapping[str, Machine]:
-        """The stack's machines by name."""
         return self.groups.machines
 
 
@@ -93,7 +92,6 @@ def scope_of(groups: Groups) -> PatroniScope:
 
 
 def balancers(groups: Groups) -> tuple[str, ...]:
-    """The machines of the load balancers."""
     machines = groups.machines.items()
     return tuple(name for name, one in machines if isinstance(one.membership, LoadBalancer))
 

@@ -115,5 +115,4 @@ class Ledger:
     steps: tuple[Step, ...] = ()
 
     def of(self, work: Work) -> tuple[Log, ...]:
-        """The logs of the clients of this kind."""
         return tuple(log for log in self.logs if log.work is work)

@@ -81,7 +81,6 @@ class Picture:
 
 
 def picture(verdict: Verdict) -> Picture:
-    """The picture of a round."""
     pulse = verdict.pulse
     scale = _Scale(pulse.begin, pulse.begin + len(pulse.writes) * STEP)
     marks = tuple(_marks(verdict, scale))

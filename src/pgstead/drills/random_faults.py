@@ -46,7 +46,6 @@ class RandomFaults:
     title: str = TITLE
 
     def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible with a single member."""
         return selection.no_standby(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Overlap:

@@ -118,7 +118,6 @@ class _Round:
         return api(self.cluster.scope.members[asked]).cluster()
 
     def key_holder(self, asked: str) -> str | None:
-        """The machine that has the leader key."""
         leader = self.view(asked).leader
         return self.cluster.scope.machine_of(leader.name) if leader else None
 

@@ -81,7 +81,6 @@ class Client:
         self._thread = threading.Thread(target=self._run, name=f"drill-{self.name}", daemon=True)
 
     def start(self) -> None:
-        """Start the client's thread."""
         self._thread.start()
 
     def end(self) -> None:
@@ -233,7 +232,6 @@ class Load:
         return ended
 
     def logs(self) -> tuple[Log, ...]:
-        """The logs of all clients."""
         return tuple(client.log() for client in self.clients)
 
 

@@ -57,7 +57,6 @@ class Addresses:
             self._known[machine] = found[machine]
 
     def release(self, machine: str) -> None:
-        """Forget a machine's address."""
         address = self._known.pop(machine, None)
         if address is not None and self._given.get(address) == machine:
             del self._given[address]

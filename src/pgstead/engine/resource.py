@@ -55,7 +55,6 @@ class Resource:
 
     @property
     def values(self) -> dict[str, Value]:
-        """The attributes' values by key."""
         return {key: attribute.value for key, attribute in self.attributes.items()}
 
 

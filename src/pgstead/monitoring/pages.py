@@ -33,7 +33,6 @@ class Sample:
 
 
 def samples(page: str) -> Iterator[Sample]:
-    """The numbers of a page."""
     for line in page.split("\n"):
         if not line.startswith("#") and (found := _SAMPLE.fullmatch(line)):
             labels = {name: _plain(value) for name, value in _LABEL.findall(found["labels"] or "")}

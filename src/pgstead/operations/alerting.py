@@ -99,7 +99,6 @@ class View:
 
     @property
     def machines(self) -> tuple[Machine, ...]:
-        """All machines to look at."""
         return self.stack.machines
 
 
@@ -401,7 +400,6 @@ class ActiveSentinel:
     heard: float = field(default_factory=time.monotonic)
 
     def __call__(self) -> bool | None:
-        """Whether it is this one."""
         try:
             active = self.store.read().active_sentinel
         except ClientError:

@@ -95,15 +95,12 @@ class Witness:
     roles_changed: Callable[[], None] = lambda: None
 
     def change_started(self, change: Change) -> None:
-        """Implements `Progress`."""
         self.progress.change_started(change)
 
     def step_started(self, change: Change, title: str) -> None:
-        """Implements `Progress`."""
         self.progress.step_started(change, title)
 
     def change_ended(self, change: Change, error: PgsteadError | None) -> None:
-        """Implements `Progress`."""
         if change.kind == POSTGRES:
             self.roles_changed()
         if self.first and error is None and is_awaited(change):
@@ -111,7 +108,6 @@ class Witness:
         self.progress.change_ended(change, error)
 
     def stopping(self) -> None:
-        """Implements `Progress`."""
         self.progress.stopping()
 
 

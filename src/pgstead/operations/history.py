@@ -43,11 +43,9 @@ class AppliedJournal:
         self.state.forget(address)
 
     def step_started(self, resource: str, title: str) -> int:
-        """Keep that a step begins."""
         return self.state.step_started(self.apply, resource, title)
 
     def step_ended(self, step: int, error: str | None = None) -> None:
-        """Keep how it ended."""
         self.state.step_ended(step, redact(error) if error else None)
 
 

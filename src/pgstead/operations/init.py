@@ -209,7 +209,6 @@ def init(file: Path, kind: Kind, *, overwrite: bool = False) -> None:
 
 
 def stack_text(kind: Kind, name: str) -> str:
-    """The stack file for that platform."""
     version, agent, timings = ("", "", "") if kind == "local" else (_VERSION, _AGENT, _TIMINGS)
     cluster = _CLUSTER.replace("VERSION\n", version).replace("AGENT\n", agent)
     text = _TEXTS[kind].replace("CLUSTER\n", cluster, 1) + timings

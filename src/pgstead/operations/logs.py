@@ -76,7 +76,6 @@ class Wanted:
 
     @property
     def shown(self) -> int:
-        """How many lines to show."""
         if self.lines is not None:
             return min(self.lines, 2**31 - 1)  # the most that journalctl takes
         return LINES if self.since is None else MOST

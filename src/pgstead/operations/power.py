@@ -109,7 +109,6 @@ def stop_servers(session: Session, machine: str, *services: str) -> None:
 
 
 def start_servers(session: Session, machine: str, *services: str) -> None:
-    """Start them again."""
     if session.platform.kind == "local":
         session.platform.start(machine)
     else:

@@ -126,7 +126,6 @@ class ReconnectingPlatform:
         self._ask(lambda platform: _switch(platform).switch_host_off(machine))
 
     def switch_host_on(self, machine: str) -> None:
-        """Switch the machine's host on."""
         self._ask(lambda platform: _switch(platform).switch_host_on(machine))
 
     @contextmanager

@@ -23,7 +23,6 @@ class Restore:
     title: str = "a backup restored and checked beside the leader's data"
 
     def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible without backups."""
         return None if has_backups(cluster.machines[cluster.leader]) else "there are no backups"
 
     def strike(self, cluster: DrilledCluster) -> Struck:

@@ -26,7 +26,6 @@ class ClockStepped:
         return cluster.platform.breaking().cannot(Breakage.CLOCK, cluster.leader)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Set the clock."""
         machine, breaking = cluster.leader, cluster.platform.breaking()
         way = "ahead" if self.seconds > 0 else "back"
         what = f"set the clock of {machine} {way} by {abs(self.seconds):.0f} s"

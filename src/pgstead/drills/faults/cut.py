@@ -44,7 +44,6 @@ class CutOff:
         )
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Drop the packets."""
         packets = between(cluster, cluster.leader, self.peers(cluster))
         cut = replace(packets, sent=self.sent, received=self.received)
         what = f"{cluster.leader} loses {direction(cut)} {', '.join(cut.peers)}"
@@ -69,7 +68,6 @@ def direction(cut: Cut) -> str:
 
 
 def lose(cluster: DrilledCluster, cut: Cut, what: str) -> Struck:
-    """Drop those packets."""
     act = ending(lambda: cluster.platform.breaking().cut(cut))
     return strike(cluster, what, act, undos=[Mend(cut.machine)])
 

@@ -29,7 +29,6 @@ class LeaderFrozen:
         return few or cluster.platform.breaking().cannot(Breakage.FREEZE, cluster.leader)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Freeze it."""
         if cluster.host:
             return strike_host(cluster, cluster.host, HostFault.FROZEN)
         return freeze_machine(cluster, cluster.leader)
@@ -48,7 +47,6 @@ class PostgresFrozen:
         return few or out_of_reach(cluster.platform, cluster.leader, PROGRAM)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Freeze it."""
         if cluster.host:  # one command, which tells exactly when
             return strike_host(cluster, cluster.host, HostFault.POSTGRES_FROZEN)
         return freeze_postgres(cluster, cluster.leader)

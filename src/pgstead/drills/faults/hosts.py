@@ -24,7 +24,6 @@ _DID = {
 
 
 def strike_host(cluster: DrilledCluster, host: LeaderHost, how: HostFault) -> Struck:
-    """Break the host."""
     breaking = cast("BreaksHosts", cluster.platform.breaking())
     ports = {port for one in cluster.machines.values() for port, _, _ in served(one)}
     ports.add(ETCD_PORT)  # also of an etcd outside the stack
@@ -48,7 +47,6 @@ class LeaderUnplugged:
         return selection.too_few_standbys(cluster) or (None if cluster.host else cluster.no_host)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Drop the packets."""
         if cluster.host is None:
             raise Refused(f"{self.name} is not possible now: {cluster.no_host}")
         return strike_host(cluster, cluster.host, HostFault.UNPLUGGED)

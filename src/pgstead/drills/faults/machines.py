@@ -41,7 +41,6 @@ class Dead:
         return self.unless(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Cut their power."""
         if self.whole_host and cluster.host:
             return strike_host(cluster, cluster.host, HostFault.DEAD)
         return replace(power_off(cluster, self.whom(cluster)), hold=self.hold)

@@ -18,7 +18,6 @@ class Switchover:
     title: str = "a switchover"
 
     def refused(self, cluster: DrilledCluster) -> str | None:
-        """Not possible without a standby."""
         return selection.no_standby(cluster)
 
     def strike(self, cluster: DrilledCluster) -> Struck:

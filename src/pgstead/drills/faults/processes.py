@@ -35,7 +35,6 @@ class Killed:
         )
 
     def strike(self, cluster: DrilledCluster) -> Struck:
-        """Kill them."""
         return kill(self.program, cluster, self.where(cluster))
 
 
@@ -69,7 +68,6 @@ def running(platform: Platform, machine: str, program: str) -> list[Process]:
 
 
 def told(program: str, found: list[Process]) -> str:
-    """Those processes in words."""
     children = f" and {len(found) - 1} more" if len(found) > 1 else ""
     return f"{program} (pid {found[0].pid}{children})"
 

@@ -68,7 +68,6 @@ class Thaw:
         return f"{self.machine} was frozen"
 
     def undo(self, platform: Platform) -> None:
-        """Thaw it."""
         platform.breaking().thaw(self.machine)
         if not platform.power(self.machine).on:
             platform.start(self.machine)
@@ -160,7 +159,6 @@ class Remove:
         return f"{self.path} filled a disk of {self.machine}"
 
     def undo(self, platform: Platform) -> None:
-        """Remove the file."""
         done = platform.reach(self.machine).run(["rm", "-f", "--", self.path])
         if done.code != 0:
             raise PlatformError(f"{self.machine}: cannot remove {self.path}: {done.stderr.strip()}")

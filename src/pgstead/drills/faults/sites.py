@@ -27,7 +27,6 @@ class Swapped:
     hold: float = 0.0
 
     def restore(self) -> None:
-        """Swap back."""
         self.back()
 
 

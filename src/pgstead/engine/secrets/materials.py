@@ -187,7 +187,6 @@ class StoredMaterials:
             self._addresses.reserve(machines, besides)
 
     def addresses(self) -> dict[str, str]:
-        """The address of each machine so far."""
         with self._guard:
             return {name: row["address"] for name, row in self._rows.of_kind("address").items()}
 

@@ -33,7 +33,6 @@ class Rows:
         self._asked: set[str] = set()
 
     def find(self, name: str) -> Row | None:
-        """The row of that name, if there is one."""
         return self._known.get(name)
 
     def of_kind(self, kind: str) -> dict[str, Row]:

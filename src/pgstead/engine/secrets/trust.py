@@ -41,7 +41,6 @@ class Trust:
 
     @classmethod
     def only(cls, authority: str) -> Trust:
-        """Trust in this authority only."""
         return cls((authority,), (authority,))
 
     @classmethod

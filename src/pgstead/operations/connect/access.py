@@ -36,7 +36,6 @@ class Decision:
     unchecked: tuple[int, ...] = ()
 
     def __str__(self) -> str:
-        """One sentence."""
         what = f"role {self.role} from {self.address} to database {self.database}"
         numbers = " or ".join(map(str, self.unchecked))
         unless = f" (unless it is a host of line {numbers})" if numbers else ""

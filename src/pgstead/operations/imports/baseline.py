@@ -69,5 +69,4 @@ def read(session: Session) -> dict[str, Baseline]:
 
 
 def write(session: Session, baselines: Mapping[str, Baseline]) -> None:
-    """Replace them."""
     session.journal.entry(ENTRY).write(to_jsonable_python(baselines) or None)

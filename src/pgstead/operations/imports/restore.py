@@ -29,7 +29,6 @@ _NOT_POPULATED, _DENIED = "55000", "42501"
 
 
 def has_database(server: Database, name: str) -> bool:
-    """Whether the server has one of that name."""
     return bool(server.value(f"SELECT true FROM pg_database WHERE datname = {literal(name)}"))
 
 

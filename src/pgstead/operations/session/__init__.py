@@ -329,7 +329,6 @@ class Session:
 
     @property
     def client_folder(self) -> Path:
-        """The folder with the files that clients need."""
         return platforms.folder_of(self.stack, self.file)
 
     def invalidate(self, part: Literal["platform", "materials", "addresses", "machines"]) -> None:

@@ -64,7 +64,6 @@ class SiteDifference:
     after: str | None
 
     def __str__(self) -> str:
-        """In words."""
         what = harmless(self.what)
         if self.after == UNLISTED:
             return f"{what} is only in the other site's file; it stays as it is"

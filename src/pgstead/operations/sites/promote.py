@@ -204,7 +204,6 @@ class Promotion:
             yield Step(f"wait until {name} follows", self._wait_followed)
 
     def result(self) -> Promoted:
-        """What the steps did."""
         pair, lead = self.pair, self.ours.lead
         warnings: tuple[str, ...] = ()
         if pair.is_stack and not self._other_follows:
