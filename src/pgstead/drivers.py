@@ -10,8 +10,6 @@ from urllib.parse import quote, urlencode
 from pgstead.connection import Connection, Target, host_port
 from pgstead.errors import SpecError
 
-__all__ = ["Driver", "advice", "connection_string", "target_for", "variables"]
-
 
 class Driver(StrEnum):
     """Who reads a connection string. `dump` is libpq for dumps, loads and psql."""

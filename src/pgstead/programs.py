@@ -13,18 +13,6 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-__all__ = [
-    "GRUB",
-    "OF_AN_IMAGE",
-    "OF_A_HOST",
-    "SSH",
-    "SYSTEM_PATH",
-    "find",
-    "install_command",
-    "install_hint",
-    "missing",
-]
-
 SYSTEM_PATH = os.pathsep.join(
     (os.environ.get("PATH", os.defpath), "/usr/local/sbin", "/usr/sbin", "/sbin")
 )

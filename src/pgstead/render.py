@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from jinja2 import BytecodeCache, Environment
     from jinja2.bccache import Bucket
 
-__all__ = ["conf_string", "haproxy_word", "render", "yaml_block", "yaml_scalar"]
 
 _UNPRINTABLE = re.compile(r"[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
 _SIMPLE_KEY = re.compile(r"[A-Za-z_][\w.-]*")

@@ -12,8 +12,6 @@ from pgstead.errors import SpecError
 from pgstead.operations.interruption import Tell, nobody, stoppable
 from pgstead.operations.session import Session, open_session
 
-__all__ = ["Defragmented", "Freed", "defrag"]
-
 
 @dataclass(frozen=True, slots=True)
 class Freed:

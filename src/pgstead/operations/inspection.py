@@ -21,8 +21,6 @@ from pgstead.membership import LoadBalancer
 from pgstead.operations.session import Session
 from pgstead.operations.sites.refusals import is_following
 
-__all__ = ["activity", "cancel", "queries", "tables", "terminate"]
-
 _SECONDS = 8.0
 """For a server's answer, unless the caller's deadline is earlier."""
 

@@ -22,8 +22,6 @@ from pgstead.modules.postgres_load_balancer.variables import PostgresLoadBalance
 from pgstead.operations.session import Session
 from pgstead.spec.source import TreePath
 
-__all__ = ["check_inputs"]
-
 _FROM_FILE = "write ${file:PATH} for one in a file"
 _WITH_PORT = re.compile(r"(\[.*\]|[^:]*):\d+|.*://.*")
 _BYTES = 10**9

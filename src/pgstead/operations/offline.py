@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from pgstead.platforms.hosts.network import Survey
     from pgstead.spec import ModuleSource
 
-__all__ = ["offline"]
-
 
 def offline(session: Session, stand_ins: StandIns, reason: Unreachable) -> Session:
     """The same stack and state, offline for that `reason`. This computer is still asked."""

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from pgstead.clusters.postgres.trial import Complaint, Settings
     from pgstead.reach.base import Reach
 
-__all__ = ["check_by_trial", "check_start", "check_written"]
-
 
 HINT = "No setting was changed. See https://www.postgresql.org/docs/current/runtime-config.html"
 

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from pgstead.modules.timings import ClusterTimings
     from pgstead.timings.worst_case import Bound
 
-__all__ = ["Report", "SettingLine", "timings"]
 
 DEFAULT = "default"
 

@@ -20,8 +20,6 @@ from pgstead.platforms.guests import roles
 from pgstead.spec.source import dotted
 from pgstead.spec.tuning import Allowance, megabytes
 
-__all__ = ["after_resizing", "explained", "measure", "offers", "tunings"]
-
 _SIZES = frozenset({"memory", "vcpus", "flavor"})
 """Attributes of virtual machines."""
 

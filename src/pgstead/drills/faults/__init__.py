@@ -25,8 +25,6 @@ from pgstead.drills.faults import (
     processes,
 )
 
-__all__ = ["ALL", "FREEZING"]
-
 _EVERY: tuple[Fault, ...] = (
     *processes.FAULTS,
     *machines.FAULTS,

@@ -26,8 +26,6 @@ from pgstead.engine.secrets import trust
 from pgstead.engine.secrets.rows import Row, Rows
 from pgstead.errors import SpecError, StateError
 
-__all__ = ["Authorities"]
-
 
 class Authorities:
     """Authorities by name: a user's own, or created when first needed and stored in `rows`."""

@@ -13,8 +13,6 @@ from typing import TypeVar
 
 from pgstead.machine import replace_tokens
 
-__all__ = ["blocks", "read_back"]
-
 T = TypeVar("T")
 
 _MARK = re.compile("\0(\\d+)\0")

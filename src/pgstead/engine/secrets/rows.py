@@ -6,8 +6,6 @@ import json
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Protocol
 
-__all__ = ["MaterialStore", "Row", "Rows"]
-
 Row = dict[str, Any]
 """Whatever JSON can hold."""
 

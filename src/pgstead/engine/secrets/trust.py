@@ -16,17 +16,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-__all__ = [
-    "RotationAction",
-    "RotationStep",
-    "Trust",
-    "after",
-    "before",
-    "internal_after",
-    "internal_before",
-    "next_rotation_step",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Trust:

@@ -13,8 +13,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-__all__ = ["Home", "home_of", "is_copy"]
-
 
 @dataclass(frozen=True, slots=True)
 class Home:

@@ -11,8 +11,6 @@ import sqlalchemy as sa
 from pgstead.agent.common import urls
 from pgstead.errors import StateError
 
-__all__ = ["FOLDER", "default_url", "inside", "parse_url", "sqlite_file", "url_of"]
-
 FOLDER = ".pgstead"
 
 _SQLITE = "sqlite:///"
