@@ -193,15 +193,12 @@ class EtcdClient:
         self.call("/v3/auth/enable")
 
     def users(self) -> tuple[str, ...]:
-        """The users' names."""
         return tuple(self.call("/v3/auth/user/list").get("users", ()))
 
     def roles(self) -> tuple[str, ...]:
-        """The roles' names."""
         return tuple(self.call("/v3/auth/role/list").get("roles", ()))
 
     def user_roles(self, user: str) -> tuple[str, ...]:
-        """The roles of a user."""
         return tuple(self.call("/v3/auth/user/get", {"name": user}).get("roles", ()))
 
     def user_add(self, user: str, password: str | None) -> None:
@@ -219,7 +216,6 @@ class EtcdClient:
         self.call("/v3/auth/user/grant", {"user": user, "role": role})
 
     def user_delete(self, user: str) -> None:
-        """Remove a user."""
         self.call("/v3/auth/user/delete", {"name": user})
 
     def role_add(self, role: str) -> None:
@@ -264,7 +260,6 @@ class EtcdClient:
         return tuple(KeyValue.parse(item) for item in answer.get("kvs", ()))
 
     def put(self, key: str, value: str) -> None:
-        """Write that key."""
         self.call("/v3/kv/put", {"key": encoded(key), "value": encoded(value)})
 
     def delete_prefix(self, prefix: str) -> int:

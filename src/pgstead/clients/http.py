@@ -204,7 +204,6 @@ class _Idle:
         return now, KeptHttps(server)
 
     def close(self) -> None:
-        """Close them all."""
         with self._guard:
             for _, kept in (one for free in self._free.values() for one in free):
                 kept.close()

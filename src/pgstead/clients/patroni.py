@@ -109,7 +109,6 @@ class ClusterView:
         return any(member.role == STANDBY_LEADER for member in self.members)
 
     def member(self, name: str) -> ClusterMember | None:
-        """The member of that name."""
         return next((member for member in self.members if member.name == name), None)
 
     @classmethod

@@ -72,7 +72,6 @@ class EtcdCluster:
         return {name: (m.address, m.client_port) for name, m in self.members.items()}
 
     def without(self, machine: str) -> EtcdCluster:
-        """The cluster without one of its members."""
         left = {k: m for k, m in self.members.items() if k != machine}
         return replace(self, members=left, others_access=self.access)
 
@@ -154,7 +153,6 @@ class PatroniScope:
         return tuple(machine for machine, one in self.members.items() if not one.never_leads)
 
     def without(self, machine: str) -> PatroniScope:
-        """The scope without one of its members."""
         return replace(self, members={k: m for k, m in self.members.items() if k != machine})
 
     def machine_of(self, member: str) -> str | None:

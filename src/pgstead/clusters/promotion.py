@@ -433,7 +433,6 @@ class PatroniSite:
         return Seen(servers={host: one for host, one in found.items() if one})
 
     def look(self, *, everyone: bool = False) -> Seen:
-        """See `Site`."""
         asked = patroni_view.ask(self._leader_first())
         leader = asked[0].leader if asked else None
         machine = (self.scope.machine_of(leader.name) if leader else None) or ""
@@ -459,7 +458,6 @@ class PatroniSite:
         )
 
     def follow(self) -> None:
-        """See `Site`."""
         self._patch(self.following)
 
     def lead(self, *, skip: int = 0) -> None:
@@ -484,7 +482,6 @@ class PatroniSite:
             self._patch({SKIPPED: None})
 
     def checkpoint(self) -> None:
-        """See `Site`."""
         with self._connect() as server:
             server.unhurried()
             server.rows("CHECKPOINT")

@@ -65,7 +65,6 @@ class Layout:
 
 
 def layout(gib: int) -> Layout:
-    """The layout of a disk of that many GiB."""
     sectors = gib * 1024 * MIB
     start = 128 * MIB
     return Layout(

@@ -73,7 +73,6 @@ def make_root(recipe: Recipe, work: Work) -> None:
 
 
 def arguments(recipe: Recipe, work: Work) -> list[str]:
-    """The arguments of mmdebstrap."""
     return [
         *_contained(),
         program("mmdebstrap"),

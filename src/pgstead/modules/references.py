@@ -95,7 +95,6 @@ class Resolver:
         return self._values[full_name]
 
     def address(self, module: ModuleSource) -> str:
-        """The address of a module's machine."""
         get = partial(self.variable, module)
         wanted = wanted_address(get)
         if wanted is None and (port := existing_port(get)) is not None:
@@ -120,7 +119,6 @@ class Resolver:
         return found
 
     def name(self, module: ModuleSource) -> str:
-        """The name of a module's machine."""
         name = self.kind(module).machine_name(partial(self.variable, module))
         if not isinstance(name, str):
             raise self._stack.source.error((*module.path, "name"), "the machine needs a name")

@@ -140,12 +140,10 @@ class Unbreakable:
         return ()
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
-        """Refused."""
         del identities, number
         self._refuse(machine)
 
     def freeze(self, machine: str, boot: str) -> None:
-        """Refused."""
         del boot
         self._refuse(machine)
 
@@ -153,14 +151,12 @@ class Unbreakable:
         """Nothing stands still."""
 
     def cut(self, cut: Cut) -> None:
-        """Refused."""
         self._refuse(cut.machine)
 
     def mend(self, machine: str) -> None:
         """Nothing was cut."""
 
     def step_clock(self, machine: str, seconds: float) -> None:
-        """Refused."""
         del seconds
         self._refuse(machine)
 

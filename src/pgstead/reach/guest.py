@@ -128,7 +128,6 @@ class GuestReach:
         return self.transport.execute([self.text(word) for word in argv], timeout=timeout)
 
     def read(self, path: str) -> str | None:
-        """The text of a file, or None where there is none."""
         seen = self.look([path])[path]
         return seen.content if seen else None
 
@@ -181,7 +180,6 @@ class GuestReach:
         return [ServiceState(**{**one, "name": units[one["name"]]}) for one in said]
 
     def close(self) -> None:
-        """Close the connection."""
         self.transport.close()
 
     def _journal(self, service: str, *which: str) -> tuple[list[str], str | None]:

@@ -95,7 +95,6 @@ class LocalReach:
         return (str(SETPRIV), *ids, "--init-groups", "--")
 
     def read(self, path: str) -> str | None:
-        """The text of a file, or None where there is none."""
         place = self.place(path)
         try:
             with self.acting():

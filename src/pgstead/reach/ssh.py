@@ -103,7 +103,6 @@ class SshTransport:
 
     @property
     def machine(self) -> str:
-        """The name of the machine."""
         return self.target.machine
 
     def execute(self, argv: Sequence[str], *, timeout: float) -> Finished:

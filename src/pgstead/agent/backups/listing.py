@@ -174,7 +174,6 @@ def _taken_ahead(server: Server) -> set[str]:
 
 
 def list_archive(server: Server, stanza: Stanza, effort: Effort) -> Listing:
-    """The WAL in the archive."""
     if not stanza.archive:
         return Listing()
     pending = _first_pending(server)

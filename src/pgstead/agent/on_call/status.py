@@ -71,7 +71,6 @@ class Section:
     problems: list[Finding] = field(default_factory=list)
 
     def add(self, check: str, text: str, hint: str = "") -> None:
-        """Add a problem."""
         self.problems.append(Finding(text, check, hint))
 
 

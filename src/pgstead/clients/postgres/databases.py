@@ -73,7 +73,6 @@ class DatabaseStatements(Statements):
             self._execute("drop database if exists {}", name)
 
     def alter_database_owner(self, name: str, owner: str) -> None:
-        """Change a database's owner."""
         self._execute("alter database {} owner to {}", name, owner)
 
     def allow_connections(self, database: str) -> None:

@@ -28,8 +28,6 @@ class LogicalSlot:
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """A replication slot."""
-
     name: str
     active: bool
 
@@ -50,7 +48,6 @@ class ReplicationStatements(Statements):
         return tuple(row[0] for row in rows)
 
     def slots(self) -> tuple[Slot, ...]:
-        """The replication slots."""
         rows = self.rows("select slot_name, active from pg_catalog.pg_replication_slots")
         return tuple(Slot(*row) for row in rows)
 

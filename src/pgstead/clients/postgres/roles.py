@@ -227,7 +227,6 @@ class RoleStatements(Statements):
         self._execute(f"grant execute on function {function} to {{}}", role)
 
     def grant_connect(self, database: str, role: str) -> None:
-        """Let a role connect to a database."""
         self._execute("grant connect on database {} to {}", database, role)
 
     def drop_role(self, name: str) -> None:

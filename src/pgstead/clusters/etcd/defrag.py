@@ -66,7 +66,6 @@ class Holder:
 
     @property
     def leads(self) -> bool:
-        """Whether it is the leader."""
         return self.id != 0 and self.id == self.leader
 
 

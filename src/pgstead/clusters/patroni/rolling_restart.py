@@ -88,7 +88,6 @@ class View:
         return next((node for node in self.nodes if node.leader and node.serving), None)
 
     def node(self, name: str) -> Node | None:
-        """The member of that name."""
         return next((node for node in self.nodes if node.name == name), None)
 
     def trouble(self, *, but: str = "") -> str:

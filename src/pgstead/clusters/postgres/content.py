@@ -38,7 +38,6 @@ def password_key(role: str) -> str:
 
 
 def locale_key(database: str) -> str:
-    """The attribute of a database's locale."""
     return f"locale:{database}"
 
 

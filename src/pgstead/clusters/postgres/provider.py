@@ -116,7 +116,6 @@ def targets(groups: Groups) -> dict[str, Target]:
 
 
 def of_scope(scope: PatroniScope) -> Target:
-    """The servers of a Patroni cluster."""
     servers = {name: _server(member) for name, member in scope.members.items()}
     parameters = settings.parameters(scope.first.settings)
     logical = slots.possible(scope.first.settings)
@@ -148,7 +147,6 @@ def of_machine(groups: Groups, machine: str) -> Target | None:
 
 
 def resource_of(target: Target, digest: Digest) -> Resource:
-    """The resource of one target."""
     alone = next(iter(target.servers)) if target.scope is None else None
     dropped = {} if alone is None else slots.to_drop(target.access)
     copied = (target.scope.address,) if target.scope and target.scope.first.other_site else ()

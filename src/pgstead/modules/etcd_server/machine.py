@@ -62,7 +62,6 @@ but do not answer yet, and then waits for two seconds."""
 
 
 def machine(variables: EtcdServer, context: Context) -> Machine:
-    """The machine of an etcd member."""
     address = context.materials.address(variables.name, variables.wanted_ip)
     pair = _server_pair(variables, context, address)
     software = combine(

@@ -105,7 +105,6 @@ class EtcdFluentBit(FluentBit):
 
     @property
     def tag(self) -> str:
-        """The tag of etcd's logs."""
         return self.etcd_tag
 
     def check(self, dynamic: DynamicConfiguration) -> None:
@@ -124,7 +123,6 @@ class PatroniFluentBit(FluentBit):
 
     @property
     def tag(self) -> str:
-        """The tag of Patroni's and PostgreSQL's logs."""
         return self.patroni_tag
 
 

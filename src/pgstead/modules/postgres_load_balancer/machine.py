@@ -108,7 +108,6 @@ class _Certificates:
 
 
 def machine(variables: PostgresLoadBalancer, context: Context) -> Machine:
-    """The machine of a load balancer."""
     address = context.materials.address(variables.name, variables.wanted_ip)
     certificates = _certificates(_with_authority(variables), context, address)
     software = combine(

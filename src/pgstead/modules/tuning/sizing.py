@@ -52,7 +52,6 @@ class Share:
         return self.wal_disk or self.disk
 
     def __str__(self) -> str:
-        """In words."""
         kind = "HDD" if self.rotating else "SSD"
         disk = (
             f"{format_size(self.disk << 20)} of {kind}"

@@ -62,7 +62,6 @@ def _wish(machine: Machine) -> Disk | None:
 def machine_resource(
     machine: Machine, attributes: Mapping[str, Attribute], place: Mapping[str, Any]
 ) -> Resource:
-    """The resource of a complete machine."""
     data = [one.path for one in machine.software.directories if one.data]
     disk = machine.guest.data_disk
     given = {GIVEN_DATA: disk.volume_id} if disk and disk.volume_id is not None else {}

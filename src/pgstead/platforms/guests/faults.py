@@ -64,13 +64,11 @@ class GuestBreaking:
         return f"{asked[0]} cannot be used on {machine}: {said}" if done.code else None
 
     def processes(self, machine: str) -> tuple[Process, ...]:
-        """The machine's processes, the oldest first."""
         said = self._done(machine, agent.command("guests/processes.py", "list"))
         found = json.loads(said.stdout)["processes"]
         return tuple(Process(*one) for one in found)
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
-        """Send a signal to those very processes."""
         words = agent.command("guests/processes.py", "signal", str(number), *identities)
         self._done(machine, words)
 
@@ -90,7 +88,6 @@ class GuestBreaking:
         self._done(machine, ["nft", words])
 
     def step_clock(self, machine: str, seconds: float) -> None:
-        """Move the machine's clock forward, or back."""
         if reason := self.cannot(Breakage.CLOCK, machine):
             raise Refused(f"the clock of {machine} cannot be set: {reason}")
         self._python(machine, _STEP_CLOCK, str(seconds))

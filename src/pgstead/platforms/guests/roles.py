@@ -23,7 +23,6 @@ class Wanted:
 
 
 def role(machine: Machine) -> str:
-    """The role of a machine."""
     membership = machine.membership
     if isinstance(membership, EtcdMember):
         return ETCD

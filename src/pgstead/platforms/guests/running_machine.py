@@ -157,7 +157,6 @@ class RunningMachine:
             self.way.push(file)
 
     def remove(self, paths: Sequence[str]) -> None:
-        """Remove files."""
         if paths:
             self._change_paths("files/remove.py", paths)
 

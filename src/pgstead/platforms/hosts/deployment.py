@@ -179,7 +179,6 @@ class Deployment:
         return tuple(places.service(key.partition(":")[2]) for key in keys)
 
     def close(self) -> None:
-        """Close all connections."""
         with self.guard:
             for one in self._connections.values():
                 one.close()
@@ -205,7 +204,6 @@ class MachineReach:
         return self.places.of(path)
 
     def push(self, file: File) -> None:
-        """Write the file whole or not at all, with its owner and mode."""
         self.require_disks()
         content = self.places.text(file.content)
         self.host.push(replace(file, path=self.places.of(file.path), content=content))
@@ -220,7 +218,6 @@ class MachineReach:
         return self.host.run(words, timeout=timeout)
 
     def read(self, path: str) -> str | None:
-        """The text of a file, or None where there is none."""
         self.require_disks()
         return self.host.read(self.places.of(path))
 
@@ -237,6 +234,5 @@ class MachineReach:
         lines: int = 100,
         since: float | None = None,
     ) -> Iterator[str]:
-        """The last lines of a service's log, then new ones as they come."""
         unit = self.places.service(service)
         return self.host.logs(unit, follow=follow, lines=lines, since=since)

@@ -29,11 +29,9 @@ class HostBreaking(GuestBreaking):
         return super().cannot(Breakage.SIGNAL if what is Breakage.FREEZE else what, machine)
 
     def processes(self, machine: str) -> tuple[Process, ...]:
-        """The machine's processes, the oldest first."""
         return self.of(machine).running()
 
     def signal(self, machine: str, identities: Collection[str], number: int) -> None:
-        """Send a signal to those very processes."""
         self.of(machine).signal(identities, number)
 
     def cut(self, cut: Cut) -> None:

@@ -165,7 +165,6 @@ class Network:
         return {str(one["private_address"]): str(one["address"]) for one in places}
 
     def __contains__(self, address: object) -> bool:
-        """Whether a host has that address."""
         return self.host_at(str(address)) is not None
 
     def __iter__(self) -> Iterator[str]:
@@ -173,7 +172,6 @@ class Network:
         return (self.of(host).address for host in self._hosts)
 
     def __len__(self) -> int:
-        """The number of hosts."""
         return len(self._hosts)
 
     def refusals(self, host: str) -> Iterator[str]:

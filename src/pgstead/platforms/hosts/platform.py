@@ -144,7 +144,6 @@ class HostsPlatform:
         return observe.observe(self.deployment, targets, digest)
 
     def found(self) -> tuple[Found, ...]:
-        """The machines on the hosts of stacks of this name."""
         return observe.found(self.deployment)
 
     def found_reachable(self) -> tuple[Found, ...]:
@@ -226,7 +225,6 @@ class HostsPlatform:
         self._processes(machine).stop()
 
     def restart(self, machine: str, service: str) -> None:
-        """Restart one service."""
         self.reach(machine).require_disks()
         self._processes(machine).restart(service)
 

@@ -54,7 +54,6 @@ class Processes:
         return [*wanted, *sorted(set(found) - set(wanted))] or self.units
 
     def restart(self, service: str) -> None:
-        """Restart one service."""
         self._systemctl("restart", self.places.service(service))
 
     def running(self) -> tuple[Process, ...]:

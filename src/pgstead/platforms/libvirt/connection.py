@@ -129,7 +129,6 @@ class Hosts:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Their names."""
         return tuple(self._hosts)
 
     def get(self, name: str) -> Host:

@@ -49,7 +49,6 @@ class Console:
         return next((line for line in self.lines() if text in line), None)
 
     def close(self) -> None:
-        """Release the console."""
         stream, self._stream = self._stream, None
         with suppress(libvirt.libvirtError):
             if stream is not None:

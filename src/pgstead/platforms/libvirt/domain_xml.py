@@ -69,7 +69,6 @@ class Domain:
 
 
 def domain_xml(domain: Domain) -> str:
-    """The XML of a domain."""
     return render(
         "pgstead.platforms.libvirt",
         "domain.xml.j2",

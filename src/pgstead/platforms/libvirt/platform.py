@@ -216,7 +216,6 @@ class LibvirtPlatform:
         )
 
     def start(self, machine: str) -> None:
-        """Start a machine; returns when it answers."""
         place = self._record(machine).place
         host, domain = self.deployment.host(place), self.deployment.domain(place)
         domains.start(host, domain)
@@ -230,7 +229,6 @@ class LibvirtPlatform:
             domains.shut_down(host, domain, SHUTDOWN_SECONDS)
 
     def restart(self, machine: str, service: str) -> None:
-        """Restart one service."""
         restart(self.reach(machine), machine, service)
 
     def power(self, machine: str) -> Power:

@@ -104,7 +104,6 @@ def resource(
     sees_inside: bool,
     recorded: Recorded | None,
 ) -> Resource:
-    """The resource of a complete machine."""
     attributes = {
         **_outside(machine, digest, recorded),
         **inside(machine, digest, sees_inside=sees_inside),

@@ -76,7 +76,6 @@ def _refreshed(there: Any) -> bool:
 
 
 def find(host: Host, pool_name: str, name: str) -> Volume | None:
-    """The volume of that name in a pool."""
     there = pool(host, pool_name)
     try:
         return _volume(pool_name, there.storageVolLookupByName(name))

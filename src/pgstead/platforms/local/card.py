@@ -59,7 +59,6 @@ class Card:
 
 
 def card_of(machine: Machine) -> Card:
-    """The card of a wanted machine."""
     software = machine.software
     return Card(
         machine=machine.name,

@@ -38,7 +38,6 @@ class LocalBreaking:
         return self.cutting.cannot() if what is Breakage.CUT else None
 
     def processes(self, machine: str) -> tuple[Process, ...]:
-        """The machine's processes, the oldest first."""
         mine = self.services(machine).processes()
         return tuple(Process(one.pid, one.parent, one.name, one.identity) for one in mine)
 

@@ -157,7 +157,6 @@ class LocalPlatform:
         return addresses.allocate(machines, taken, self._stack_id, self._settings.network)
 
     def occupied(self, given: Mapping[str, str]) -> Mapping[str, str]:
-        """Which of those machines' addresses others have taken meanwhile, and who, in words."""
         return addresses.occupied(given, self._own_sockets)
 
     def resources_of(self, machines: Iterable[Machine], digest: Digest) -> tuple[Resource, ...]:
@@ -328,7 +327,6 @@ class LocalPlatform:
         return "its supervisor has stopped: services that die are not restarted" if running else ""
 
     def power_off(self, machine: str, boot: str) -> None:
-        """Kill every process of that boot at once and verify that all are gone."""
         self._oldest.pop(machine, None)  # if that boot is refused, `power` must not name it again
         power.power_off(self._services(self._known_card(machine)), boot)
 

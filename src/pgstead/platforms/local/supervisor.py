@@ -223,7 +223,6 @@ class Supervisor:
 
     @property
     def config_file(self) -> Path:
-        """The supervisor's configuration file."""
         return self._places.supervisor / "supervisord.conf"
 
     @property

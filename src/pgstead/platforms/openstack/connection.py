@@ -87,7 +87,6 @@ class Cloud:
         return str(found) if found else None
 
     def close(self) -> None:
-        """Close the connection."""
         with self._guard:
             if self._opened is not None:
                 self._opened.close()

@@ -251,7 +251,6 @@ class OpenStackPlatform:
         )
 
     def start(self, machine: str) -> None:
-        """Start a machine; returns when it answers."""
         servers.start(self.deployment, servers.require(self.deployment, machine))
         if self.deployment.reach_of is not None:
             wait_answers(self.reach(machine), machine, self.deployment.settings.boot_deadline)
@@ -261,7 +260,6 @@ class OpenStackPlatform:
         servers.stop(self.deployment, servers.require(self.deployment, machine))
 
     def restart(self, machine: str, service: str) -> None:
-        """Restart one service."""
         restart(self.reach(machine), machine, service)
 
     def power(self, machine: str) -> Power:
@@ -317,7 +315,6 @@ class ServerSuspender:
     deployment: Deployment
 
     def own_clock(self, machine: str) -> bool:
-        """Every server has its own clock."""
         del machine
         return True
 

@@ -76,7 +76,6 @@ class Server:
 
     @property
     def is_on(self) -> bool:
-        """Whether it runs."""
         return self.status == ACTIVE
 
 

@@ -95,7 +95,6 @@ class Lxc:
         return made
 
     def xml(self, domain: Domain) -> str:
-        """The XML of a container."""
         system, *others = domain.disks
         data = next((disk for disk in others if disk.mount), None)
         return render(

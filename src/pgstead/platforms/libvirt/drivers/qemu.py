@@ -34,11 +34,9 @@ class Qemu:
         return guest
 
     def upload_image(self, host: Host, pool: str, file: Path, suffix: str) -> Volume:
-        """See `volumes.upload_image`."""
         return volumes.upload_image(host, pool, file, suffix)
 
     def clone(self, host: Host, pool: str, name: str, base: Volume, size: int | None) -> Volume:
-        """See `volumes.clone`."""
         return volumes.clone(host, pool, name, base, size)
 
     def make(self, host: Host, pool: str, name: str, size: int | None) -> Volume:
@@ -52,7 +50,6 @@ class Qemu:
         return volumes.upload(host, pool, name, seed_image(files))
 
     def xml(self, domain: Domain) -> str:
-        """See `domain_xml`."""
         return domain_xml(domain)
 
     def start(self, host: Host, domain: Any) -> Console:
