@@ -152,9 +152,9 @@ class Server:
             32, max(least, cores if alone else max(cores // 2, min(cores, 4)))
         )
 
-    def backrest(self, *words: str, seconds: float | None = None, stdin: str = "") -> str:
+    def backrest(self, *words: str, seconds: float | None = None) -> str:
         """What pgBackRest prints. Raises `Failure` with its words; `kind` is its exit code."""
-        done = run_tool(self.backrest_words(*words), self.environment(), seconds, stdin)
+        done = run_tool(self.backrest_words(*words), self.environment(), seconds)
         if done.returncode == TIMED_OUT and seconds is not None:
             self.touch("hangs")
             raise Failure(f"the repository did not answer within {seconds:g} s", kind="hangs")

@@ -15,8 +15,8 @@ from functools import partial
 from pgstead.clients.etcd import EtcdClient, alarms, compact, defragment, disarm
 from pgstead.clients.etcd_answers import NO_SPACE
 from pgstead.clusters.decisions import decided, wait_until_decided
-from pgstead.clusters.etcd.view import Previous, as_root
-from pgstead.clusters.groups import EtcdCluster
+from pgstead.clusters.etcd.view import as_root
+from pgstead.clusters.groups import EtcdCluster, Previous
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady
 from pgstead.parallel import together

@@ -12,8 +12,8 @@ from pgstead.clusters.decisions import decided, wait_until_decided
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.membership import Do, Next, View
 from pgstead.clusters.etcd.stop import guarded
-from pgstead.clusters.etcd.view import Previous, as_root, glance, insist, look, peer_url
-from pgstead.clusters.groups import EtcdCluster, Groups
+from pgstead.clusters.etcd.view import as_root, glance, insist, look, peer_url
+from pgstead.clusters.groups import EtcdCluster, Groups, Previous
 from pgstead.clusters.recorded_members import RecordedMember
 from pgstead.connection import host_port
 from pgstead.engine.lost import has_served

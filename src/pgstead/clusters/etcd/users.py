@@ -8,8 +8,8 @@ from functools import partial
 
 from pgstead.clients.etcd import EtcdClient, Permission
 from pgstead.clients.http import Unreachable
-from pgstead.clusters.etcd.view import Previous, RootDenied, as_root, insist, serving, user_key
-from pgstead.clusters.groups import EtcdCluster
+from pgstead.clusters.etcd.view import RootDenied, as_root, insist, serving
+from pgstead.clusters.groups import EtcdCluster, Previous, user_key
 from pgstead.clusters.provider import ClusterProvider
 from pgstead.connection import host_port
 from pgstead.engine.resource import (

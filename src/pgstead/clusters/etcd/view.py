@@ -17,18 +17,6 @@ from pgstead.modules.parts.software import numbers
 from pgstead.parallel import together
 from pgstead.waiting import wait
 
-__all__ = [
-    "Previous",
-    "RootDenied",
-    "as_root",
-    "glance",
-    "look",
-    "peer_url",
-    "roles",
-    "serving",
-    "user_key",
-]
-
 
 class RootDenied(ClientError):
     """etcd refuses every password that its administrator may have."""

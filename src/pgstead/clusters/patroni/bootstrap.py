@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import partial
 
 from pgstead import agent
-from pgstead.clusters.etcd.view import Previous, as_root
-from pgstead.clusters.groups import Groups, PatroniScope
+from pgstead.clusters.etcd.view import as_root
+from pgstead.clusters.groups import Groups, PatroniScope, Previous
 from pgstead.clusters.postgres import server_log
 from pgstead.engine.resource import Step, Steps
 from pgstead.errors import ClientError, NotReady, PlatformError

@@ -13,8 +13,7 @@ from pgstead.agent.patroni import lost_slots
 from pgstead.clients.patroni import NodeStatus
 from pgstead.clusters import condition
 from pgstead.clusters.backups import full_wal
-from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import Groups, PatroniScope, api, status_of, those_made
+from pgstead.clusters.groups import Groups, PatroniScope, Previous, api, status_of, those_made
 from pgstead.clusters.patroni import bootstrap, own_settings, rebuild_steps, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view

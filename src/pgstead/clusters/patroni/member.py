@@ -11,8 +11,8 @@ from functools import partial
 from pgstead.clients.postgres import Login, connect
 from pgstead.clusters import condition, recorded_members
 from pgstead.clusters.drain import after_draining
-from pgstead.clusters.etcd.view import Previous, as_root
-from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, api, those_made
+from pgstead.clusters.etcd.view import as_root
+from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, Previous, api, those_made
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.patroni.settings import NO_SLOTS_TTL, SLOTS_TTL

@@ -12,8 +12,7 @@ from functools import partial
 
 from pgstead.clients import pgbouncer
 from pgstead.clients.postgres import Login
-from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import Groups
+from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.pooler import auth
 from pgstead.clusters.postgres.content import HOME, NONE, listed
 from pgstead.clusters.postgres.provider import (

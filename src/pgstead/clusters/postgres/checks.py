@@ -11,8 +11,7 @@ from typing import Any
 from pgstead import deadline
 from pgstead.agent.alerts.queries import ServerReader, SqlAsker
 from pgstead.clients.postgres import CONNECT_SECONDS, Denied
-from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import Groups
+from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.postgres.provider import Target, connected, targets
 from pgstead.errors import ClientError
 

@@ -22,7 +22,7 @@ from pgstead.agent.postgres.collations import (
 )
 from pgstead.agent.postgres.role_code import SHADOWS
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters.etcd.view import Previous
+from pgstead.clusters.groups import Previous
 from pgstead.clusters.patroni import view as patroni_view
 from pgstead.clusters.postgres.provider import CHANGE_SECONDS, Target, connected, wait_primary
 from pgstead.errors import ClientError, NotReady, Refused

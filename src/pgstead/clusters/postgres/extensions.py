@@ -11,8 +11,7 @@ from functools import partial
 
 from pgstead.agent.common.units import some
 from pgstead.clients.postgres import PostgresClient
-from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import Groups
+from pgstead.clusters.groups import Groups, Previous
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.postgres import grants
 from pgstead.clusters.postgres.content import listed

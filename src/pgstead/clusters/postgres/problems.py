@@ -12,7 +12,7 @@ from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.alerts.problems import lost_slot
 from pgstead.agent.patroni import lost_slots
 from pgstead.clients.postgres import Configuration, Denied, PostgresClient
-from pgstead.clusters.etcd.view import Previous
+from pgstead.clusters.groups import Previous
 from pgstead.clusters.patroni import slots
 from pgstead.clusters.postgres import content, obstacles
 from pgstead.clusters.postgres.provider import (

@@ -19,8 +19,7 @@ from pgstead.clients.postgres import (
     connect_with_any,
     prepare,
 )
-from pgstead.clusters.etcd.view import Previous
-from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, api, those_made
+from pgstead.clusters.groups import DataFolder, Groups, PatroniScope, Previous, api, those_made
 from pgstead.clusters.patroni import own_settings, settings, sites, slots
 from pgstead.clusters.patroni import steps as patroni_steps
 from pgstead.clusters.patroni import view as patroni_view

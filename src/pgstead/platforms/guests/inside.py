@@ -156,6 +156,12 @@ def values(
     return dict(observed(reach, target, keys, digest, disks).values)
 
 
+def values_when_off(keys: Iterable[str]) -> dict[str, Value | Unknown]:
+    """The services of a machine that is off are stopped, and all else in it is unknown."""
+    unknown = Unknown("the machine is off")
+    return {key: STOPPED if key.startswith("running:") else unknown for key in keys}
+
+
 def observed(
     reach: Reach,
     target: Resource | Recorded,

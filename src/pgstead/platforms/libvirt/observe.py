@@ -22,7 +22,6 @@ from pgstead.platforms.libvirt.deployment import Deployment
 from pgstead.platforms.libvirt.domain_xml import DATA_DEVICE, OS_DEVICE, parsed, wired, wires
 from pgstead.platforms.libvirt.errors import explained
 from pgstead.platforms.libvirt.names import Naming
-from pgstead.platforms.software import STOPPED
 
 WORKERS = 8
 KIB_PER_MIB = 1024
@@ -191,7 +190,7 @@ class _Look:
         if not keys:
             return {}
         if not self.on:
-            return {key: _of_one_that_is_off(key) for key in keys}
+            return inside.values_when_off(keys)
         user = str(self.about.get("user") or self.deployment.settings.admin.user)
         machine, address = str(self.place["machine"]), str(self.place["address"])
         reach = self.deployment.reach(machine, address, user, self.domain)
@@ -203,12 +202,6 @@ class _Look:
         seen = inside.observed(reach, self.target, [*keys, *gone], digest, self.given)
         self.notes += seen.notes
         return dict(seen.values)
-
-
-def _of_one_that_is_off(key: str) -> Value | Unknown:
-    if key.startswith("running:"):
-        return STOPPED
-    return Unknown("the machine is off")
 
 
 def find_machines(deployment: Deployment) -> tuple[Found, ...]:

@@ -219,7 +219,8 @@ class LibvirtPlatform:
         place = self._record(machine).place
         host, domain = self.deployment.host(place), self.deployment.domain(place)
         domains.start(host, domain)
-        self._wait_answers(machine)
+        if self.deployment.reach_of is not None:
+            wait_answers(self.reach(machine), machine, self.deployment.settings.boot_deadline)
 
     def stop(self, machine: str) -> None:
         """Shut a machine down cleanly; it stays off until `start` or `up`."""
@@ -268,11 +269,6 @@ class LibvirtPlatform:
         """Ways to break machines: from the inside, and by suspending their domains."""
         suspender = DomainSuspender(self.deployment, lambda machine: self._record(machine).place)
         return GuestBreaking(self.reach, suspender)
-
-    def _wait_answers(self, machine: str) -> None:
-        if self.deployment.reach_of is None:
-            return
-        wait_answers(self.reach(machine), machine, self.deployment.settings.boot_deadline)
 
     def _record(self, machine: str) -> Recorded:
         return record_of(self.deployment.recorded(), machine, "host")

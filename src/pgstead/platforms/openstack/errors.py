@@ -82,7 +82,7 @@ def translated(error: sdk.SDKException, what: str) -> PlatformError:
     if not isinstance(error, sdk.HttpException):
         text = str(error.message or error)
         kind = CloudDown if isinstance(error, sdk.ConfigException) else PlatformError
-        return kind(f"{what}: {text}", hint=CREDENTIALS if kind is CloudDown else _hint(text))
+        return kind(f"{what}: {text}", hint=CREDENTIALS if kind is CloudDown else hint_for(text))
     status = error.status_code or 0
     text = _told(error)
     if status == _UNAUTHORIZED:
@@ -94,7 +94,7 @@ def translated(error: sdk.SDKException, what: str) -> PlatformError:
     if status >= _SERVER:
         words = f"{what}: the cloud failed ({status}): {text}{_request(error)}"
         return PlatformError(words, hint=AGAIN)
-    return PlatformError(f"{what}: {text}{_request(error)}", hint=_hint(text))
+    return PlatformError(f"{what}: {text}{_request(error)}", hint=hint_for(text))
 
 
 def _told(error: sdk.HttpException) -> str:
@@ -138,9 +138,5 @@ def _short(text: str) -> str:
 
 def hint_for(text: str) -> str | None:
     """What to do about a reason that the cloud gives; None if that is not known."""
-    return _hint(text)
-
-
-def _hint(text: str) -> str | None:
     lower = text.lower()
     return next((hint for pattern, hint in _WORDS if re.search(pattern, lower)), None)

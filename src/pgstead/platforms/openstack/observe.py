@@ -19,7 +19,6 @@ from pgstead.platforms.openstack.errors import CloudDown
 from pgstead.platforms.openstack.names import ADDRESS, KEY, LABEL, STACK_ID, USER
 from pgstead.platforms.openstack.servers import Server
 from pgstead.platforms.openstack.volumes import Volume
-from pgstead.platforms.software import STOPPED
 
 WORKERS = 8
 
@@ -250,7 +249,7 @@ class _Look:
         if not keys:
             return {}
         if not self.server.is_on:
-            return {key: _of_one_that_is_off(key) for key in keys}
+            return inside.values_when_off(keys)
         place = self.target.place
         user = str(place.get("user") or self.deployment.settings.admin.user)
         reach = self.deployment.reach(self.name, str(place["address"]), user)
@@ -260,10 +259,6 @@ class _Look:
         seen = inside.observed(reach, self.target, [*keys, *gone], digest, self.given)
         self.notes += seen.notes
         return dict(seen.values)
-
-
-def _of_one_that_is_off(key: str) -> Value | Unknown:
-    return STOPPED if key.startswith("running:") else Unknown("the machine is off")
 
 
 def find_machines(deployment: Deployment) -> tuple[Found, ...]:
