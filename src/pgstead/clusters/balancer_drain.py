@@ -116,10 +116,11 @@ class BalancerDrain:
             if not (seconds and self._count(self._machine).listening) or self.obstacle():
                 step.run()
                 return
+            # After Ctrl-C the drain goes on, since its end would cut the virtual IP's old sessions.
+            with suppress(PlatformError, NotReady):
+                self.begin(seconds)
+                drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}")
             try:
-                with suppress(PlatformError, NotReady):
-                    self.begin(seconds)
-                    drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}")
                 step.run()
             finally:
                 self.end()
