@@ -10,10 +10,11 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Self, cast
 
 from pydantic import AfterValidator
 
+from pgstead.agent.alerts.finding import Finding
 from pgstead.agent.backups.server import Failure
 from pgstead.clusters.backups import calls
 from pgstead.errors import StateError
@@ -43,6 +44,20 @@ ANYWHERE = frozenset({"state export", "state moved", "state new"})
 
 MANAGED = {name: f"is {one.owner}'s: {one.why}" for name, one in FIXED.items()}
 """The PostgreSQL parameters that a cluster refuses, each with the reason."""
+
+
+class _OfFindings(type):
+    def __instancecheck__(cls, value: object) -> bool:
+        return isinstance(value, Finding)
+
+
+class Problem(Finding, metaclass=_OfFindings):
+    """A `Finding` under the former names of its arguments. Every finding is an instance of it."""
+
+    __slots__ = ()
+
+    def __new__(cls, words: str, about: str) -> Self:
+        return cast("Self", super().__new__(cls, words, about))
 
 
 def providers(session: Session) -> Mapping[str, Provider]:

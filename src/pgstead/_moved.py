@@ -181,7 +181,8 @@ NAMES = {
     },
     "alerts.sender": {"agent.alerts.delivery": "SECONDS=DELIVERY_SECONDS SHOWN=_SHOWN_ANSWER"},
     "clusters.condition": {
-        "agent.alerts.finding": "Problem=Finding about",
+        "_compat": "Problem",
+        "agent.alerts.finding": "about",
         "agent.alerts.limits": "LEAST_FREE LEAST_SHARE FILLING WAL_FILE LEAST_MEMORY",
     },
     "clusters.patroni.slots": {"agent.alerts.problems": "lost_words invalid_words"},

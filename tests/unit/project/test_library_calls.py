@@ -12,7 +12,8 @@ from pgstead.operations.asking import Asking
 from pgstead.sentinel.holding import FileHold
 from pydantic import TypeAdapter, ValidationError
 
-from pgstead import _moved, spec
+from pgstead import Finding, _moved, spec
+from pgstead.clusters.condition import Problem
 from pgstead.errors import Refused, SpecError, StateError
 from pgstead.operations import addresses, drafting, drill_ground, platforms, sentinel
 from pgstead.operations.logs import logs
@@ -168,6 +169,13 @@ def test_a_session_drops_the_same_parts(file: Path, method: str, dropped: set[st
         getattr(session, method)()
         assert session.is_built == ("blueprint" not in dropped)
         assert {name for name in parts if getattr(session, name) is not before[name]} == dropped
+
+
+def test_a_problem_takes_its_arguments_by_name() -> None:
+    problem = Problem(words="db1: the disk is full", about="db1 disk")
+    assert (problem, problem.about) == ("db1: the disk is full", "db1 disk")
+    assert isinstance(Finding("it is down"), Problem)
+    assert not isinstance("it is down", Problem)
 
 
 def test_the_helpers_of_the_first_release_for_stack_files() -> None:
