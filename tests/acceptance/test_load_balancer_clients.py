@@ -124,8 +124,13 @@ def test_connections_outlive_the_move_of_the_virtual_ip(network: tuple[Cell, Hos
     for place in (client, holder.place):
         with pytest.raises(ConnectionRefusedError):
             holder.connect(place, holder.address)
+    holder.drain("admit_root")
+    assert works(*holder.connect(holder.place, holder.address))
+    with pytest.raises(ConnectionRefusedError):
+        holder.connect(client, holder.address)
 
     holder.drain("end")
+    holder.drain("admit_root")  # without a drain, it refuses nobody
     heir.drain("end")
     assert all(works(*ends) for ends in (*new, holder.connect(client, holder.address)))
     assert settings_of(holder, heir) == before

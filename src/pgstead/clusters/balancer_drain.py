@@ -120,6 +120,8 @@ class BalancerDrain:
             with suppress(PlatformError, NotReady):
                 self.begin(seconds)
                 drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}")
+            with suppress(PlatformError):
+                self._ask("admit_root", self._machine)
             try:
                 step.run()
             finally:

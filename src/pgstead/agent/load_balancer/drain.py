@@ -1,8 +1,9 @@
 """drain VERB JSON: turn new clients away from this host's load balancer, and keep the present ones.
 
-    count   print its `sessions`, whether it is `listening`, and whether the host `has_nft`
-    begin   make those changes that JSON asks for; all are undone after its `seconds`
-    end     undo them now
+    count       print its `sessions`, whether it is `listening`, and whether the host `has_nft`
+    begin       make those changes that JSON asks for; all are undone after its `seconds`
+    admit_root  let root connect from this host again, so that it can try a restarted service
+    end         undo the changes now
 
 Connections to a virtual address would end when that moves. So its holder `keeps` it without
 announcing it, and every other load balancer `passes_to` the holder each packet of a connection
@@ -64,22 +65,24 @@ class Balancer:
         if passes_to:
             self._pass_to(passes_to)
 
+    def admit_root(self) -> None:
+        if os.path.exists(self._undoing):  # else no timer would end the refusal
+            self._refuse(0)
+
     def end(self) -> None:
         if os.path.exists(self._undoing):
             run_program(["sh", self._undoing])
             self._stop_timer()
 
-    def _refuse(self) -> None:
-        """Clients then try the next host in their list. PgBouncer 1.18 cannot stop listening.
-
-        Root may connect, since pgstead tries the port of a service that it has restarted.
-        """
+    def _refuse(self, *admitted: int) -> None:
+        """Clients then try the next host in their list. PgBouncer 1.18 cannot stop listening."""
+        users = ", ".join(map(str, (*admitted, self._uid)))
         new, refuse = f"{self._to(self.address)} {_OPENING}", "reject with tcp reset"
         self._table(
             "inet",
             f"chain input {{ type filter hook input priority -10; iif != lo {new} {refuse}; }}",
             "chain output { type filter hook output priority -10;"
-            f" meta skuid != {{ 0, {self._uid} }} {new} {refuse}; }}",
+            f" meta skuid != {{ {users} }} {new} {refuse}; }}",
         )
 
     def _keep(self) -> None:
