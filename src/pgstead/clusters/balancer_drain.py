@@ -177,8 +177,8 @@ def leaving_early(change: Change, plan: Plan, machines: Mapping[str, Machine]) -
     address = known.place.get("address", "")
     moves = change.action is Action.REPLACE and address not in ("", machines[name].address)
     balancers = [each for each in machines.values() if isinstance(each.membership, LoadBalancer)]
-    new = {each.address for each in plan.pending if each.action in (Action.CREATE, Action.REPLACE)}
-    staying = [m for m in balancers if m.guest.running and f"{MACHINE}.{m.name}" not in new]
+    unfit = {c.address for c in plan.changes if c.action not in (Action.NONE, Action.UPDATE)}
+    staying = [m for m in balancers if m.guest.running and f"{MACHINE}.{m.name}" not in unfit]
     is_one_cluster = len({_balancer(each).members for each in balancers}) == 1
     if not ((moves or change.action is Action.DELETE) and staying and is_one_cluster):
         return None

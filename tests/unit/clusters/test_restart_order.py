@@ -99,6 +99,9 @@ def test_a_load_balancer_serves_on_until_its_only_successor_exists(tmp_path: Pat
     plan = Plan((removal, Change("machine.load-balancer-1", Action.CREATE)))
     assert leaving_early(removal, made.plan, made.groups.machines)
     assert leaving_early(removal, plan, made.groups.machines) is None
+    for action in (Action.UNKNOWN, Action.LEAVE):  # the other one's host does not answer
+        plan = Plan((removal, Change("machine.load-balancer-1", action)))
+        assert leaving_early(removal, plan, made.groups.machines) is None
 
 
 def test_the_successor_is_restarted_before_it_takes_over(tmp_path: Path) -> None:
