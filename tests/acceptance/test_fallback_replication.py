@@ -299,7 +299,7 @@ def later_tables_take_updates_whichever_change_is_rolled_back(pair: Pair) -> Non
         first.execute("CREATE TABLE undone (n int)")
         pair.sql("CREATE EXTENSION hstore")  # does not wait
         second = pool.submit(pair.sql, later)
-        wait(lambda: second.done() or pair.sql(waits), deadline=60, what="the second change")
+        wait(lambda: second.done() or pair.sql(waits) > 0, deadline=60, what="the second change")
         first.rollback()
         second.result()
     pair.sql("DELETE FROM later")

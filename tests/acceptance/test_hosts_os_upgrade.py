@@ -174,5 +174,5 @@ def assert_all_is_well(production: Production, major: str) -> None:
 def assert_indexes_are_sound(dsn: str, database: str) -> None:
     with psycopg.connect(dsn, dbname=database, autocommit=True) as session:
         has_amcheck = "SELECT FROM pg_extension WHERE extname = 'amcheck'"
-        wait(lambda: session.execute(has_amcheck).rowcount, deadline=60, what="amcheck")
+        wait(lambda: session.execute(has_amcheck).rowcount > 0, deadline=60, what="amcheck")
         assert session.execute(AMCHECK).rowcount > 100

@@ -87,7 +87,12 @@ def a_second_is_added_without_a_restart(stack: Stack) -> str:
     since = execute(stack.dsn(), started)
     stack.up()
     assert execute(stack.dsn(), started) == since
-    wait(lambda: listed(stack)["second"]["taken"], deadline=180, what="a backup", interval=SLOWLY)
+    wait(
+        lambda: bool(listed(stack)["second"]["taken"]),
+        deadline=180,
+        what="a backup",
+        interval=SLOWLY,
+    )
     (conf,) = stack.machine("postgres-1").glob("etc/pgbackrest/second/pgbackrest.conf")
     assert "repo1-retention-full=90\n" in conf.read_text()
     write(stack, "far", keep="30d")

@@ -103,7 +103,7 @@ def the_lost_site_is_a_second_writer_until_it_follows(
     first.becomes_whole(300)
     found = "ls /srv/backups/*/*/archive/*/*/*/ | grep -v ^00000001 | grep -q '^.\\{24\\}-'"
     wait(
-        lambda: lab.hosts["a1"].run("sh", "-c", f"{found} && echo yes; true").stdout,
+        lambda: "yes" in lab.hosts["a1"].run("sh", "-c", f"{found} && echo yes; true").stdout,
         deadline=180,
         what="the standby leader to archive the other site's WAL",
         interval=SLOWLY,

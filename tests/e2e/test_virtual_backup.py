@@ -55,7 +55,7 @@ def up(folder: Path) -> Iterator[Lab]:
 
 def test_a_dropped_table_comes_back(up: Lab) -> None:
     file, owner = str(up.stack.file), ("single", "owner", "single")
-    wait(lambda: up.stack.json("backups", file)[0]["taken"], deadline=600, what="the first backup")
+    wait(lambda: bool(up.stack.json("backups", file)[0]["taken"]), deadline=600, what="a backup")
     up.query(*owner, "CREATE TABLE dropped AS SELECT 5 AS n")
     up.stack.run("restore-point", file, "before")
     up.query(*owner, "DROP TABLE dropped")

@@ -119,7 +119,11 @@ def test_a_program_is_killed_whole_alone_and_comes_back(
         )
         assert others & named(stack, machine, spared)
         assert f"on {machine}" in damage.what
-    wait(lambda: named(stack, machine, program), deadline=DEADLINE, what=f"{program} to come back")
+    wait(
+        lambda: bool(named(stack, machine, program)),
+        deadline=DEADLINE,
+        what=f"{program} to come back",
+    )
 
 
 @pytest.mark.exhaustive
@@ -134,7 +138,11 @@ def test_a_load_balancer_is_killed_whole_and_comes_back(
             deadline=DEADLINE,
             what="their end",
         )
-    wait(lambda: named(stack, machine, "haproxy"), deadline=DEADLINE, what="HAProxy to come back")
+    wait(
+        lambda: bool(named(stack, machine, "haproxy")),
+        deadline=DEADLINE,
+        what="HAProxy to come back",
+    )
 
 
 @pytest.mark.parametrize(

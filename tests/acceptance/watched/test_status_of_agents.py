@@ -98,4 +98,8 @@ def test_a_standalone_server_has_no_etcd_to_report_to(own_folder: Path) -> None:
         stack.write(**server(), backup={})
         stack.up()
         assert running(stack) == {"db": True}
-        wait(lambda: stack.status()["members"][0]["agent"]["tasks"], deadline=60, what="its report")
+        wait(
+            lambda: bool(stack.status()["members"][0]["agent"]["tasks"]),
+            deadline=60,
+            what="its report",
+        )

@@ -108,7 +108,7 @@ def test_nobody_listens_and_nobody_looks(
 ) -> None:
     monkeypatch.setattr(poller, "LINGER", 0.0)
     watcher.after(0, 0.3)
-    wait(lambda: looks.sessions, deadline=SECONDS, what="the first look")
+    wait(lambda: bool(looks.sessions), deadline=SECONDS, what="the first look")
     deadline = time.monotonic() + SECONDS
     before = -1
     while len(looks.sessions) != before and time.monotonic() < deadline:
