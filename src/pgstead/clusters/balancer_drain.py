@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from pgstead import agent
+from pgstead.agent.common.units import counted
 from pgstead.clusters import drain
 from pgstead.clusters.virtual_ip import KEEPALIVED, address_of, holds
 from pgstead.engine.plan import MACHINE, Action, Change, Plan
@@ -42,12 +44,20 @@ class _Counted:
 
 
 class BalancerDrain:
-    """The drain of one load balancer on the platform `hosts`, among the stack's `machines`."""
+    """The drain of one load balancer on the platform `hosts`, among the stack's `machines`.
+
+    `tell` gets a sentence if the drain fails, or leaves sessions open.
+    """
 
     def __init__(
-        self, platform: Platform, stack: str, machine: Machine, machines: Iterable[Machine]
+        self,
+        platform: Platform,
+        stack: str,
+        machine: Machine,
+        machines: Iterable[Machine],
+        tell: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self.name = machine.name
+        self.name, self._tell = machine.name, tell
         self._platform, self._stack, self._machine = platform, stack, machine
         self._others = {
             other.name: other
@@ -62,15 +72,36 @@ class BalancerDrain:
 
     def obstacle(self) -> str:
         """Why it cannot be drained; empty if it can."""
-        counted = together(self._count, {self.name: self._machine, **self._others})
-        if not any(counted[name].listening for name in self._others):
+        counts = together(self._count, {self.name: self._machine, **self._others})
+        if not any(counts[name].listening for name in self._others):
             return "no other load balancer could take them"
         needed = [self.name, *self._heirs()]
-        if lacking := [n for n in needed if counted[n].listening and not counted[n].has_nft]:
+        if lacking := [n for n in needed if counts[n].listening and not counts[n].has_nft]:
             return f"{lacking[0]} needs the package nftables to move them"
         return ""
 
-    def begin(self, seconds: float) -> None:
+    def send_away(self, seconds: float, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """Send new clients to the others, and give those that it has so many seconds to leave.
+
+        What is done `meanwhile` shares that time, and is also done if the drain fails.
+        """
+        try:
+            self._begin(seconds)
+        except (PlatformError, NotReady) as error:
+            self._give_up(error.message)
+            meanwhile()
+            return
+        ends = time.monotonic() + seconds
+        meanwhile()
+        seconds = max(ends - time.monotonic(), 0.0)
+        if left := drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}"):
+            sessions = counted(left, "session")
+            self._tell(f"the drain of {self.name} left {sessions} open, which its stop ends")
+
+    def _give_up(self, reason: str) -> None:
+        self._tell(f"{self.name} could not be drained, so its stop ends its sessions: {reason}")
+
+    def _begin(self, seconds: float) -> None:
         """Have new clients go to the others, for a wait of so many seconds.
 
         Raises `PlatformError`, or `NotReady` if no other load balancer takes the virtual IP.
@@ -97,7 +128,7 @@ class BalancerDrain:
             )
 
     def end(self) -> None:
-        """Undo `begin` on the hosts that answer."""
+        """Undo `send_away` on the hosts that answer."""
 
         def undo(machine: Machine) -> None:
             with suppress(PlatformError):
@@ -113,13 +144,16 @@ class BalancerDrain:
 
         def run() -> None:
             seconds = drain.drain_seconds()
-            if not (seconds and self._count(self._machine).listening) or self.obstacle():
+            if not (seconds and self._count(self._machine).listening):
+                step.run()
+                return
+            if obstacle := self.obstacle():
+                if self.sessions():
+                    self._give_up(obstacle)
                 step.run()
                 return
             # After Ctrl-C the drain goes on, since its end would cut the virtual IP's old sessions.
-            with suppress(PlatformError, NotReady):
-                self.begin(seconds)
-                drain.await_leaving(self.sessions, seconds, f"clients to leave {self.name}")
+            self.send_away(seconds)
             with suppress(PlatformError):
                 self._ask("admit_root", self._machine)
             try:

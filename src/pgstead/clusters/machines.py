@@ -38,7 +38,7 @@ class MachineProvider:
     """Implements `engine.resource.Provider` for `machine` resources.
 
     `machines` are the desired ones; `recorded` is the state at the beginning, which tells a new
-    cluster from one that serves already.
+    cluster from one that serves already. `tell` is as for `BalancerDrain`.
     """
 
     def __init__(
@@ -50,9 +50,10 @@ class MachineProvider:
         recorded: Mapping[str, Recorded],
         previous: Previous = never,
         stack: str = "",
+        tell: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.platform, self.digest, self.recorded = platform, digest, recorded
-        self.previous, self._stack = previous, stack
+        self.previous, self._stack, self._tell = previous, stack, tell
         self.groups: Groups = group(machines, previous, platform)
         self.etcd = etcd_member.EtcdMachines(platform, self.groups, recorded, previous)
         self.patroni = patroni_member.PatroniMachines(platform, self.groups, recorded, previous)
@@ -139,7 +140,8 @@ class MachineProvider:
             yield from map(self._drain_of(leaving).around, (step for step in removal if step.stops))
 
     def _drain_of(self, machine: Machine) -> BalancerDrain:
-        return BalancerDrain(self.platform, self._stack, machine, self.groups.machines.values())
+        machines = self.groups.machines.values()
+        return BalancerDrain(self.platform, self._stack, machine, machines, self._tell)
 
     def _machine(self, address: str) -> Machine | None:
         return self.groups.machines.get(address.removeprefix(PREFIX))

@@ -5,7 +5,6 @@ The state notes which hosts are in maintenance, so that other commands leave the
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -14,14 +13,13 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
-from pgstead.agent.common.units import counted
 from pgstead.clients import pgbouncer
 from pgstead.clients.postgres import Login
 from pgstead.clusters import work
 from pgstead.clusters.balancer_drain import BalancerDrain
 from pgstead.clusters.client_waits import client_waits, waiting_for_clients
 from pgstead.clusters.decisions import decided
-from pgstead.clusters.drain import await_leaving, drained, seconds_waited
+from pgstead.clusters.drain import drained, seconds_waited
 from pgstead.clusters.etcd import membership
 from pgstead.clusters.etcd.stop import stop_machine
 from pgstead.clusters.etcd.view import glance, peer_url
@@ -237,11 +235,14 @@ def _members(groups: Groups, machines: tuple[str, ...]) -> list[tuple[PatroniSco
     return [(scope, m) for scope in scopes for name, m in scope.members.items() if name in machines]
 
 
-def _balancer(session: Session, machines: tuple[str, ...]) -> BalancerDrain | None:
+def _balancer(
+    session: Session, machines: tuple[str, ...], say: Callable[[str], None] = lambda _: None
+) -> BalancerDrain | None:
     """A host has one at most."""
+    stack = session.stack.name
     for machine in map(session.machine, machines):
         if isinstance(machine.membership, LoadBalancer):
-            return BalancerDrain(session.platform, session.stack.name, machine, session.machines)
+            return BalancerDrain(session.platform, stack, machine, session.machines, say)
     return None
 
 
@@ -291,7 +292,7 @@ def _stop(
     """
     host, machines = planned.host, planned.machines
     members = _members(groups, machines)
-    balancer = None if planned.undrained else _balancer(session, machines)
+    balancer = None if planned.undrained else _balancer(session, machines, say)
     for name, decide in _decisions(groups, machines).items():
         yield from decided(
             decide, what=f"stopping {name}", hint=HINT, progress=work.of_groups(groups)
@@ -303,7 +304,7 @@ def _stop(
         yield from patroni_steps.make_rest(scope, member.name)
     left = max(planned.drain_seconds - (seconds_waited() - before), 0.0)
     draining.enter_context(waiting_for_clients(drain=left))
-    yield Step(f"drain {host}", partial(_drain, balancer, members, draining, say))
+    yield Step(f"drain {host}", partial(_drain, balancer, members, draining))
     for layer in reversed(layers(groups.machines[name] for name in machines)):
         for scope, member in _members(groups, tuple(layer)):
             yield from patroni_steps.make_rest(scope, member.name)  # the drain may have been long
@@ -318,23 +319,17 @@ def _drain(
     balancer: BalancerDrain | None,
     members: list[tuple[PatroniScope, PatroniMember]],
     draining: ExitStack,
-    say: Callable[[str], None],
 ) -> None:
     """Its load balancer and its standby share the time. One that cannot be drained stops anyway."""
-    seconds = client_waits().drain or 0.0
+
+    def drain_standbys() -> None:
+        for scope, member in members:
+            draining.enter_context(drained(scope, member.name))
+
     if balancer:
-        try:
-            balancer.begin(seconds)
-        except (PlatformError, NotReady) as error:
-            say(f"cannot drain {balancer.name}, so its sessions will end: {error.message}")
-            balancer = None
-    ends = time.monotonic() + seconds
-    for scope, member in members:
-        draining.enter_context(drained(scope, member.name))
-    if balancer:
-        what, seconds = f"clients to leave {balancer.name}", max(ends - time.monotonic(), 0.0)
-        if left := await_leaving(balancer.sessions, seconds, what):
-            say(f"{balancer.name} still has {counted(left, 'session')}, which will end")
+        balancer.send_away(client_waits().drain or 0.0, meanwhile=drain_standbys)
+    else:
+        drain_standbys()
     draining.enter_context(waiting_for_clients(drain=0))  # they have had their time
 
 

@@ -181,9 +181,13 @@ def _carried_out(session: Session, made: Plan, asking: Asking, began: float) -> 
     first = _first_write(session, made, began)
     applied = [made]
     with first.trying() if first else nullcontext():
-        changed = run_recorded(
-            session, "up", lambda journal: _rounds(session, applied, asking, journal, first)
-        )
+        try:
+            changed = run_recorded(
+                session, "up", lambda journal: _rounds(session, applied, asking, journal, first)
+            )
+        finally:
+            asking.warn(tuple(session.drain_warnings))
+            session.drain_warnings.clear()
         _settled(session, made)
         if _repairs(made) and session.platform.has_servers:
             for scope in _with_new_etcd(session, applied):

@@ -141,7 +141,7 @@ def test_pools_that_renew_their_connections_get_no_error(lab: Lab, stack: Stack)
         renewing(stack.dsn("--read-only")) as reads,
     ):
         said = stack.run("maintenance", file, host.name, "--yes", "--drain", "600").stderr
-        assert "which will end" not in said
+        assert "its stop ends" not in said
         stack.run("maintenance", file, host.name, "--end")
         host = holder_of(lab, stack)
         if leader_and_host(lab, stack)[1] == host:

@@ -117,6 +117,8 @@ class Session:
     """Whether the record of the other site is as new as it gets (`operations.sites`)."""
     is_built: bool = field(default=False, init=False, repr=False, compare=False)
     """Whether `blueprint` is cached, so that the machines' addresses are in use."""
+    drain_warnings: list[str] = field(default_factory=list, init=False)
+    """About clients that an apply has cut off. `up` shows them once its progress has ended."""
     _added_warnings: list[str] = field(default_factory=list, init=False)
     _are_addresses_settled: bool = field(default=False, init=False)
     _former_first_boots: set[str] = field(default_factory=set, init=False)

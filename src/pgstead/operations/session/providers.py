@@ -39,6 +39,7 @@ def real_providers(session: Session) -> Mapping[str, Provider]:
             recorded=recorded,
             previous=previous,
             stack=session.stack.name,
+            tell=session.drain_warnings.append,
         ),
         "etcd": EtcdProvider(
             groups.etcd,
