@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from concurrent.futures import wait as wait_for
 from functools import partial
@@ -42,6 +42,11 @@ def _first_answer(asking: Sequence[Callable[[], Future[K | None]]]) -> K | None:
 def together(function: Callable[[V], K], values: Mapping[str, V]) -> dict[str, K]:
     """`function` of every value, side by side: one that hangs does not delay the others."""
     return dict(zip(values, side_by_side(function, values.values()), strict=True))
+
+
+def for_each(function: Callable[[str], K], names: Iterable[str]) -> dict[str, K]:
+    """As `together`, for a function that takes the names themselves."""
+    return together(function, {name: name for name in names})
 
 
 def side_by_side(function: Callable[[V], K], values: Collection[V]) -> list[K]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, StrEnum
 
@@ -142,6 +142,11 @@ class Change:
         return self.address.partition(".")[0]
 
     @property
+    def name(self) -> str:
+        """The resource's name: the part of its address after the first dot."""
+        return self.address.partition(".")[2]
+
+    @property
     def effect(self) -> OnChange:
         """The most disruptive of the differences' effects."""
         effects = [difference.on_change for difference in self.differences]
@@ -270,6 +275,11 @@ class Plan:
         text = ", ".join(words).replace("to unknown", "cannot be checked")
         text = text.replace("to leave", "postponed")
         return f"Plan: {text}; {same} unchanged." if same else f"Plan: {text}."
+
+    def with_reasons(self, more: Mapping[str, Sequence[str]]) -> Plan:
+        """A copy of the plan, with more reasons for the changes at these addresses."""
+        changes = (replace(c, reasons=(*c.reasons, *more.get(c.address, ()))) for c in self.changes)
+        return replace(self, changes=tuple(changes))
 
     def with_last(self, last: Collection[str]) -> Plan:
         """A copy of the plan, with those addresses and their dependents last in their phases."""
